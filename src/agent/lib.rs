@@ -4,6 +4,11 @@
 //!
 //! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]). Startup
 //! and reload share one code path, which reconciles the running threads with the configuration.
+//!
+//! A *pollster* measures one thing, such as storage connectivity, and one run of it is a *round*. The pipeline file
+//! defines sources and sinks. A *source* selects pollsters and sets their interval. A *sink* is a list of *publishers*,
+//! each of which sends a source's readings to one destination. A *task* is the thread that runs one pollster for one
+//! source.
 #![warn(clippy::from_iter_instead_of_collect)]
 
 mod changes;
@@ -113,7 +118,8 @@ pub(crate) fn reader(args: &ConfigArgs) -> Reader {
 
 /// Runs the agent until it receives a termination signal.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
-    // Threads inherit capabilities, so this comes before the runtime starts any.
+    // Drop the capability to open raw sockets, if possible. Threads inherit capabilities, so this must happen before
+    // the runtime starts any thread.
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
     let hangups = Hangups::listen(&runtime)?;
@@ -162,8 +168,10 @@ pub struct Agent {
 /// State shared by all threads of an agent.
 struct Common {
     health: Arc<AgentHealth>,
+    /// Turns samples into numbered readings.
     emitter: Emitter,
     clock_watch: ClockWatch,
+    /// The state that survives a restart, such as which storage gateways have answered before.
     memory: SharedMemory,
     signing: Shared<Signing>,
     /// The gateways that are configured by host name.
@@ -202,7 +210,8 @@ type TaskKey = (String, String);
 /// The handle through which a reload updates a task.
 struct TaskHandle {
     mailbox: Arc<Mailbox>,
-    /// The context that the task's pollster was built from.
+    /// The context that the task's pollster was built from. A reload compares this and `settings` with the new values
+    /// to decide whether the pollster must be rebuilt.
     context: Context,
     settings: Arc<AllSettings>,
 }
@@ -260,12 +269,14 @@ impl Agent {
         agent.reconcile(&mut agent.running.lock())?;
         let agent = Arc::new(agent);
         let searcher = Arc::clone(&agent);
-        // A search can hang on a file, so neither polling nor shutdown waits for this thread.
+        // Searching for storage services reads files, which can hang. The thread is therefore put into a temporary
+        // `Workers` that nobody joins, so that neither polling nor shutdown waits for it.
         Workers::default().spawn("discovery".into(), move || searcher.follow_services())?;
         Ok(agent)
     }
 
-    /// Keeps the storage probes in line with the discovered services until the agent stops.
+    /// The body of the discovery thread. Until the agent stops, it periodically searches for the storage services that
+    /// this node uses, such as Ceph monitors, and updates the storage probes whenever the result changes.
     fn follow_services(&self) {
         let common = &self.common;
         let mut discovery = Discovery::new(common.memory.clone());
@@ -366,7 +377,8 @@ impl Agent {
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
             let task_config = build_task_config(source, pollster, &reconciled, configuration);
-            // Reuse a task that was asked to stop but has not yet exited.
+            // Update the existing task if its thread is still running. An earlier reload may have asked it to stop;
+            // `cancel_stop` withdraws that request, and returns false only if the task has already exited.
             if let Some(handle) = tasks.get_mut(&key)
                 && handle.mailbox.cancel_stop()
             {
@@ -378,7 +390,8 @@ impl Agent {
             }
             retained.insert(key);
         }
-        // Ask the other tasks to stop. Keep their handles until they have exited, so that a reload can reuse them.
+        // Ask the tasks that are no longer configured to stop. `end` returns true while a task is still running, so its
+        // handle is kept until it has exited, and a later reload can still reuse the task.
         tasks.retain(|key, handle| retained.contains(key) || handle.mailbox.end());
         let udp_publishers = reconciled.values().filter_map(|publisher| {
             let endpoints = publisher.endpoints.clone()?;
@@ -429,6 +442,7 @@ impl Agent {
         let context = self.context(&mailbox, source, configuration);
         let name = pollster.name();
         let interval = task_config.interval;
+        // The schedule derives an offset from this key, so that different hosts do not all poll at the same moment.
         let jitter_key = (&configuration.settings.host, &source.name);
         let rounds = Rounds::begin(&source.name, name);
         let now = clock::now();
@@ -436,6 +450,7 @@ impl Agent {
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
         let settings = Arc::clone(&configuration.settings);
+        // `VERDICT` is the name of the storage pollster, the only one whose results self-fencing needs.
         let self_fencing = if name == VERDICT {
             self.self_fencing.clone()
         } else {
@@ -453,6 +468,7 @@ impl Agent {
         let is_urgent = pollster.is_urgent();
         pollsters.spawn(format!("poll {name}"), move || {
             if is_urgent {
+                // Give this thread real-time priority, if that is configured.
                 task.common.realtime.begin();
             }
             task.run();
@@ -464,6 +480,8 @@ impl Agent {
         })
     }
 
+    /// Returns the pollster context for a task of the running agent. Unlike the free function [`context`], it includes
+    /// the callback that wakes the task, and the time after which the node would fence itself.
     fn context(
         &self,
         mailbox: &Arc<Mailbox>,
@@ -491,6 +509,7 @@ impl Part for Agent {
         }
         running.configuration = configuration.clone();
         self.reconcile(&mut running)?;
+        // Wake the discovery thread, so that it searches with the new configuration at once.
         self.common.stop.ring(&self.common.discovery_flag);
         let tags = tags(&configuration.settings.compute);
         self.common.emitter.retag(tags);
@@ -567,7 +586,7 @@ fn signing(configuration: &Configuration, secret: &Secret) -> Signing {
     Signing::new(source, secret.clone()).proving(configuration.keys.own.clone())
 }
 
-/// Returns every active pollster of every source.
+/// Returns each pair of a source and a pollster that the configuration asks for. The agent runs one task per pair.
 pub(crate) fn wanted(
     configuration: &Configuration,
 ) -> impl Iterator<Item = (&Source, PollsterEntry<'_>)> {
@@ -579,7 +598,8 @@ pub(crate) fn wanted(
     })
 }
 
-/// Prepares the shutdown announcement. It is sent once to each publisher of the sources that select the shutdown meter.
+/// Prepares the shutdown announcement: the last reading, with which the agent says that it is stopping on purpose. It
+/// is sent once to each publisher of the sources that select the shutdown meter.
 fn plan_announcement(
     configuration: &Configuration,
     publisher_handles: &PublisherMap,

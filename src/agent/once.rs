@@ -96,6 +96,7 @@ struct Published {
     path: String,
     sent: usize,
     failed: usize,
+    /// The publisher's last error.
     #[serde(skip_serializing_if = "Option::is_none")]
     trouble: Option<String>,
 }
@@ -111,14 +112,14 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     }
     process::keep_files_private();
     let (epoch, memory) = if publishes {
-        // Publishing counts as a run of the agent and starts a new epoch, so take the lock that excludes other
-        // agents.
+        // The epoch is the number that identifies one run of the agent in its readings. Publishing counts as such a run
+        // and starts a new epoch, so first take the lock that keeps two agents from running at once.
         instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
         let tolerance = settings.collector.trust.clock_tolerance;
         let start = state::start(&settings.state_path, tolerance);
         (start.epoch, start.memory)
     } else {
-        // Write nothing, because an agent may be running.
+        // An agent may be running, so only read its state file. The epoch is not used without publishing.
         (
             clock::utc().unix_millis(),
             state::peek(&settings.state_path),
@@ -160,6 +161,7 @@ fn poll_all(
     let mut pending = Vec::new();
     let mut limit = ROUND_WAIT_MIN;
     for (source, pollster) in wanted(configuration) {
+        // A round may block for up to its source's interval, so wait as long as the longest interval.
         limit = limit.max(source.interval);
         let context = context(configuration, source, memory, stop);
         let settings = &configuration.settings;

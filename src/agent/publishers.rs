@@ -1,6 +1,9 @@
 //! Manages the publisher threads and their queues, one for each publisher of each sink.
 //!
 //! A queue closes when its last sender is dropped; its thread then drains it and exits.
+//!
+//! A *notifier* is a publisher that sends to a message broker. It keeps undelivered polling rounds in a *backlog*,
+//! which is held either in memory or in a *spool* on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! Pure: no I/O and no clock.
 //!
 //! Only a stuck pollster fails `/healthz`, because a restart fixes none of the other failures.
+//!
+//! A pollster is *stuck* if it has stopped completing its polling rounds. Any other lasting failure makes the agent
+//! *unready*, which fails only `/readyz`. A pollster is identified by `labels`, the names of its source and of itself,
+//! and a publisher by `path`, its destination.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -68,7 +72,8 @@ struct Failing {
     readings: usize,
 }
 
-/// A publisher's current failures, each with the time when it was last seen.
+/// A publisher's current failures, by kind. The [`Failure`] says when and why each began, and the `Instant` says when
+/// it was last seen.
 #[derive(Debug, Default)]
 struct PublisherStatus(BTreeMap<PublisherTrouble, (Failure, Instant)>);
 
@@ -172,6 +177,8 @@ impl Readiness {
         } else if let Some(error) = &outcome.error {
             status.begin(Unsent, error, now);
         }
+        // A send that appears to succeed does not show that the port is open again, so a refusal is cleared only after
+        // `REFUSED_FOR` without another one.
         if let Some(error) = &outcome.refused {
             status.begin(Refused, error, now);
         } else if let Some((_, last)) = status.0.get(&Refused)
@@ -215,6 +222,7 @@ impl Readiness {
     /// Records an overflow of a publisher's queue.
     pub fn queue_full(&mut self, path: &str, now: Instant) {
         if let Some(status) = self.publishers.get_mut(path) {
+            // The message for an overflow includes no cause, so it is left empty.
             status.begin(Full, "", now);
         }
     }

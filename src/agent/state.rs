@@ -1,6 +1,8 @@
 //! Loads and saves `agent.json`, which holds the agent's epoch and the gateways that have answered.
 //!
 //! If the disk is missing, full or hung, or the file has a newer format, the agent logs an error and runs without it.
+//!
+//! The *epoch* is a number that identifies one run of the agent in its readings, and increases with every start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -71,6 +73,7 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
                  will be reported as unknown"
             );
             Start {
+                // The previous epoch is unknown, so the new one comes from the clock alone.
                 epoch: next_epoch(0, now, tolerance),
                 memory: SharedMemory::default(),
                 file: Err(format!("failed to load or update {file}: {error}")),
@@ -119,7 +122,8 @@ pub(super) fn save_changes(
         is_stopping = stop.wait_until(clock::now() + SAVE_PERIOD);
         let epoch = epoch();
         if epoch != last_epoch {
-            // No snapshot has this version, so the whole state is rewritten.
+            // The epoch has changed and must be saved even if nothing else has. No snapshot has this version, so
+            // `snapshot_since` below returns the whole state.
             saved_version = u64::MAX;
             last_epoch = epoch;
         }
@@ -135,6 +139,8 @@ pub(super) fn save_changes(
             }
             Err(why) => {
                 SAVES.inc(&["failed"]);
+                // A failed save is retried several times a second, so rate-limit the warning. There is only one state
+                // file, so the limiter's subject is empty.
                 if let Some(suppressed) = now_and_then("saving_failed", "", clock::now()) {
                     tracing::warn!(kept_back = suppressed, "{why}");
                 }

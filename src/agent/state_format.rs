@@ -27,6 +27,7 @@ pub(super) struct Saved {
     pub(super) gateways: MemorySnapshot,
 }
 
+/// The JSON layout of the file, in either format.
 #[derive(Serialize, Deserialize)]
 struct Document {
     version: Option<u64>,
@@ -39,6 +40,7 @@ struct Document {
 struct Gateways {
     #[serde(flatten)]
     snapshot: MemorySnapshot,
+    /// The resolved names of format 1. They are read and converted, but never written.
     #[serde(default, skip_serializing)]
     names: BTreeMap<String, IpAddr>,
 }

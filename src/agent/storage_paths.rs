@@ -18,7 +18,9 @@ use crate::pollsters::storage_memory::gateway_key;
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;
 
-/// Adds the `storage_network_paths` metadata to a storage-lost verdict that is based only on failed pings.
+/// If `samples` contain a verdict that storage is lost, and only failed pings support it, adds the metadata
+/// `storage_network_paths` to that verdict. It lists the publishers that send through the same interface and from the
+/// same subnet as the failed pings. `publishers` holds the path (URL) and endpoints of each UDP publisher.
 pub(super) fn annotate(
     samples: &mut [Sample],
     publishers: &[(String, Endpoints)],

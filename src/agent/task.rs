@@ -97,6 +97,7 @@ impl Mailbox {
     /// Withdraws a stop request. Returns false if the task has already exited.
     pub(super) fn cancel_stop(&self) -> bool {
         let mut slot = self.slot.lock();
+        // Clear the request, unless the task has already accepted it.
         slot.is_ending = slot.is_closed;
         !slot.is_closed
     }
@@ -147,6 +148,7 @@ impl Task {
             match self.wait() {
                 Woken::Stop => return,
                 Woken::Due => {}
+                // The task was woken before its round was due, by an event of the pollster or by a reload.
                 Woken::Rung => {
                     self.deliver_events();
                     continue;
@@ -198,6 +200,7 @@ impl Task {
             .stop
             .wait_until_or(wake_at, &self.mailbox.wake_flag)
         {
+            // The deadline that passed was the pollster's own and not the round's, so report an early wake-up.
             Woken::Due if wake_at < due => Woken::Rung,
             woken => woken,
         }
@@ -215,7 +218,8 @@ impl Task {
         let took = ended.saturating_duration_since(started);
         self.rounds.ended(took, late, &samples, ended);
         self.pollster.record(self.rounds.labels());
-        // With discovery, an empty node may have no storage to probe yet.
+        // Report the round's failures to `/readyz`. With storage discovery, a node without instances may have no
+        // storage to probe yet, so `NotConfigured` is not a fault there.
         let is_discovery_enabled = self.task_config.settings.storage_probes.storage_discovery;
         let faults = failures(&samples)
             .filter(|reason| !is_discovery_enabled || *reason != FailReason::NotConfigured);

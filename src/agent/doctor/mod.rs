@@ -30,7 +30,8 @@ use self::user::AgentUser;
 use crate::pollsters::storage_memory::SharedMemory;
 use crate::{discovery, once, plan, wanted};
 
-/// The groups of checks, which run in parallel.
+/// The groups of checks, which run in parallel. Each row has the code to report if the group does not finish, and the
+/// function that runs its checks.
 const GROUPS: &[Group<Node>] = &[
     (Code::agent_unchecked, agent::check),
     (Code::panic_event_unchecked, panic_event::check),

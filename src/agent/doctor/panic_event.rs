@@ -27,6 +27,8 @@ fn examine(sys: &Path) -> Option<Diagnosis> {
     }
     let is_enabled = read("module/ipmi_msghandler/parameters/panic_op")
         .is_some_and(|operation| operation != "none");
+    // If a crash kernel is loaded (kdump), a panic starts it before the IPMI driver is notified, unless
+    // `crash_kexec_post_notifiers` is set.
     let kdump_comes_first = read("kernel/kexec_crash_loaded").as_deref() == Some("1")
         && read("module/kernel/parameters/crash_kexec_post_notifiers").as_deref() != Some("Y");
     let code = if !has_driver {

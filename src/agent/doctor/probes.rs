@@ -79,6 +79,7 @@ fn diagnose_probe(probe: &ProbeReport) -> Diagnosis {
             let advice = format!("check the entry for a typing error, and {}", outage.remedy);
             Code::probe_never_answered.found(found).advising(advice)
         }
+        // A single probe has this reason if it has not produced a result in time.
         Err(FailReason::NoQuorum) => Code::probe_unchecked.found(error).advising(outage.remedy),
         Err(_) if is_path => Code::path_unusable.found(error),
         Err(FailReason::OutputBlocked) => Code::service_blocked.found(error),

@@ -147,6 +147,7 @@ fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool
     let probe_target = ProbeTarget {
         address: to.ip(),
         interface: path.interface.unwrap_or_default(),
+        // One reply is enough to show that the host answers pings.
         is_well: true,
     };
     let answers_pings = pings::answering(vec![probe_target]).map(|answering| !answering.is_empty());
@@ -193,7 +194,7 @@ fn check_notifier(
     let route_text = format!("via {names} to {}", link.member());
     let pending = broker::check_queue(link, &target.topic);
 
-    // A queue problem is not this node's fault, so it is at most a warning.
+    // A problem with the queue is not this node's fault, so `tolerated_if(true)` always lowers a failure to a warning.
     let queue = node.runtime.block_on(pending).tolerated_if(true);
     (
         interfaces,

@@ -2,6 +2,9 @@
 //!
 //! A pollster measures one thing and returns samples. It may block, because each has its own thread. [`listed`] adds the
 //! configured plug-ins.
+//!
+//! One run of a pollster is a *round*. A *meter* is a named quantity, such as `storage_connectivity`, and a *sample* is
+//! one value of it. A *source* is an entry of the pipeline file that selects meters and sets their polling interval.
 
 pub mod exec;
 pub mod heartbeat;
@@ -287,7 +290,8 @@ impl<'a> PollsterEntry<'a> {
         }
     }
 
-    /// Whether [`Self::build_with`] builds the same pollster with either settings.
+    /// Whether the settings that only [`Self::build_with`] passes to this pollster are the same in `old` and `new`. If
+    /// they differ, a reload must rebuild the pollster. [`Context::says_the_same`] compares the other settings.
     pub(crate) fn is_same_with(self, old: &AllSettings, new: &AllSettings) -> bool {
         let before = &old.storage_probes;
         let after = &new.storage_probes;
@@ -336,9 +340,9 @@ pub fn pollsters_of<'a>(
 
 /// Returns the pollsters that the agent runs for a source. These are the result of [`pollsters_of`].
 ///
-/// An agent that only probes other hosts also runs the heartbeat and host pollsters, which report on the agent itself.
-/// A non-compute agent without external probes does not run them, because a heartbeat would make it look like a compute
-/// node.
+/// In addition, an *observer* (an agent that is not on a compute node and pings other hosts) runs the heartbeat and
+/// host pollsters, which report on the observer itself. Other agents outside the compute namespace do not run them,
+/// because a heartbeat would make their machine look like a compute node.
 pub(crate) fn active<'a>(
     source: &'a Source,
     pipeline: &Pipeline,

@@ -4,6 +4,9 @@
 //!
 //! This state distinguishes an outage from a configuration that never worked. Losing the state is safe, because an
 //! outage is then reported as unknown. Routes are identified by subnet, because interface names can change.
+//!
+//! A *gateway* is an address on the storage network that the agent pings. If a gateway that has answered before falls
+//! silent, that is an outage. If it has never answered, its address may just be mistyped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -82,8 +85,10 @@ impl PathLocation {
         }
     }
 
-    /// Whether a file system has been unmounted from the path. `self` is the path's previous location, and `local` is
-    /// the local location to which the path now resolves.
+    /// Whether this location was a mount that hid the local directory to which the path now leads. `self` is the path's
+    /// previous location, and `local` is its current one. For example, after an NFS share is unmounted from
+    /// `/mnt/data`, the path `/mnt/data/probe` leads to the root file system, and reading it says nothing about the
+    /// share.
     pub(crate) fn hid(&self, local: &PathLocation) -> bool {
         !self.is_local() || self.mount_point != local.mount_point
     }

@@ -101,7 +101,8 @@ impl ReportHosts {
         is_disconnected: impl Fn(&str) -> bool,
     ) -> Vec<HostReach> {
         let pinged = self.ping();
-        // An address without a result, as after a void round, is unknown and never lost.
+        // An address has no result if its route could not be looked up, or if a local problem made the whole round
+        // unreliable. It then counts as unknown, never as lost.
         let address_reach = |address: &IpAddr| match pinged.get(address) {
             Some(reach) => *reach,
             None => Some(Observation::Unknown),
@@ -136,6 +137,7 @@ impl ReportHosts {
             attempts.partition(|attempt| attempt.path.is_ok_and(is_local));
         let void_reason = probe(
             &mut remote,
+            // Treat every address as free of recent packet loss, so that one reply is enough.
             |_| true,
             |targets| prober::probe(PLAN, targets, &[]),
         );

@@ -117,7 +117,8 @@ impl Judge {
         self.publishers = loss_after(self.publishers, finding, now, valid_for);
     }
 
-    /// Whether previously reachable storage is lost, so that the publishers need frequent probing.
+    /// Whether storage that was reachable before is now lost. That is one half of isolation, so the caller then probes
+    /// the other half, the publishers' destinations, more often.
     pub(super) fn is_alarmed(&self, now: Instant) -> bool {
         self.storage_last_reachable.is_some() && lost_since(self.storage, now).is_some()
     }

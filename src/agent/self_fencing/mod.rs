@@ -6,6 +6,10 @@
 //!
 //! [`judge`] decides when to start and stop the watchdog, [`destinations`] pings the collectors and brokers,
 //! [`reachability`] interprets the results and [`device`] controls the watchdog.
+//!
+//! A *destination* is where one publisher sends its readings: a collector or a message broker. The node is *isolated*
+//! while its storage and all destinations are lost. It is *alarmed* as soon as storage that was reachable before is
+//! lost, and then probes the destinations more often.
 
 mod destinations;
 mod device;
@@ -64,7 +68,7 @@ metrics! {
 /// Runtime state of self-fencing.
 pub(super) struct SelfFencing {
     device: PathBuf,
-    /// Time from isolation until the reset.
+    /// Time from isolation until the reset: `reset_after` plus the watchdog's own timeout.
     pub(super) total: Duration,
     reset_after: Duration,
     judge: Mutex<Judge>,
@@ -79,7 +83,9 @@ pub(super) struct SelfFencing {
 /// Self-fencing is ready if both conditions hold.
 #[derive(Default)]
 struct ReadyConditions {
+    /// Whether [`find_obstacle`] found nothing in the configuration that rules out a reset.
     configuration_permits_reset: bool,
+    /// Whether the probes can tell, for every destination that matters, if it is reachable or lost.
     monitors_all_destinations: bool,
 }
 
@@ -175,7 +181,8 @@ impl SelfFencing {
 
     /// Records a skipped storage round.
     pub(super) fn storage_missed(&self) {
-        // A round without a verdict is inconclusive, which cancels a pending reset.
+        // Record the round as one without samples, which counts as inconclusive and so cancels a pending reset. The
+        // interval only determines how long a loss stays valid, so its value does not matter here.
         self.storage(&[], Duration::ZERO);
     }
 
@@ -201,9 +208,11 @@ impl SelfFencing {
             let is_alarmed = self.judge.lock().is_alarmed(now);
             let destinations = self.destinations.get();
             if !is_alarmed {
+                // This resolves host names, which can block, so it is skipped during a storage outage.
                 hosts.prepare(&destinations);
             }
             let is_disconnected = |path: &str| self.common.health.readiness().is_away(path);
+            // One result per destination: reachable, lost or unknown, or `None` for a destination on this host.
             let reaches = hosts.check(&destinations, is_disconnected);
             // The result is unknown if all publishers send to the local host.
             let finding = reachability::any_of(&reaches).unwrap_or(Observation::Unknown);
@@ -280,6 +289,7 @@ impl SelfFencing {
                 // Make the next decision retry opening the watchdog. This happens every second.
                 self.judge.lock().not_opened();
                 STAGE.set(&[], 1_u32);
+                // Rate-limit the message. There is only one watchdog, so the limiter's subject is empty.
                 if let Some(suppressed) = now_and_then("watchdog", "", clock::now()) {
                     tracing::error!(
                         %error, kept_back = suppressed,
@@ -304,7 +314,9 @@ impl SelfFencing {
         }
     }
 
-    /// Logs the destinations that cannot be monitored and therefore prevent a reset, whenever that list changes.
+    /// Logs the destinations whose state the probes cannot determine, such as a collector that never answers pings.
+    /// While there is such a destination, the node cannot be sure that it is isolated, and does not reset itself.
+    /// `logged` holds the list that was last logged, so that only changes are logged.
     fn log_unmonitored(
         &self,
         destinations: &[ReportDestination],
@@ -361,6 +373,8 @@ fn report_unavailable(why: String, health: &AgentHealth) {
 
 /// Returns the reason why this configuration could never trigger a reset, if there is one.
 fn find_obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
+    // Some source must run the storage pollster at a suitable interval: long enough for a round in which every ping
+    // times out, and short enough to notice a recovery in time.
     let is_polled = pipeline.sources.iter().any(|source| {
         let is_storage = |listed: PollsterEntry<'_>| listed.name() == VERDICT;
         let compute = &settings.compute;

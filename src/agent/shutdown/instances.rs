@@ -19,7 +19,8 @@ impl RunningInstances {
             if sample.meter == meters::INSTANCE_STATE {
                 states.push(sample);
             } else if sample.meter == meters::POLLSTER_FAILED {
-                // A lost mount does not affect the list of instances.
+                // After a failed poll, the count is unknown. The exception is a failure that only reports a lost mount
+                // of Nova's instances directory, which does not affect the list of instances.
                 if !sample.resource_id.ends_with(INSTANCES_PATH) {
                     self.0 = None;
                 }

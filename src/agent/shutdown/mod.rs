@@ -35,7 +35,8 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    /// Sends the reading as soon as `polls` disconnects, which signals that the pollsters have stopped.
+    /// Sends the shutdown reading once the pollsters have stopped, or after [`WAIT_LIMIT`]. Nothing is ever sent on
+    /// `polls`: its sender is dropped when the pollsters have stopped, which ends the wait.
     pub(super) fn send(&self, host: &str, common: &Common, polls: &Receiver<()>) {
         if self.publisher_handles.is_empty() {
             return;

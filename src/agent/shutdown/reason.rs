@@ -51,6 +51,8 @@ pub(super) fn from_systemd(deadline: Instant) -> Reason {
                 memory_bytes: 1 << 30,
             },
         };
+        // The flag would kill the command when the agent shuts down. This command runs during the shutdown, so it gets
+        // a flag that is never set.
         exec::run(&order, &AtomicBool::new(false))
     };
     let mut report = list_jobs();

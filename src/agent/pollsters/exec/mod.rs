@@ -217,7 +217,7 @@ impl RunningCommand {
         self.errors.read();
     }
 
-    /// Whether the command has exceeded an output limit.
+    /// Whether the command has exceeded an output limit. For stdout, `kept_max` is the limit plus one, hence the `>=`.
     fn exceeds_output_limit(&self) -> bool {
         self.output.bytes >= self.output.kept_max || self.errors.bytes > ERRORS_BYTES_MAX
     }
@@ -230,7 +230,8 @@ impl RunningCommand {
             Ok(WaitStatus::Exited(_, status)) => Some(CommandEnd::Exited(status)),
             Ok(WaitStatus::Signaled(_, signal, _)) => Some(CommandEnd::Died(signal as i32)),
             Ok(_) => None,
-            // Only this code reaps the process, so an error means that it no longer exists.
+            // Nothing else reaps (collects the exit status of) a running command, so an error means that the process no
+            // longer exists.
             Err(_) => Some(CommandEnd::NotStarted),
         }
     }

@@ -1,7 +1,9 @@
 //! Spawns commands and finds the processes they leave behind.
 //!
-//! The agent is a child subreaper, so orphaned processes are reparented to it. Commands are the only children of the
-//! agent that create a new session. Any child outside the agent's session therefore comes from a command.
+//! An *orphan* is a process that outlives the command that started it. The agent is a child subreaper, which means that
+//! Linux makes it the new parent of such processes, so that it can kill them and *reap* them (collect their exit
+//! status). Commands are the only children of the agent that create a new session. Any child outside the agent's
+//! session therefore comes from a command.
 
 use std::collections::BTreeSet;
 use std::fs;

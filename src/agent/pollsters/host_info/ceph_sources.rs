@@ -1,4 +1,7 @@
 //! Finds the addresses from which this host's Ceph clients reach their monitors, which a storage fence must blocklist.
+//!
+//! To cut a failed host off from Ceph, its client addresses are put on the cluster's blocklist. A wrong address could
+//! block another machine or leave this one unblocked, so the addresses are reported only if all of them are fixed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,7 +38,9 @@ impl CephSources {
         let mut sources = BTreeMap::new();
         for monitor in monitors {
             let mut source = look_up_source(routes, *monitor, host_addresses)?;
-            // A client keeps its address while the storage network is down and the default route applies.
+            // While the storage network is down, the lookup finds no route or a less direct one, such as the default
+            // route. Running Ceph clients still have their old source address, so keep reporting it as long as it is
+            // assigned or its link merely lacks carrier.
             if let Some(old) = self.0.get(monitor)
                 && source.is_none_or(|new| new.directness < old.directness)
             {

@@ -89,6 +89,7 @@ impl HostInfo {
             // The addresses changed while they were being listed. The next check reads them again.
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => false,
             Err(error) => {
+                // The check repeats every `CHECK_INTERVAL`, so rate-limit the warning.
                 if let Some(suppressed) = ha_support::log::now_and_then("addresses", NAME, now) {
                     tracing::warn!(%error, kept_back = suppressed, "failed to list the host's addresses");
                 }

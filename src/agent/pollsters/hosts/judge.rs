@@ -37,6 +37,7 @@ pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16)
             loss_ratio: 1.0 - f64::from(tally.answered) / f64::from(tally.sent.max(1)),
             rtt: tally.rtt,
         }),
+        // Nothing replied, so `address` only has to find out why. 1.0 is the accepted loss.
         _ => address(path, tally, (count, 1.0)),
     }
 }

@@ -8,6 +8,8 @@
 //! A network is one failure domain, and the probe results of its hosts are compared with each other. Each network must
 //! use a single address family, because IPv4 and IPv6 can fail independently. Addresses must be unique, so that a reply
 //! from one host never counts for another host.
+//!
+//! The agent that pings these hosts is called the *observer*.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -183,7 +185,9 @@ impl List {
         self.0.iter().map(|(target, _)| target)
     }
 
-    /// Adds parsed entries, each given with its optional line number and a description of its origin.
+    /// Adds the valid entries to the list, and returns the problems with the others. Each item of `targets` holds the
+    /// line number (if the entry is from a file), a description of where it is defined, and the entry or its parse
+    /// errors. `problem` builds a [`Problem`] from a line number, a severity and a message.
     fn read(
         &mut self,
         targets: impl Iterator<Item = (Option<usize>, String, Result<HostAddress, Vec<String>>)>,
@@ -212,7 +216,8 @@ impl List {
         problems
     }
 
-    /// Returns the conflict between `new` and the existing entries, if any.
+    /// Returns why `new` cannot be added to the list, if there is a reason. An exact duplicate is only a warning. An
+    /// entry that contradicts an earlier one, or exceeds the limit on addresses or networks, is an error.
     fn find_conflict(&self, new: &HostAddress) -> Option<(Severity, String)> {
         let HostAddress {
             host,

@@ -6,6 +6,9 @@
 //! [`list`] parses the configured targets. `watcher` and `targets` add the learned targets, which are the addresses
 //! that agents report. [`ping`](super::ping) probes all targets, and `networks`, `silence` and [`judge`] evaluate the
 //! results.
+//!
+//! The agent that sends the probes is the *observer*. It trusts a host's silence only if a *witness*, another machine
+//! on the same network, replies. Otherwise the observer's own connection may be what has failed.
 
 pub mod judge;
 pub mod list;
@@ -149,6 +152,7 @@ impl Pollster for HostsPollster {
         let void_reason = probe(
             &mut attempts,
             |address| self.networks.is_lossless(address),
+            // No source addresses are given, so the kernel chooses them.
             |probe_targets| prober::probe(self.plan, probe_targets, &[]),
         );
         let tallies = attempts.iter().map(|attempt| attempt.tally);

@@ -3,9 +3,10 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! Learned networks are the subnets that agents report. The observer may be unable to reach such a subnet, or the
-//! subnet may contain no other machine to compare with. A host's missing replies on a learned network therefore count
-//! only after another machine has replied on that network. A reply always counts.
+//! The *observer* is the agent that sends these probes. A network is either *configured* by the operator, or *learned*
+//! from the addresses that other agents report. The observer may be unable to reach a learned network at all, or the
+//! network may contain no other machine to compare with. A host's missing replies on a learned network therefore count
+//! only after another machine, a *witness*, has replied on that network. A reply always counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -50,7 +51,8 @@ pub(super) struct Networks {
 struct Network {
     /// When the network was first and last probed.
     probed: Option<(Instant, Instant)>,
-    /// Up to two machines that have replied. `None` stands for a router or storage gateway.
+    /// The host names of up to two machines that have ever replied on this network. Two are enough for every host to
+    /// have a witness other than itself. `None` stands for a router or storage gateway.
     responders: BTreeSet<Option<String>>,
     /// The recent rounds, keyed by the index of the interface through which the probes were sent.
     by_interface: BTreeMap<Option<u32>, SilenceTracker>,
@@ -88,7 +90,8 @@ impl Networks {
         self.lossless.contains(&address)
     }
 
-    /// Records the replies of a void (inconclusive) round. Missing replies in such a round are ignored.
+    /// Records the replies of a void round: one whose results are unreliable because of a local problem, such as late
+    /// timers. A reply still proves that the address is alive, but missing replies are ignored.
     pub(super) fn void_round(&mut self, attempts: &[Attempt<&Target>]) {
         for attempt in attempts {
             let has_reply = attempt.tally.is_some_and(|tally| tally.answered > 0);
@@ -195,6 +198,8 @@ impl Network {
             let has_local_fault = !self.responders.is_empty()
                 && matches!(verdict, Some(Err(reason)) if reason != FailReason::NoWitness);
             let is_loss_meaningful = target.is_configured || has_witness;
+            // Report the address if its silence would mean something, if a local fault hit a network that has worked
+            // before, or if it replied. Otherwise the observer may simply have no access to this network.
             if is_loss_meaningful || has_local_fault || rank(verdict) == Rank::Up {
                 let (best_address, best_verdict) =
                     best.entry(host).or_insert((target.address, verdict));

@@ -99,6 +99,7 @@ impl SilenceTracker {
                 if is_witnessed && !silence.is_down {
                     silence.rounds = silence.rounds.saturating_add(1);
                     silence.probes = silence.probes.saturating_add(observation.tally.sent);
+                    // The silence must span enough rounds, last long enough, and be too long for packet loss.
                     silence.is_down = silence.rounds >= ROUNDS_MIN
                         && interval.saturating_mul(silence.rounds) >= SETTLE
                         && is_significant(silence.probes, self.loss);
@@ -128,7 +129,9 @@ impl SilenceTracker {
             answered += observation.tally.answered + observation.tally.too_late;
         }
         if witnesses == 0 {
-            // The previous witnesses count until packet loss can no longer explain their silence.
+            // Nothing replied in this round. That may be packet loss, so keep the previous witnesses for now, and add
+            // up the probes that they have missed. Once these are too many for packet loss, the network counts as
+            // unreachable.
             let probes_per_address = observations
                 .iter()
                 .map(|observation| observation.tally.sent)
@@ -152,7 +155,9 @@ impl SilenceTracker {
     }
 }
 
-/// Whether this many consecutive lost probes are too unlikely at a packet loss of `loss`.
+/// Whether packet loss alone is too unlikely an explanation for this many lost probes in a row. If each probe is lost
+/// with probability `loss`, all are lost with probability `loss` to the power of `lost_probes`. At 20 % loss, for
+/// example, that falls below [`SIGNIFICANCE_LEVEL`] at nine probes.
 fn is_significant(lost_probes: u32, loss: f64) -> bool {
     loss.powf(f64::from(lost_probes)) <= SIGNIFICANCE_LEVEL
 }

@@ -1,6 +1,10 @@
 //! Merges the configured targets with the addresses that agents report, and groups them into networks.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! The *observer* is the agent that pings the targets. A *learned* target is one that is not configured, but comes from
+//! another agent's report of its own addresses. A *witness* is a router or storage gateway that is pinged only to show
+//! that a network works, so that the silence of a host on it can be trusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -208,7 +212,8 @@ fn parse_reported_address(text: &str) -> Option<Reported> {
 }
 
 /// Returns the network name for an address, and whether that name is configured. A configured name is used if a
-/// configured address is in the same subnet.
+/// configured address is in the same subnet. Otherwise the name is derived from the subnet, such as `10.0.0.0_24`, or
+/// is `routed-ipv4` or `routed-ipv6` for an address without a subnet.
 fn network_name(
     subnet: Option<IpNet>,
     address: IpAddr,

@@ -44,6 +44,8 @@ impl Watcher {
     /// Starts the watcher thread. `gateways` are the storage gateways, which are probed to show that their network
     /// works.
     pub(super) fn start(observer: Observer, state_path: &Path, gateways: BTreeSet<IpAddr>) -> Self {
+        // Until the file has been read, probe only the configured hosts. There are no reported hosts or witnesses yet,
+        // so the check for local addresses is not needed.
         let configured = select(&observer, &BTreeMap::new(), &BTreeSet::new(), |_| false);
         let list = Shared::new(TargetList {
             targets: configured.targets,
@@ -90,6 +92,8 @@ struct Reader {
 
 impl Reader {
     fn refresh(&mut self) {
+        // This runs every second, so `now_and_then` rate-limits the warning. There is only one file, so the limiter's
+        // subject is empty.
         if let Err(error) = self.try_refresh()
             && let Some(suppressed) = now_and_then("probe_targets_unreadable", "", clock::now())
         {

@@ -6,6 +6,9 @@
 //! `compute/pollsters/util.py`); the tests compare both on the same XML.
 //!
 //! Tenants control names and properties, so all are bounded to keep readings small enough to send.
+//!
+//! A *domain* is libvirt's term for a guest. Nova adds an element of its own to the domain's XML, which holds the
+//! instance's name, owner, flavor and image.
 
 use ha_model::{Metadata, Value, metadata as entries};
 use roxmltree::{Document, Node, ParsingOptions};
@@ -235,6 +238,8 @@ impl Domain {
     ///   `instance_id`, `instance_host`, `status`, `state`, `os_type` and `architecture`. It has no `host`, which is a
     ///   hash of the project.
     pub fn instance_metadata(&self, host: &str, state: i64) -> Metadata {
+        // The values of `virDomainState` are: 0 no state, 1 running, 2 blocked, 3 paused, 4 shutting down, 5 shut off,
+        // 6 crashed, and 7 suspended by the guest's power management.
         let (status, power_state) = match state {
             0 => (Some("building"), Some("pending")),
             1 | 2 => (Some("active"), Some("running")),
@@ -377,7 +382,9 @@ fn name_text_pairs<'a>(
     nodes.filter_map(|node| Some((node.attribute("name")?, node.text())))
 }
 
-/// Collects the properties that fit the limits. For duplicate names, the last one wins.
+/// Collects name and value pairs into metadata. A pair is dropped if its name is too long, or if it would exceed
+/// [`PROPERTIES_MAX`] or [`PROPERTIES_BYTES_MAX`]. An overlong value is truncated. For duplicate names, the last one
+/// wins.
 fn collect_within_limits<'a>(
     pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>,
 ) -> Metadata {
@@ -396,10 +403,12 @@ fn collect_within_limits<'a>(
     kept
 }
 
+/// Whether libvirt keeps UEFI variables for the guest in a file on this host. `os` is the domain's `<os>` element.
 fn has_nvram(os: Node<'_, '_>) -> bool {
     let is_stateless =
         child(os, "loader").is_some_and(|loader| loader.attribute("stateless") == Some("yes"));
-    // Until the first start, libvirt may not have chosen a firmware and its file.
+    // Until the guest first starts, libvirt may not have chosen a firmware, so `<nvram>` can still be missing. A guest
+    // that asks for UEFI will get such a file, unless its loader is stateless.
     let will_have_nvram = os.attribute("firmware") == Some("efi") && !is_stateless;
     child(os, "nvram").is_some() || will_have_nvram
 }
@@ -447,7 +456,8 @@ fn parse_disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
     let location = ["file", "dev", "name"]
         .into_iter()
         .find_map(|key| attribute(source?, key));
-    // Nova attaches a vfat config drive as a writable disk.
+    // A config drive is the small disk from which a guest reads its metadata. In the vfat format, Nova attaches it as
+    // an ordinary writable disk, so it can be recognised only by its name.
     let is_config_drive = location.as_deref().is_some_and(|location| {
         location
             .trim_end_matches(".rescue")
@@ -513,8 +523,9 @@ fn parse_interface(node: Node<'_, '_>) -> Option<Interface> {
     })
 }
 
-/// Returns the children with this name, in their parent's namespace or in none. libvirt strips Nova's namespace before
-/// Ceilometer parses the metadata.
+/// Returns the child elements with this name that are in their parent's XML namespace or in no namespace. Both forms
+/// are accepted because Ceilometer ignores Nova's namespace too: libvirt strips it before Ceilometer parses the
+/// metadata.
 fn children<'a>(node: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {
     let namespace = node.tag_name().namespace();
     node.children().filter(move |child| {

@@ -2,6 +2,9 @@
 //!
 //! An event can arrive before the response to an earlier query, so each event triggers a new query. The last reading
 //! therefore always reflects the state after the last event.
+//!
+//! A *complete round* lists all instances. It runs at every poll, and also in between if events may have been lost or
+//! an instance has disappeared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -144,7 +147,8 @@ impl Instances {
         let config = NovaConfig::read();
         let mut stores: Vec<String> = self.inventory.stores().cloned().collect();
         let mut directories = self.inventory.directories();
-        // Without disks that show where Nova stores them, rely on its configuration.
+        // The disks of existing instances show where Nova stores disks. On a host without such disks, use the instances
+        // directory from Nova's configuration instead.
         if stores.is_empty() && directories.is_empty() {
             let configured = config.as_ref().and_then(NovaConfig::directory);
             directories.extend(configured.map(Path::to_owned));
@@ -158,7 +162,9 @@ impl Instances {
         self.inventory.nfs_mounts = resolver.nfs_mounts(&self.inventory.disks());
     }
 
-    /// Detects a configuration that was copied from another node together with the address of that node's libvirt.
+    /// Checks once that libvirt runs on this machine, and warns if it does not. An operator may have copied another
+    /// node's configuration, including a `libvirt_uri` with that node's address. The agent would then report the other
+    /// node's instances as its own.
     fn identify_libvirt(&mut self) {
         if self.needs_host_check
             && let Ok(name) = self.link.ask(LibvirtConnection::host_name)
@@ -215,6 +221,8 @@ impl Instances {
     fn take_events(&mut self) -> Vec<Sample> {
         let mut samples = Vec::new();
         let now = clock::now();
+        // `touched` collects the instances to query again: first those that migrated away `REMOVAL_DELAY` ago, and then
+        // those with a new event.
         let due = self.leaving.iter().filter(|(_, at)| **at <= now);
         let mut touched: BTreeSet<Uuid> = due.map(|(uuid, _)| *uuid).collect();
         self.leaving.retain(|uuid, _| !touched.contains(uuid));

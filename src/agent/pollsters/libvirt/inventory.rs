@@ -5,6 +5,10 @@
 //! `instance.state` is emitted in every complete round and on every event. `instance` and `power.state` carry much
 //! metadata, so they are emitted on change and at least every ten minutes. A complete round ends with `instance.round`,
 //! the number of preceding `instance.state` samples, which lets a consumer verify that it has them all.
+//!
+//! A *complete round* is a poll that lists all of libvirt's domains, as opposed to an event about one of them. A
+//! domain's *definition* is its parsed XML. Methods that take both `now` and `at` use `now` for intervals and `at` as
+//! the samples' timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,7 +40,8 @@ pub struct Inventory {
     /// Nova's path for the instances directory, if that is shared.
     pub(super) instances_path: Option<String>,
     pub(super) nfs_mounts: Vec<NfsMount>,
-    /// The machine whose instances these are, if it is not the agent's own.
+    /// The host name that libvirt reports, if it differs from this machine's. That happens when `libvirt_uri` points to
+    /// another node, for example in a copied configuration.
     pub(super) libvirt_host: Option<String>,
 }
 
@@ -53,7 +58,8 @@ struct Instance {
     disks: Option<DiskReport>,
     /// Whether `disks` changed since it was last reported.
     has_new_disks: bool,
-    /// Whether the guest has started, and so has reopened its disks, since `disks` was set.
+    /// Whether the guest has started since [`Inventory::set_disks`] was last called. A guest opens its disks anew when
+    /// it starts, so they may now be on other storage.
     has_restarted: bool,
     /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
     /// after such errors.
@@ -171,7 +177,8 @@ impl Inventory {
         let Some(instance) = self.instances.get_mut(&uuid) else {
             return;
         };
-        // If a share is unmounted, the disks seem to be local. They are still on the share, and a running guest even
+        // After a shared file system such as an NFS export is unmounted, the disks' paths lead to the local directory
+        // under the mount point, and the disks seem to be local. They are still on the share, and a running guest even
         // keeps using them, so the previous report is kept until the guest restarts.
         let previous_disks = instance.disks.as_ref();
         let is_unmounted = previous_disks.is_some_and(DiskReport::is_in_shared_directory)
@@ -190,7 +197,8 @@ impl Inventory {
         directories.cloned().collect()
     }
 
-    /// Returns the locations of the other disks that Nova created for the instances.
+    /// Returns the storage locations, such as `rbd:vms`, of the disks that Nova created and that are not files. For
+    /// disks that are files, see [`Self::directories`].
     pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
         let reports = self.instances.values().flat_map(|instance| &instance.disks);
         reports.flat_map(|report| &report.host_storage)
@@ -273,9 +281,10 @@ impl Inventory {
         now: Instant,
         at: UtcTime,
     ) -> Vec<Sample> {
-        // Repeat a sample early if waiting for the next round would exceed `REPEAT_INTERVAL`. The margin is capped at
-        // half of that interval. With a long polling interval, every round repeats all samples anyway, and an uncapped
-        // margin would also repeat them at every event.
+        // An unchanged sample is repeated one polling interval (the margin) before it is due, because the next round
+        // would be too late. With polls every 30 s, for example, it is repeated once it is older than 570 s. The margin
+        // is capped at half of `REPEAT_INTERVAL`: otherwise, with a very long polling interval, a sample would always
+        // count as due, and would be repeated at every event.
         let margin = self.interval.min(REPEAT_INTERVAL / 2);
         let mut samples = Vec::new();
         for uuid in uuids {

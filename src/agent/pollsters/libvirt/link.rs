@@ -10,6 +10,9 @@
 //!
 //! An abandoned thread exits when its call returns, that is, when libvirtd resumes or is killed. At [`THREADS_MAX`]
 //! threads no new connection is attempted, and libvirt is reported as not responding.
+//!
+//! A libvirt call cannot be cancelled. To *abandon* a thread means to stop waiting for it and leave it blocked in its
+//! call. A later request then starts a new thread with a new connection.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
@@ -46,8 +49,11 @@ metrics! {
         "Threads connected to libvirt, including those blocked in a call");
 }
 
-/// A libvirt request for the worker thread. The job sends its response to the caller itself. The `bool` argument allows
-/// a retry on a new connection, and the job returns false to ask for that retry.
+/// A libvirt request for the worker thread, which calls it with the connection or with the error from connecting.
+///
+/// Normally the job sends its response to the caller and returns true. If the `bool` argument is true and the
+/// connection turns out to be dead, the job instead sends nothing and returns false. The worker then reconnects and
+/// calls the job again.
 type Job = Box<dyn FnMut(&Result<LibvirtConnection, LibvirtFailure>, bool) -> bool + Send>;
 
 /// A client for one libvirt URI that reconnects and enforces timeouts.
@@ -68,8 +74,8 @@ pub struct LibvirtLink {
     abandoned: u32,
     /// The longest response time since the last round.
     slowest: Option<Duration>,
-    /// Connection attempts not yet added to the metric. Each live thread holds a reference, so the `Arc` also counts
-    /// threads.
+    /// The number of connection attempts not yet added to the metric. This field also serves to count the worker
+    /// threads: each holds a clone of the `Arc`, so their number is the strong count minus this link's own reference.
     connects: Arc<AtomicU64>,
 }
 
@@ -200,6 +206,7 @@ impl LibvirtLink {
             let last = self.last_failure.as_ref();
             return Err(last.map_or(FailReason::HypervisorSilent, |failure| failure.reason));
         }
+        // The count includes this link's own reference, so this means that `THREADS_MAX` threads are still alive.
         if Arc::strong_count(&self.connects) > THREADS_MAX {
             let text = "not reconnecting: too many threads are blocked in libvirt calls";
             return Err(
@@ -280,8 +287,8 @@ fn run_worker(
     let mut connection = open();
     let mut has_answered = false;
     while let Ok(mut job) = jobs.recv() {
-        // If a previously working connection has closed, retry on a new connection, because libvirtd may have been
-        // restarted.
+        // `has_answered` allows the job one retry on a new connection. A connection that has served an earlier job may
+        // have closed only because libvirtd was restarted.
         let is_done = job(&connection, has_answered);
         if !is_done {
             connection = open();

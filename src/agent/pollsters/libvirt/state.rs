@@ -40,8 +40,11 @@ const REASONS: [&str; 8] = [
 /// and reason (`None` if unchanged).
 type EventDetail = (i32, &'static str, &'static str, Option<(i64, i64)>);
 
-/// All lifecycle events, with each event's details in numeric order. The reasons are those that libvirt's QEMU driver
-/// sets.
+/// All lifecycle events, with the columns of [`EventDetail`]. libvirt identifies a detail by a number, which is the
+/// position of its row among the rows of the same event, so their order matters.
+///
+/// The number after the state is the reason: an index into that state's names in [`REASONS`]. For example, `(PAUSED,
+/// 5)` is "paused because of `ioerror`". The reasons are those that libvirt's QEMU driver sets.
 const EVENTS: [EventDetail; 42] = [
     (0, "defined", "added", None),
     (0, "defined", "updated", None),

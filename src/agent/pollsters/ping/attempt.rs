@@ -137,8 +137,12 @@ pub fn count_probes(
     probes
 }
 
-/// Counts a target's `due` scheduled probes by result label. Most labels are the names of
-/// [`GatewayStatus`](ha_model::GatewayStatus) values, applied here to single probes instead of rounds.
+/// Counts one target's probes by result label. In a normal round, `due` is the number of scheduled probes and `void` is
+/// 0. In a void round, whose results are discarded, the tally is empty, `due` is 0 and `void` is the number of
+/// scheduled probes.
+///
+/// Most labels are the names of [`GatewayStatus`](ha_model::GatewayStatus) values, applied here to single probes
+/// instead of rounds.
 fn counts_by_result(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
     let errors = tally.unreachable + tally.prohibited + tally.time_exceeded + tally.path_error;
     let responses = tally.answered + errors + tally.too_late;

@@ -74,6 +74,7 @@ pub fn error_of(family: Family, kind: u8, code: u8) -> Option<GatewayStatus> {
         (Family::V4, 3, 9 | 10 | 13) | (Family::V6, 1, 1 | 5 | 6) => {
             Some(GatewayStatus::Prohibited)
         }
+        // Destination unreachable, for any other reason.
         (Family::V4, 3, _) | (Family::V6, 1, _) => Some(GatewayStatus::Unreachable),
         (Family::V4, 11, _) | (Family::V6, 3, _) => Some(GatewayStatus::TimeExceeded),
         // Parameter problem, or packet too big.
@@ -96,6 +97,7 @@ pub fn echo_request(
     let [ident_high, ident_low] = ident.to_be_bytes();
     let [seq_high, seq_low] = seq.to_be_bytes();
     let (kind, _) = family.echo_types();
+    // The three zeros are the ICMP code and the checksum, which is filled in afterwards.
     header.copy_from_slice(&[kind, 0, 0, 0, ident_high, ident_low, seq_high, seq_low]);
     if family == Family::V4 {
         fill_in_checksum(&mut packet);

@@ -3,6 +3,11 @@
 //! Pure: no I/O and no clock.
 //!
 //! The layouts come from linux/netlink.h, linux/rtnetlink.h, linux/if_link.h and linux/neighbour.h, in host byte order.
+//!
+//! rtnetlink is the socket protocol through which Linux reports its network configuration. A message consists of a
+//! header, a fixed-size structure that depends on the message's kind, and a list of *attributes*. Each attribute has a
+//! 2-byte length, a 2-byte kind and a value. A *dump* is a request for a whole table, whose response can span several
+//! datagrams.
 
 use std::net::IpAddr;
 
@@ -19,8 +24,11 @@ const HOP_LEN: usize = 8;
 const LINK_LEN: usize = 16;
 /// Size of `struct ifaddrmsg`.
 const ADDRESS_LEN: usize = 8;
+/// The attribute that holds the MTU within a route's `RTA_METRICS`.
 const RTAX_MTU: u16 = 2;
+/// The attribute of a link request whose flags select what the response includes.
 const IFLA_EXT_MASK: u16 = 29;
+/// The flag in [`IFLA_EXT_MASK`] that omits the interface's statistics.
 const RTEXT_FILTER_SKIP_STATS: u32 = 8;
 
 /// The kind of result that a route lookup returns.
@@ -159,6 +167,7 @@ fn read_address(message: &[u8]) -> Option<KernelAddress> {
 
 /// Whether a link response describes an interface that is enabled but has no carrier.
 pub(crate) fn lacks_carrier(answer: &[u8]) -> bool {
+    // The flags are at byte 8 of `struct ifinfomsg`. `IFF_UP` means enabled, and `IFF_LOWER_UP` means carrier.
     let flags = body_of(answer, libc::RTM_NEWLINK).and_then(|body| u32_at(body, 8));
     let state = libc::IFF_UP | libc::IFF_LOWER_UP;
     flags.is_some_and(|flags| flags.cast_signed() & state == libc::IFF_UP)
@@ -260,6 +269,7 @@ pub fn read_link(answer: &[u8]) -> Option<KernelLink> {
     let body = body_of(answer, libc::RTM_NEWLINK)?;
     let running = u32::try_from(libc::IFF_UP | libc::IFF_RUNNING).ok()?;
     Some(KernelLink {
+        // The flags are at byte 8 of `struct ifinfomsg`, and both must be set.
         is_running: u32_at(body, 8)? & running == running,
         mtu: u32_at(find_attribute(body.get(LINK_LEN..)?, libc::IFLA_MTU)?, 0)?,
     })
@@ -267,6 +277,7 @@ pub fn read_link(answer: &[u8]) -> Option<KernelLink> {
 
 /// Parses a neighbour response, and returns whether the kernel's latest ARP or NDP request went unanswered.
 pub fn is_silent(answer: &[u8]) -> bool {
+    // The entry's state is at byte 8 of `struct ndmsg`.
     let state = body_of(answer, libc::RTM_NEWNEIGH).and_then(|body| u16_at(body, 8));
     state.is_some_and(|state| state & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0)
 }

@@ -79,7 +79,8 @@ fn send_due(round: &mut ProbeRound, sockets: &Sockets) {
             Ok(()) => round.sent(now),
             Err(fault) => round.not_sent(fault),
         }
-        // A process pause during the send would inflate the round-trip time.
+        // If the process was paused during the send, the round-trip time would be inflated. Treat the send as a wake-up
+        // that was due at `now`, so that a long pause marks the round as late and its results are discarded.
         let after = clock::now();
         round.woke(now, after);
         now = after;

@@ -12,6 +12,10 @@
 //!
 //! Many gateways rate-limit echo replies across all clients, so only the necessary probes are sent. One reply is enough
 //! from a target with no loss in this round or the previous one.
+//!
+//! A *probe* is one ping, and a *round* sends up to [`Plan::count`] probes to each target. The round is divided into
+//! *phases*: the first phase sends every target its first probe, the second phase its second, and so on. Within a
+//! phase, the probes go out in *bursts* of [`BURST`].
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -65,10 +69,12 @@ enum Probe {
     Due,
     /// The probe was skipped, because the target's result was already certain.
     Spared,
-    /// The send time, and any ICMP error or late reply received for the probe.
+    /// The probe was sent and has no reply within its timeout so far. Holds the send time, and the first ICMP error or
+    /// late reply. A probe that is still in this state when the round ends is lost.
     Waiting(Instant, Option<GatewayStatus>),
-    /// The round-trip time.
+    /// A reply arrived in time. Holds the round-trip time.
     Answered(Duration),
+    /// The probe could not be sent.
     Fault(SendFault),
 }
 
@@ -132,7 +138,8 @@ pub struct ProbeRound {
     waiting: usize,
     /// When the most recently sent probe times out.
     last_deadline: Instant,
-    /// Whether a timer was late enough to void the round.
+    /// Whether the prober woke up more than [`LATENESS_MAX`] too late at some point, so that the round's results must
+    /// be discarded.
     pub(super) is_late: bool,
 }
 
@@ -144,6 +151,7 @@ impl ProbeRound {
         ProbeRound {
             plan,
             start,
+            // Shorten the pause if needed, so that all bursts of a phase are sent before the next phase starts.
             burst_pause: BURST_PAUSE.min(plan.spacing / bursts),
             probes: vec![Probe::Due; total],
             targets,

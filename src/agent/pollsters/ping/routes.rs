@@ -51,7 +51,9 @@ impl Routes {
             Err(Errno::ENODEV) => return Ok(LocalPath::unusable(PathState::NoInterface)),
             Err(errno) => return Err(errno.into()),
         };
-        // For a given interface, a plain lookup would pretend that an address without a route is on-link.
+        // If an interface is given and has no route to the address, a plain lookup still succeeds: the kernel assumes
+        // that the address is directly on that link. Ask for the routing table's entry instead, which fails in that
+        // case.
         let lookup = if pinned.is_some() {
             RouteLookup::Entry
         } else {
@@ -123,7 +125,8 @@ impl Routes {
         } else {
             Directness::Neighbour
         };
-        // Omit the configured source, because the kernel's preferred source identifies the outgoing network.
+        // Look the route up again without the configured source address. The kernel then reports the source address
+        // that it would choose itself, which identifies the local network through which the packets leave.
         let route = self.lookup(RouteLookup::Route, target, None, Some(interface))?;
         let from = route.and_then(|route| route.from);
         Ok(from.map(|from| Route { directness, from }))

@@ -2,6 +2,11 @@
 //!
 //! Each probe is sent on a given interface. A socket is used for one round only, so that late replies, pending errors and
 //! drop counts cannot leak into the next.
+//!
+//! A *probe* is one echo request, and a *round* is one batch of probes to all targets. If a probe causes an ICMP error,
+//! such as "host unreachable", Linux reports that in two ways. It adds an entry to the socket's *error queue*, which
+//! says which probe failed. It also sets the socket's *pending error*, which makes the next send or receive fail once,
+//! even if that call concerns another target.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{IoSlice, IoSliceMut};
@@ -56,6 +61,8 @@ pub struct IcmpSocket {
     family: Family,
     /// Whether the socket is unprivileged or raw.
     pub kind: SocketKind,
+    /// The ICMP identifier by which a raw socket recognises its replies. For an unprivileged socket, the kernel chooses
+    /// its own identifier instead.
     ident: u16,
     /// The random payload of every probe, which a valid reply must echo.
     cookie: [u8; COOKIE_LEN],
@@ -90,6 +97,7 @@ impl IcmpSocket {
                 Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
             },
             padding: Vec::new(),
+            // Room for a receive timestamp, a drop count, and the description of a queued error.
             control: nix::cmsg_space!(libc::timespec, u32, [u8; 64]),
             dropped: 0,
             last_read: clock::now(),
@@ -124,8 +132,9 @@ impl IcmpSocket {
                 return Ok(());
             };
             tries += 1;
-            // The next call on a socket returns and clears the pending error of an earlier probe. The error queue still
-            // attributes that error to the right probe, so just retry the send.
+            // This failure may be the pending error of an earlier probe, which says nothing about this one. The failed
+            // send has cleared the pending error, and the error queue still attributes it to the right probe, so it is
+            // enough to send again.
             let may_be_stale = errno == Errno::EINTR || self.has_queued_error();
             if tries == SEND_TRIES_MAX || !may_be_stale {
                 return Err(classify_send_error(errno));
@@ -145,7 +154,8 @@ impl IcmpSocket {
                 break;
             }
         }
-        // Linux accepts SO_RXQ_OVFL on an unprivileged ICMP socket but never delivers the count.
+        // A raw socket gets the number of dropped packets with each packet (`SO_RXQ_OVFL`). On an unprivileged ICMP
+        // socket, Linux accepts that option but never delivers the number, so it is queried here instead.
         if self.kind == SocketKind::Datagram
             && let Ok([.., dropped]) = getsockopt(&self.socket, MemInfo)
         {
@@ -215,7 +225,8 @@ impl IcmpSocket {
         has_polled && events.is_some_and(|events| events.contains(PollFlags::POLLERR))
     }
 
-    /// Reads a packet; false if there is none.
+    /// Reads one packet, and appends it to `replies` if it answers one of this socket's probes. Returns false if there
+    /// is nothing more to read.
     fn read_packet(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
         let mut buffer = [0u8; PACKET_MAX];
         let (bytes, from, control_messages) = match self.receive(&mut buffer, MsgFlags::empty()) {
@@ -380,6 +391,7 @@ pub(super) fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
     Some(v6.ip().into())
 }
 
+/// Decides whether a failed send is evidence about the next hop, about this node's link or route, or about neither.
 fn classify_send_error(errno: Errno) -> SendFault {
     match errno {
         Errno::EHOSTUNREACH | Errno::EHOSTDOWN => SendFault::NeighbourSilent,
@@ -404,7 +416,8 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
         _ => FailReason::SystemError,
     };
     if reason == FailReason::SystemError {
-        // Rate-limited, because every probe of every gateway may fail in the same way.
+        // Every probe of every gateway may fail in the same way, so the warning is rate-limited per operation and
+        // error. `now_and_then` returns `None` to suppress this line, or else the number of lines suppressed so far.
         let error = std::io::Error::from(errno);
         if let Some(suppressed) = now_and_then(operation, &error.to_string(), clock::now()) {
             tracing::warn!(operation, %error, kept_back = suppressed, "ICMP probing failed with a local system error");
@@ -413,8 +426,9 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
     reason
 }
 
-/// Builds a BPF filter for a raw socket, which otherwise receives all ICMP traffic of the host. It accepts only errors
-/// and echo replies with this identifier, so that other traffic causes no wake-ups and cannot fill the buffer.
+/// Builds a classic BPF filter: a small program that the kernel runs on each packet to decide whether the socket
+/// receives it. Without a filter, a raw socket receives all ICMP traffic of the host. This one accepts only errors, and
+/// echo replies with this identifier, so that other traffic causes no wake-ups and cannot fill the buffer.
 fn build_bpf_filter(family: Family, ident: u16) -> Vec<SockFilter> {
     const X_IS_IP_HEADER: u16 = 0xb1; // BPF_LDX | BPF_B | BPF_MSH
     const LOAD_BYTE: u16 = 0x50; // BPF_LD | BPF_B | BPF_IND
@@ -423,7 +437,8 @@ fn build_bpf_filter(family: Family, ident: u16) -> Vec<SockFilter> {
     const JUMP_GREATER_EQUAL: u16 = 0x35; // BPF_JMP | BPF_JGE | BPF_K
     const RETURN: u16 = 0x06; // BPF_RET | BPF_K
     let (request, reply) = family.echo_types();
-    // `errors_end` is the first ICMP type after the error types.
+    // `first` is an extra first step for IPv4. It loads the length of the IP header into the index register X, to which
+    // the later loads add their offsets. `errors_end` is the first ICMP type after the error types.
     let (first, errors_end) = match family {
         Family::V4 => (Some((X_IS_IP_HEADER, 0, 0, 0)), 13),
         // IPv6 packets are delivered without their IP header, so the BPF index register X stays 0.
@@ -433,7 +448,8 @@ fn build_bpf_filter(family: Family, ident: u16) -> Vec<SockFilter> {
     let steps = [
         // Load the ICMP type.
         (LOAD_BYTE, 0, 0, 0),
-        // Accept an echo reply only if it has this identifier.
+        // If the type is an echo reply, load its identifier (at byte 4), and jump to "Accept" if it is `ident` and to
+        // "Drop" if not. Any other type skips these two steps.
         (JUMP_EQUAL, 0, 2, reply.into()),
         (LOAD_HALF, 0, 0, 4),
         (JUMP_EQUAL, 2, 3, ident.into()),

@@ -33,11 +33,16 @@ pub fn read(ident: u16, bytes: &[u8]) -> Option<(i64, i64)> {
         let stamp = u32::from_be_bytes(icmp.get(at..at + 4)?.try_into().ok()?);
         Some(i64::from(stamp)).filter(|stamp| *stamp < DAY_MS)
     };
+    // The receive timestamp is at byte 12 of the ICMP message, and the transmit timestamp at byte 16.
     Some((stamp(12)?, stamp(16)?))
 }
 
-/// Returns how many milliseconds the local clock is behind the remote one; negative if it is ahead. The network delay
-/// is assumed to be symmetric. Timestamps wrap daily, so the result is at most half a day.
+/// Returns how many milliseconds the local clock is behind the remote one; negative if it is ahead.
+///
+/// `received_ms` and `answered_ms` are the remote host's times of receiving the request and sending the reply.
+/// `request_ms` and `reply_ms` are the local times of sending the request and receiving the reply. The network delay is
+/// assumed to be the same in both directions, so it cancels out in the average of the two differences. Timestamps wrap
+/// daily, so the result is at most half a day.
 pub fn behind_ms((received_ms, answered_ms): (i64, i64), request_ms: i64, reply_ms: i64) -> i64 {
     let outbound = within_half_a_day(received_ms - request_ms);
     let inbound = within_half_a_day(answered_ms - reply_ms);

@@ -57,6 +57,7 @@ impl Plugin {
             user: settings.user.clone(),
             limits: CommandLimits {
                 time: settings.timeout.min(context.interval),
+                // The two options are in KiB and MiB.
                 output_bytes: settings.output_max << 10,
                 memory_bytes: settings.memory_max << 20,
             },

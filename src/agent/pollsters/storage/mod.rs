@@ -6,6 +6,10 @@
 //! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates
 //! the results and [`storage_memory`](super::storage_memory) holds the persistent state. `probes` runs the service
 //! probes (see [`protocol`]) and the path probes (see `io_probe`).
+//!
+//! A *gateway* is an address that is pinged, a *service* is a storage server that is probed over TCP, and a *path* is a
+//! file or device that is read. The *verdict* is their combined result: storage is reachable, lost or unknown. A round
+//! of pings is *void* if a local problem, such as late timers, makes all its results unreliable.
 
 pub(crate) mod io_probe;
 pub mod judge;
@@ -53,6 +57,7 @@ pub struct StoragePollster {
     plan: Plan,
     rounds: Rounds,
     probes: Probes,
+    /// Whether this pollster is polled only once; see [`Self::one_shot`].
     is_one_shot: bool,
 }
 
@@ -119,7 +124,8 @@ impl StoragePollster {
         &self.settings.storage_server_address
     }
 
-    /// The verdict of the pings alone.
+    /// Returns the verdict of the pings alone, without services and paths: true if enough gateways are up for
+    /// `storage_quorum`, false if too many are down, or else the reason why there is no verdict.
     pub(crate) fn ping_verdict(&self, gateways: &[GatewayVerdict]) -> Result<bool, FailReason> {
         let quorum = self.settings.storage_quorum.among(gateways.len());
         judge::storage(gateways, quorum).ok_or_else(|| judge::why_no_verdict(gateways))

@@ -90,6 +90,8 @@ impl MtuPollster {
         mut suspects: Vec<&'t Target<'a>>,
     ) -> Vec<(&'t Target<'a>, bool)> {
         let mtu = suspects.first().map(|target| target.mtu);
+        // A target stays a suspect while it misses the full-size pings but answers small ones. Only a target that does
+        // so in every attempt fails the check.
         let mut results = Vec::new();
         for _ in 0..ATTEMPTS {
             let mut unanswered = Vec::new();
@@ -166,7 +168,8 @@ impl Pollster for MtuPollster {
         let mut results: Vec<_> = groups
             .flat_map(|group| self.check_full_size(group.iter().collect()))
             .collect();
-        // A gateway with several addresses fails if any of them does.
+        // A gateway with several addresses fails if any of them does: false sorts before true, and the deduplication
+        // keeps each gateway's first result.
         results.sort_by_key(|(target, passes)| (target.gateway, *passes));
         results.dedup_by_key(|(target, _)| target.gateway);
         results

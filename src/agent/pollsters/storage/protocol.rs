@@ -8,10 +8,14 @@
 /// Maximum bytes read from a server. An iSCSI login response has at most 8 KiB of text; a longer reply is invalid.
 pub const REPLY_BYTES_MAX: usize = 16 * 1024;
 
+/// The RPC program number of NFS.
 const NFS_PROGRAM: u32 = 100_003;
+/// Over TCP, each RPC fragment starts with a 4-byte record mark. This bit of the mark says that the fragment is the
+/// message's last, and the other bits hold the fragment's length.
 const RPC_LAST_FRAGMENT: u32 = 1 << 31;
 
 const ISCSI_HEADER_BYTES: usize = 48;
+/// The text of the login request. It asks for a discovery session, which gives no access to any disk.
 const ISCSI_LOGIN_KEYS: &[u8] = b"InitiatorName=iqn.2010-10.org.openstack:ceilometer-ha\0\
     SessionType=Discovery\0HeaderDigest=None\0DataDigest=None\0";
 /// Login flags that request a transition from the operational negotiation stage to the full feature phase.
@@ -55,7 +59,9 @@ impl Protocol {
         match self {
             Protocol::Ceph => Vec::new(),
             Protocol::Nfs => {
-                // A call of RPC version 2 to procedure 0 of NFSv4, with empty credentials and verifier.
+                // The ten words are: the request ID, 0 for "call", RPC version 2, the program, NFS version 4, procedure
+                // 0 (NULL, which does nothing), and two zeros each for empty credentials and an empty verifier. The
+                // record mark before them gives their length, 40 bytes.
                 let call = [token, 0, 2, NFS_PROGRAM, 4, 0, 0, 0, 0, 0];
                 let words = [RPC_LAST_FRAGMENT | 40].into_iter().chain(call);
                 words.flat_map(u32::to_be_bytes).collect()
@@ -115,6 +121,8 @@ fn parse_rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     let length = (u32_at(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;
     let valid = valid_if_complete(bytes, length, None)?;
     let field = |offset| u32_at(bytes.get(..length)?, offset);
+    // The fields by byte offset: 4 the request ID, 8 the message type, 12 whether the call was accepted, 20 the length
+    // of the verifier's body, which starts at 24.
     if field(4) != Some(token) || field(8) != Some(REPLY) {
         return Some(Reply::Invalid);
     }
@@ -131,7 +139,8 @@ fn parse_rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     Some(if is_valid { valid } else { Reply::Invalid })
 }
 
-/// Builds an iSCSI PDU from the first eight words of its header and its data segment.
+/// Builds an iSCSI message (a PDU, protocol data unit) from the first eight words of its header and its data. The rest
+/// of the header is zero, and the data is padded to a multiple of four bytes.
 fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
     let mut pdu: Vec<u8> = fields.into_iter().flat_map(u32::to_be_bytes).collect();
     pdu.resize(ISCSI_HEADER_BYTES, 0);
@@ -141,11 +150,14 @@ fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
 }
 
 fn build_iscsi_login(token: u32) -> Vec<u8> {
+    // 0x43 is the opcode of a login request (0x03) with the bit for immediate delivery (0x40).
     let opcode = u32::from_be_bytes([0x43, ISCSI_LOGIN_FLAGS, 0, 0]);
     let length = u32::try_from(ISCSI_LOGIN_KEYS.len()).unwrap_or_default();
     // All nodes use the same initiator name. A random session ID (ISID) prevents one node's login from replacing
     // another node's session.
     let isid = [0x8000_0000 | (token >> 16), token << 16];
+    // The last four words are the task tag, the connection ID, the command sequence number and the expected status
+    // sequence number.
     let fields = [opcode, length, isid[0], isid[1], token, 0, 1, 0];
     iscsi_pdu(fields, ISCSI_LOGIN_KEYS)
 }
@@ -158,6 +170,9 @@ fn parse_iscsi_login_response(token: u32, bytes: &[u8]) -> Option<Reply> {
     // The transit bit, with the full feature phase as the next stage.
     const TO_FULL_FEATURE_PHASE: u8 = 0x83;
 
+    // The header's fields by byte offset: 0 the opcode (low six bits), 1 the flags, 5 to 7 the data length, 16 the task
+    // tag, 24 the status sequence number, 28 the next expected command sequence number, and 36 the status class, in
+    // which 0 means success.
     let [opcode, flags, ..] = u32_at(bytes, 0)?.to_be_bytes();
     if opcode & 0x3f != LOGIN_RESPONSE || u32_at(bytes, 16)? != token {
         return Some(Reply::Invalid);

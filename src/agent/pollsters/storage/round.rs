@@ -3,6 +3,11 @@
 //! Pure: no I/O and no clock.
 //!
 //! The network is a trait ([`Network`]), so that tests can simulate it.
+//!
+//! An *attempt* is the pinging of one address over one route. If `storage_interface` is set, attempts are *pinned* to
+//! that interface. An *unpinned* attempt is an extra one over the route that the kernel chooses. A gateway's *best
+//! route* is the most direct one over which it has ever answered, and a round is *void* if a local problem makes all
+//! its results unreliable.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -104,6 +109,7 @@ impl Rounds {
                     attempts.push(Attempt::new(target, address, path));
                 };
                 let path = network.path(address, interface);
+                // The first argument is `is_unpinned`.
                 add(false, path);
                 if let Some(unpinned_path) = self.unpinned_path(address, path, network) {
                     add(true, Ok(unpinned_path));
@@ -148,21 +154,24 @@ impl Rounds {
             return None;
         }
         let path = network.path(address, Some(&interface)).ok()?;
+        // A placeholder for an unknown subnet: 0.0.0.0/32 contains no real address.
         let no_subnet = SourceNetwork::of(Ipv4Addr::UNSPECIFIED.into(), 32);
         let (directness, subnet) = match (path.route, path.state) {
             (Some(route), _) => (route.directness, network.subnet_of(route.from)),
             // The configured interface may have been renamed, and its subnet is unknown.
             (None, PathState::NoInterface) if configured.is_some() => return None,
-            // The interface was renamed or removed. With this value, a reply over a default route is inconclusive.
+            // The interface was renamed or removed. Assume that the best route was a default route from an unknown
+            // subnet. A reply over a default route then compares as `Changed`, which is inconclusive.
             (None, PathState::NoInterface) => (Directness::DefaultRoute, no_subnet),
-            // The interface is down. With this value, a reply over a default route counts as arriving through another
-            // network.
+            // The interface is down. Assume that the best route was a specific route. A reply over a default route then
+            // compares as `Around`: it came through another network, and the gateway counts as lost.
             (None, _) => (Directness::OwnRoute, no_subnet),
         };
         Some(BestRoute { directness, subnet })
     }
 
-    /// Evaluates a gateway by its representative address.
+    /// Evaluates the gateway with this index in the configuration. Its name may have several addresses. Each is
+    /// evaluated separately, and [`judge::speaker`] picks the one whose result stands for the gateway.
     fn judge_gateway(
         &self,
         index: usize,

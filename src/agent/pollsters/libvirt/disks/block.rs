@@ -82,6 +82,7 @@ impl BlockDevices {
                 if let Some(uuid) = read_attribute(&device.join("dm/uuid")) {
                     add(format!("dm-uuid-{uuid}"));
                 }
+                // For a SCSI disk whose world-wide ID is `naa.HEX`, udev creates the links `scsi-3HEX` and `wwn-0xHEX`.
                 if let Some(naa) = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa.")) {
                     add(format!("scsi-3{naa}"));
                     add(format!("wwn-0x{naa}"));
@@ -129,6 +130,7 @@ impl BlockDevices {
             names.find(|name| name.starts_with(prefix))
         };
         let class = |class: &str, entry: &str| self.sys.join("class").join(class).join(entry);
+        // An iSCSI disk is below a directory `sessionN`.
         if let Some(session) = ancestor("session") {
             return read_attribute(&class("iscsi_session", session).join("targetname"))
                 .map(Backing::Iscsi);
@@ -137,6 +139,7 @@ impl BlockDevices {
             return read_attribute(&self.sys.join(format!("bus/rbd/devices/{id}/pool")))
                 .map(Backing::Rbd);
         }
+        // A Fibre Channel disk is below a remote port, `rport-…`.
         if ancestor("rport-").is_some() {
             return Some(Backing::Unknown("fc".to_owned()));
         }
@@ -151,6 +154,8 @@ impl BlockDevices {
                 .collect();
             !transports.is_empty() && transports.iter().all(|transport| transport == "pcie")
         } else {
+            // Any other disk is local, unless it is a virtual device (such as a loop device) or is attached through SRP
+            // (SCSI over RDMA).
             let is_srp = ancestor("host").is_some_and(|host| class("srp_host", host).exists());
             ancestor("virtual").is_none() && !is_srp
         };

@@ -1,4 +1,7 @@
 //! Reads the configuration files of Nova and Ceph, and locates the excerpts that the agent's unit makes of them.
+//!
+//! The agent's user is often not allowed to read those files. Its systemd unit therefore copies the options that the
+//! agent needs into its runtime directory. Such a copy is an *excerpt*.
 
 use std::io;
 use std::path::{Path, PathBuf};

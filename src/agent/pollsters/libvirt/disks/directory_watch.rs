@@ -76,6 +76,7 @@ impl DirectoryWatch {
         for path in paths {
             directories
                 .entry(path.clone())
+                // 0 levels up means the directory itself.
                 .or_insert_with(|| Directory::default().with_stores(resolver.directory(path, 0)));
         }
         drop(directories);
@@ -160,6 +161,7 @@ impl Directory {
     /// Checks the mount table and whether the shared mount responds, and returns the directory's new state. This may
     /// block for [`TIMEOUT`].
     fn check_mount(&self, path: &Path, resolver: &Resolver) -> Self {
+        // Look up the storage of the directory itself (0 levels above `path`).
         let mut next = self.with_stores(resolver.directory(path, 0));
         let is_mounted_share = next.share.is_some() && next.fault.is_none();
         if is_mounted_share

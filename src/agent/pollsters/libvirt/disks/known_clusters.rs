@@ -3,6 +3,9 @@
 //! A domain's XML names only monitors, and keeps those that the cluster had when the guest started. The fsid is
 //! therefore noted while a configuration file still lists them, and remembered for as long as the guest is on this host.
 //! An address alone is never remembered, since another cluster may get it later.
+//!
+//! An fsid is the unique ID of a Ceph cluster. A *list* is one entry of an instance's `rbd_monitors`: the
+//! comma-separated monitor addresses of a disk.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -2,6 +2,10 @@
 //!
 //! Storage may be hung, so only the mount table, sysfs and paths on local disks are read. Whatever cannot be resolved
 //! is `unknown`, never `local`.
+//!
+//! Examples are `rbd:vms` for a Ceph pool and `local:sda` for a local disk. Such a string names the disk's *backing
+//! storage*. Nova and libvirt may run in containers, and then name paths that differ from the host's. The option
+//! `container_mounts` translates between the two.
 
 mod block;
 mod ceph_cluster;
@@ -161,16 +165,19 @@ fn disk_servers(disk: &DiskSource) -> Vec<String> {
 /// The storage details of one instance's disks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct DiskReport {
+    /// The backing storage of the writable disks, such as `rbd:vms`.
     pub(super) disks: Vec<String>,
+    /// One comma-separated list of monitor addresses for each distinct set of Ceph monitors that the disks name.
     pub(super) rbd_monitors: Vec<String>,
-    /// The fsid for each entry of `rbd_monitors`, from [`KnownClusters`].
+    /// The fsid (the unique ID of a Ceph cluster) for each entry of `rbd_monitors`, from [`KnownClusters`].
     pub(super) rbd_fsids: Vec<String>,
     /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
     pub(super) nova_storage: Vec<String>,
     /// Locations of the disks that Nova itself created, other than files. They show where Nova stores disks on this
     /// host.
     pub(super) host_storage: Vec<String>,
-    /// The instances directories that hold the files among those disks, as Nova names them.
+    /// For the disks that Nova created as files, the instances directories that hold them, such as
+    /// `/var/lib/nova/instances`. The paths are those that Nova sees.
     pub(super) directories: BTreeSet<PathBuf>,
 }
 
@@ -182,12 +189,14 @@ impl DiskReport {
     }
 }
 
-/// The distinct entries, sorted and limited to [`LIST_BYTES_MAX`].
+/// Sorts the entries and removes duplicates. Entries beyond [`LIST_BYTES_MAX`] are replaced by a single
+/// `unknown:truncated`.
 fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
     let distinct: BTreeSet<String> = entries.collect();
     let mut kept = BTreeSet::new();
     let mut bytes = 0;
     for text in distinct {
+        // Each entry counts as its text plus two bytes of overhead.
         bytes += text.len() + 2;
         if bytes > LIST_BYTES_MAX {
             kept.insert("unknown:truncated".to_owned());
@@ -228,6 +237,7 @@ impl Resolver {
     /// Resolves the backing storage of an instance's disks.
     pub(super) fn report(&self, domain: &Domain) -> DiskReport {
         let stores_of = |disk| self.nova_storage(disk, &domain.uuid);
+        // Nova puts the instance's UUID into the path or name of each disk that it creates.
         let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
         let mut directories = BTreeSet::new();
         let mut non_file_disks = Vec::new();
@@ -285,9 +295,12 @@ impl Resolver {
         self.resolve_symlinks(&ContainerMount::host_path(&self.container, path), LINKS_MAX)
     }
 
-    /// Resolves the symlinks in `path`, following only links that are on local disks. Returns `None` if the path
-    /// appears to be local but does not exist. libvirt may run in a container, where the same path refers to a
-    /// different file.
+    /// Resolves the symlinks in `path` one component at a time, following at most `links_left` links. Only components
+    /// on local disks are inspected, because an access to remote storage may hang.
+    ///
+    /// Returns `None` if the path appears to be local but cannot be confirmed, for example because it does not exist.
+    /// libvirt may run in a container, where the same path refers to a different file, so calling it local could be
+    /// wrong.
     fn resolve_symlinks(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
         let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
         let mut walked = PathBuf::new();
@@ -336,11 +349,14 @@ impl Resolver {
                 }
                 return self.resolve_symlinks(&walked.join(target), left);
             }
+            // The whole path exists on a local disk. That proves nothing below `NOVA_MOUNTS`, where a volume may just
+            // not be mounted at the moment.
             if walked == path && !walked.starts_with(NOVA_MOUNTS) {
                 return Some(walked);
             }
         }
-        // The walk has not confirmed the path. The mount table alone is trusted only for remote storage.
+        // The loop stopped without confirming that the file exists. If the mount table places the path on storage that
+        // is not local, accept it anyway, because such a path is never inspected. Otherwise its location is unknown.
         if is_local(path) {
             None
         } else {
@@ -384,7 +400,7 @@ impl Resolver {
                 None => Backing::unknown(&mount.kind),
             },
             "ext2" | "ext3" | "ext4" | "xfs" => self.devices.by_number(&mount.device),
-            // Btrfs mounts have anonymous device numbers.
+            // The device number of a Btrfs mount belongs to no real block device, so use the device's path instead.
             "btrfs" => self.devices.by_path(&mount.source),
             "tmpfs" => vec![Backing::Local("tmpfs".to_owned())],
             other => Backing::unknown(other),

@@ -6,8 +6,8 @@ use ha_model::{Value, metadata};
 
 use super::{Backing, Resolver};
 
-/// Maximum number of reported mounts, so that the reading fits into a small datagram. Those with the oldest protocol
-/// are kept, since only they can cause a finding.
+/// Maximum number of reported mounts, so that the reading fits into a small datagram. The mounts are sorted by NFS
+/// version, and those with the oldest version are kept, since only they can cause a finding about locks.
 const MOUNTS_MAX: usize = 4;
 
 /// The options of one NFS mount.

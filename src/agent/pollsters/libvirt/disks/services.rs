@@ -105,6 +105,7 @@ fn merge_services(
     disks: &Disks,
 ) -> Services {
     let configured_monitors = || cinder_clusters.iter().flatten().chain(nova_monitors);
+    // Returns the first configured name for the same monitor, which may have the monitor's other standard port.
     let preferred_name = |name: &String| {
         let on_other_port = match (server(name), other_port(name)) {
             (Some(host), Some(port)) => Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix())),
@@ -127,7 +128,8 @@ fn merge_services(
             used.insert(name);
             continue;
         }
-        // Nova gives guests a monitor's v1 port, which need not be the standard one.
+        // A guest's XML has the port of Ceph's older protocol (v1), which need not be the standard one. If no
+        // configured name matches, fall back to a configured monitor on the same host.
         let on_same_host =
             || configured_monitors().find(|monitor| server(monitor) == server(&name));
         match preferred_name(&name).or_else(on_same_host) {

@@ -3,6 +3,9 @@
 //! The thread of a timed-out read stays blocked. Until that read returns, new requests for the same path time out
 //! immediately. If the path has moved to another mount, the blocked read is abandoned instead, because a read on a
 //! replaced mount may hang forever.
+//!
+//! This is a separate process because a read from hung storage may be impossible to interrupt. A *direct* read
+//! (`O_DIRECT`) bypasses the page cache, so its success shows that the storage itself responds.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -154,8 +157,9 @@ impl PathState {
 
     /// Whether an error is a failure of the storage, rather than a local problem such as a missing file.
     fn is_storage_failure(&self, access: Access, error: &io::Error) -> bool {
-        // An evicted CephFS client is denied access. An agent that lacks the permission is denied too, so a denial
-        // counts as an eviction only after an earlier access has succeeded.
+        // When CephFS evicts a client (ends its session and blocks it), the client's accesses fail with "permission
+        // denied". An agent that simply lacks the permission gets the same error, so a denial counts as an eviction
+        // only after an earlier access has succeeded.
         let is_evicted =
             error.kind() == io::ErrorKind::PermissionDenied && self.last_success.is_some();
         is_io_error(error) || is_stale(error) || (access == Access::Stat && is_evicted)
@@ -175,8 +179,10 @@ impl PathState {
     }
 }
 
-/// Reads a file on this mount. The error is a stale handle only if the whole mount is unusable, as after the removal of
-/// its export. A file alone is stale for a moment when someone replaces it, and unreadable after a `chmod`.
+/// Reads the first block of a file on this mount, and reclassifies two ambiguous errors: "stale file handle" and
+/// "permission denied". Either can mean that the server has removed the export, which is a storage failure. Either can
+/// also concern just this file, which is stale for a moment when someone replaces it, and unreadable after a `chmod`.
+/// The mount itself is therefore checked, and the returned error is a stale handle only if the whole mount is unusable.
 fn read_on_mount(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
     let error = match read_first_block(path) {
         Err(error) if is_stale(&error) || error.kind() == io::ErrorKind::PermissionDenied => error,
@@ -198,6 +204,7 @@ fn has_lost_its_export(mount: &Mount) -> bool {
         // guests, except in two cases: it may concern only the agent's own Kerberos ticket, or the agent may lack
         // permission to search a local directory above the mount point.
         Err(Errno::EACCES) => {
+            // With `sec=sys`, the mount does not use Kerberos, which rules out the first case.
             let authorizes_by_host = mount.is_nfs() && mount.option("sec") == Some("sys");
             let is_parent_searchable = mount
                 .point

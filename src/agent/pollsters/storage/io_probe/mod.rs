@@ -108,6 +108,8 @@ fn forward_responses(output: ChildStdout, waiting: &PendingRequests) {
 
 impl Helper {
     fn start() -> io::Result<Self> {
+        // Keep the helper from inheriting any descriptor after stdin, stdout and stderr. The empty list means no
+        // exceptions.
         close_fds::set_fds_cloexec_threadsafe(3, &[]);
         // This link works even after an upgrade has replaced the program's file.
         let mut command = Command::new("/proc/self/exe");

@@ -42,7 +42,9 @@ pub(super) fn is_readable(socket: &Socket, deadline: Instant) -> io::Result<bool
     Ok(first_ready(std::slice::from_ref(socket), PollFlags::POLLIN, deadline)?.is_some())
 }
 
-/// Waits for an event. The sockets are checked after the deadline too, so a paused agent misses no reply.
+/// Waits until one of the sockets is ready for `event` or has an error, and returns its index; `None` at the deadline.
+/// The sockets are checked once even if the deadline has already passed, so an agent that was paused does not miss a
+/// reply that arrived meanwhile.
 fn first_ready(
     sockets: &[Socket],
     event: PollFlags,

@@ -5,6 +5,10 @@
 //!
 //! Every round therefore schedules a probe to start shortly after the first ping, and cancels the probe if the pings
 //! succeed. If the pings time out, the probe's result is already available.
+//!
+//! A *service probe* connects to a storage server, such as a Ceph monitor. A *path probe* reads a file or block device
+//! from `storage_paths`. A target is *lost* if it has answered before and its latest probe failed. A probe is *stalled*
+//! while its connection request has gone unanswered for unusually long, but has not yet timed out.
 
 mod connect;
 mod path;
@@ -49,6 +53,7 @@ pub(crate) struct Probes {
     /// The time at which the pings started failing. A probe that has reached its target since then overrides the failed
     /// pings.
     pings_lost_at: Option<Instant>,
+    /// Whether no round has finished yet. The first round waits for its probes, because there are no earlier results.
     is_first_round: bool,
 }
 
@@ -118,6 +123,8 @@ impl Probes {
         match pings {
             Ok(true) => self.pings_lost_at = None,
             Ok(false) if self.pings_lost_at.is_none() => {
+                // Date the loss no later than the start of this round's probes, so that a reply to one of them counts
+                // as having arrived since the pings started failing.
                 self.pings_lost_at = Some(now.min(started + PING_HEAD_START));
             }
             _ => {}
@@ -162,6 +169,7 @@ impl Probes {
         for worker in self.workers() {
             worker.schedule(Some(started));
         }
+        // The timeout applies separately to connecting and to the reply, so one probe can take more than one timeout.
         let deadline = started + self.settings.storage_probe_timeout * 3;
         for worker in self.workers() {
             worker.wait(deadline, |progress| progress.last.is_none());
@@ -170,6 +178,7 @@ impl Probes {
         self.build_reports(pings_are_up)
     }
 
+    /// Returns the workers of all services and paths, except those whose thread failed to start.
     fn workers(&self) -> impl Iterator<Item = &Worker> {
         let entries = self.entries.iter();
         entries.flat_map(|entry| entry.workers.values().flatten())
@@ -294,6 +303,7 @@ impl Probes {
             error: outcome.error,
             is_pending,
             is_local: outcome.is_local,
+            // `None` compares as less than any time, so while the pings succeed, any contact counts.
             is_reached: progress.contact.is_some() && progress.contact >= self.pings_lost_at,
             is_unused: self.unused.contains(name),
             storage: Vec::new(),
@@ -304,7 +314,8 @@ impl Probes {
     /// addresses.
     fn merge_reports(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
         let mut addresses = addresses.to_vec();
-        // Of equal results the first is chosen, so prefer an address that was reached, and then a remote one.
+        // `judge::speaker` picks the address whose result represents the service, and takes the first of equally good
+        // ones. Sort the addresses so that it prefers one that was reached over the network, and then a remote one.
         addresses.sort_by_key(|report| (!report.is_reached, report.is_local));
         let results: Vec<GatewayVerdict> = addresses.iter().map(|report| report.result).collect();
         let representative = judge::speaker(&results);
@@ -329,7 +340,9 @@ impl Probes {
         report
     }
 
-    /// The entries of `lost_storage` for a service or path.
+    /// Returns what to list in the verdict's `lost_storage` metadata if this service or path is lost. The entries
+    /// identify the affected instance disks: for example, `nfs:10.0.0.5:` stands for every export of that server.
+    /// [`ANY_STORAGE`] is used if the affected storage is unknown.
     fn lost_storage_entries(&self, name: &str) -> Vec<String> {
         match (ProbeKind::of(name), host_of(name)) {
             (ProbeKind::Nfs, Some(host)) => {

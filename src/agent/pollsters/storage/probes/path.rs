@@ -57,6 +57,7 @@ impl PathProbe {
             ReadResult::IoError(error) => failed(GatewayStatus::Unreachable, error),
             ReadResult::Inconclusive(error) => Outcome::unknown(FailReason::SystemError, error),
         };
+        // Only a successful read from remote storage shows that the network works.
         attempt.reached(outcome.error.is_none() && !outcome.is_local);
         outcome
     }

@@ -1,6 +1,10 @@
 //! Probes one address of a storage service over a new TCP connection.
 //!
 //! The route is checked as it is for pings, so a reply that arrives through another network does not hide an outage.
+//!
+//! For each address, the agent saves the *best route*: the most direct one over which the service has ever answered.
+//! Suppose that the storage link fails, and the kernel falls back to the default route on the management network. The
+//! server may still answer over that *detour*, but the probe reports it as lost.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -96,8 +100,8 @@ impl ServiceProbe {
         let ip = self.address.ip();
         let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
         let (interface, route) = if is_local {
-            // Record a local address with the least direct route type, because a virtual IP may later move to another
-            // host.
+            // The service is on this node, so there is no route to check. Save it with the least direct route type: if
+            // it is a virtual IP that later moves to another host, the real route will then not look like a detour.
             (None, local_route(ip))
         } else {
             self.choose_route()
@@ -116,6 +120,8 @@ impl ServiceProbe {
             // A refusal comes from the server, so the network works.
             Err(error) => error.kind() == ErrorKind::ConnectionRefused,
         };
+        // Reaching the server can override failed pings, so it counts only if it shows that the usual network works. A
+        // server on this node or behind a detour does not show that.
         attempt.reached(is_reached && !is_local && !is_detour);
         let exchanged = match socket {
             Ok(Ok(socket)) => self.exchange(&socket, started),
@@ -180,6 +186,8 @@ impl ServiceProbe {
         requests
             .pending
             .push(self.start_connecting(interface, self.address.port())?);
+        // If the service has a second possible port, give the first port `NEXT_PORT_AFTER` to accept the connection.
+        // After that, try both at once and use whichever connects first.
         let mut started = clock::now();
         if let Some(port) = self.other_port {
             if let Some(socket) = requests.wait(started + NEXT_PORT_AFTER)? {
@@ -188,7 +196,8 @@ impl ServiceProbe {
             requests
                 .pending
                 .push(self.start_connecting(interface, port)?);
-            // If the agent was paused, the second request still gets its time.
+            // The deadlines below count from `started`. If the agent was paused during the wait above, move `started`
+            // forward, so that the second request does not time out immediately.
             started = started.max(clock::now() - NEXT_PORT_AFTER);
         }
         let mut connected = requests.wait(started + STALLED_AFTER)?;
@@ -231,7 +240,8 @@ impl ServiceProbe {
         let Some(protocol) = self.protocol else {
             return Ok(clock::now() - started);
         };
-        // iSCSI reserves the task tag with all bits set.
+        // The token identifies the request in the reply. It has only 31 random bits, because iSCSI uses it as the task
+        // tag and reserves the tag with all 32 bits set.
         let token = u32::try_from(random() >> 33).unwrap_or_default();
         socket.write_all(&protocol.request(token))?;
         let deadline = clock::now() + self.timeout;

@@ -1,6 +1,9 @@
 //! Combines the results of service and path probes with the ping verdict.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! A *backend* is a group of probes that stand for the same storage, such as the Ceph monitors. It is lost if too few
+//! of them respond for `storage_quorum`. A service is *unused* if nothing on this node depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -101,7 +104,8 @@ impl ProbeReport {
         Some(self.storage.join(","))
     }
 
-    /// Whether the result concerns this node. An unused service that has never responded may be in another zone.
+    /// Whether the result should be reported and count towards the verdict. A service that this node does not use and
+    /// that has never responded is ignored, because it may be in another zone that the node is not meant to reach.
     pub(crate) fn is_relevant(&self) -> bool {
         !self.is_unused || self.result.has_answered
     }
@@ -181,8 +185,8 @@ pub(crate) fn combine(
 /// Returns whether too few servers of a storage backend respond for its quorum. A server on this node, such as a Ceph
 /// monitor on a converged host, counts towards the quorum but cannot satisfy it alone.
 ///
-/// Unused servers neither cause nor hide the loss of those in use. If all are unused, they may belong to several
-/// clusters, so one is enough.
+/// If some servers are in use, only those count, so that an unused server can neither cause nor hide a loss. If all are
+/// unused, they may belong to several clusters, for which a common quorum makes no sense. One reply is then enough.
 fn is_backend_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
     let used: Vec<&ProbeReport> = members
         .iter()
