@@ -1,4 +1,7 @@
 //! Estimates whether the other hosts have room for a failed host's instances, by CPUs and memory alone.
+//!
+//! The free resources come from Placement, which calls each host a *resource provider*. A *reserved* host is a disabled
+//! spare that the decider may enable for the instances of a failed host that it matches.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +70,7 @@ impl<'a> Spare<'a> {
         let free = targets.iter().copied().collect();
         // A reserved host counts only for the failed hosts that it matches, so `free_without` adds it.
         targets.retain(|(name, _)| services.get(*name).is_some_and(Service::is_target));
+        // "Emptiest" means having room for the most instances of average size.
         let typical = average_size(cloud);
         targets.sort_by_key(|(_, free)| Reverse(free.room_for(typical)));
         targets.truncate(TARGETS_MAX);
@@ -87,7 +91,8 @@ impl<'a> Spare<'a> {
         (Some(spare), caveat(message))
     }
 
-    /// Describes a host for the estimate of its cluster's headroom. Call it before `place`.
+    /// Describes a host for the estimate of how many failures its cluster can absorb. Call this before `place`, which
+    /// adds findings to the instances that do not fit and could so change which ones count as evacuable.
     pub(super) fn member(&self, host: &str, residents: &[Resident<'_>]) -> Member {
         let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
         let evacuable = residents
@@ -151,6 +156,7 @@ impl<'a> Spare<'a> {
             if worst(&resident.findings) == Protection::Unprotected {
                 continue;
             }
+            // Put the instance on the first host with enough room. `take` subtracts its size there.
             if free.iter_mut().any(|free| free.take(size)) {
                 continue;
             }

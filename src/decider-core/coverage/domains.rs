@@ -1,4 +1,7 @@
 //! Predicts what becomes of the instances if all hosts of a failure domain lose power together with their BMCs.
+//!
+//! A failure domain is a group of hosts that can fail together, such as a rack. In this module, `lost` is the set of
+//! its hosts, and an *obstacle* is the reason why an instance would wait for a person.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -41,6 +44,8 @@ impl Domains<'_> {
         outcomes.filter(|outcome| outcome.hosts > 0).collect()
     }
 
+    /// Simulates the failover of one domain, host by host. Earlier hosts use up the hourly limit of power-offs and the
+    /// free capacity, so that later ones may have to wait.
     fn outcome(
         &self,
         domain: &str,
@@ -75,10 +80,12 @@ impl Domains<'_> {
                 let instance_obstacle = HostFailure::PowerLoss.obstacle(instance.findings.iter());
                 let mut obstacle = host_obstacle.into_iter().chain(instance_obstacle).min();
                 if obstacle.is_none() {
-                    // The host is fenced for this instance, which then takes room if the capacity is known.
+                    // The instance can be evacuated, so its host is fenced. That counts against the hourly limit only
+                    // if the host may still be working.
                     if case.may_be_working() {
                         powered_off.insert(row.host.clone());
                     }
+                    // If the free capacity is known, the instance takes room on the first host that has enough.
                     if let Some(size) = sizes.get(instance.id.as_str())
                         && let Some(free) = &mut free
                         && !free.iter_mut().any(|free| free.take(*size))

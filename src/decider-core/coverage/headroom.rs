@@ -22,7 +22,8 @@ pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<Member>>) -> BTreeMap<St
     clusters.into_iter().map(estimate).collect()
 }
 
-/// Fails the largest hosts first, and counts them while the others have room for all their instances.
+/// Returns how many hosts can fail at once while the remaining hosts have room for all their instances. It tries one
+/// failure, then two and so on, and always lets the hosts with the most memory fail.
 fn count_absorbable_failures(mut members: Vec<Member>) -> usize {
     members.sort_by_cached_key(|member| {
         let sizes = member.load.iter().map(|size| size.memory_mb);
@@ -32,7 +33,8 @@ fn count_absorbable_failures(mut members: Vec<Member>) -> usize {
     });
     let absorbs = |count: &usize| {
         let largest: Vec<&Member> = members.iter().take(*count).collect();
-        // An empty host may be the largest, but then the failure of a loaded one must fit too.
+        // The largest hosts may be empty, and their failure would then move nothing. So also try the failure of the
+        // largest hosts that have instances.
         let loaded = members.iter().filter(|member| !member.load.is_empty());
         let largest_loaded: Vec<&Member> = loaded.take(*count).collect();
         others_have_room(&members, &largest) && others_have_room(&members, &largest_loaded)

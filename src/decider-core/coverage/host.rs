@@ -1,6 +1,9 @@
 //! Finds the conditions that would prevent a dead host from being fenced.
 //!
-//! The gates decide whether fencing would be blocked. This module only maps their result to a coverage reason.
+//! A *gate* is a safety check that must be open before the decider fences a host. This module runs the real gates on
+//! the host's simulated death, and translates the cause of each closed gate into a finding for the report. A *level* is
+//! one way to fence the host, such as its BMC, its PDU outlets or Ceph's blocklist. A level is *verified* once it is
+//! known to belong to this host.
 
 use super::failures::WithoutBmc;
 use super::reasons::{Finding, Reason};
@@ -89,6 +92,8 @@ fn no_incident_finding(case: &Case) -> Option<Finding> {
 fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
     let sole_storage = case.devices.sole_storage().map(|level| &level.id);
     let mut levels = case.devices.levels.iter().chain(sole_storage);
+    // Whether every level that could fence the host has failed its last check. The host's identity is then unverified
+    // because of the devices, which is reported as such.
     let has_only_problems = levels.all(|level| case.record.device_problems.contains_key(level));
     let detail = gate.detail.as_str();
     Some(match gate.cause? {
@@ -105,7 +110,8 @@ fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
         Cause::MassFailure => Reason::MassFailure.because(format!("with this one, {detail}")),
         Cause::Flapping => Reason::Flapping.because(detail),
         Cause::ForcedDown => Reason::DisabledInNova.because(detail),
-        // The gate reports only its first cause, and the lack of a target matters more than the other ones.
+        // The gate `Benefit` checks that a fence would help the guests, and reports only its first objection. If there
+        // is no host to evacuate to, report that instead, since it matters more.
         _ if gate.gate == Gate::Benefit && case.nova.targets + case.nova.reserves == 0 => {
             Reason::NoTargetHost.because("no other compute host is up and enabled in its cell")
         }
@@ -193,8 +199,8 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
     has_only_bmc.then(|| Reason::BmcOnly.because(message))
 }
 
-/// Returns a finding if the host is less well protected against storage loss than against dying. `host` holds the
-/// host's real state, not the simulated failure.
+/// Returns a finding if the host is less well protected against a loss of storage than against dying. `host` is its
+/// real state, whereas `case` is its simulated death. `closed` are the gates that are closed for that death.
 fn storage_failure_finding(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
     let has_benefit =
         |closed: &[GateReport]| closed.iter().all(|report| report.gate != Gate::Benefit);

@@ -1,6 +1,10 @@
 //! Finds the conditions that would prevent the evacuation of an instance from a fenced host.
 //!
-//! Each instance gets a separate [`HostInstances`] that holds only that instance's records.
+//! It applies the rules of a real failover, which are methods of [`HostInstances`]. That type normally holds all
+//! instances of a host. Here each instance gets one of its own, with only that instance's records.
+//!
+//! An *instance* (or `Server`) is Nova's record, and a *guest* is what an agent reports from libvirt. A *target* is a
+//! host to which the instance could be evacuated.
 
 use std::collections::{BTreeMap, HashMap};
 use std::slice;
@@ -56,12 +60,14 @@ impl<'a> Reports<'a> {
         workloads: &[&'w Workload],
     ) -> (Vec<Resident<'w>>, FenceImpact) {
         let reported_guests = self.by_host.get(host).into_iter().flatten();
-        // The loop removes Nova's instances, which leaves the guests that only the agent has on this host.
+        // This starts with every guest that the agent reports. The first loop removes those that Nova also has on this
+        // host, which leaves the strays: guests that Nova does not record here.
         let mut strays: HashMap<&str, &Guest> = reported_guests
             .map(|guest| (guest.instance.as_str(), *guest))
             .collect();
         let mut residents = Vec::new();
         let mut impact = FenceImpact::default();
+        // The fields that are the same for all instances. The loops below add the records of one instance at a time.
         let empty = HostInstances {
             host,
             nova_host: "",
@@ -143,7 +149,9 @@ impl<'a> Reports<'a> {
         findings
     }
 
-    /// Returns a finding if the instance would depend on its host's Ceph level, which does not release it.
+    /// Returns a finding if the instance could not be evacuated after a fence by Ceph's blocklist, for example because
+    /// it has a disk on other storage. This matters only if the blocklist is the one way to fence the host once its BMC
+    /// has lost power.
     fn outside_ceph(&self, server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
         let Input { facts, state, .. } = self.input;
         let host = facts.hosts.get(host_instances.host)?;
@@ -219,8 +227,8 @@ fn storage_of_targets(
     Some(Reason::TargetsUnverified.because(message))
 }
 
-/// Reports a stopped domain of the instance on a target, as after a duplicate. Nova never removes it, and fails to
-/// rebuild the instance there.
+/// Returns a finding if a target still has a stopped libvirt domain of the instance, as is left after the guest has run
+/// twice. Nova never removes such a domain, and fails to rebuild the instance on that host.
 fn leftover_domain(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
     let holders: Vec<&String> = host_instances
         .guests_of(&server.id)

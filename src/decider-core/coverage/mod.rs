@@ -13,6 +13,9 @@
 //! | `capacity`, `headroom` | the estimates of spare capacity |
 //! | `settings` | the settings and marks that have no effect |
 //! | `blockers` | the findings that stop a failover |
+//!
+//! A *gate* is a safety check that must be open before a host is fenced. A [`Finding`] is something that would hinder a
+//! recovery or deserves a warning. A row's [`Protection`] is the worst effect among its findings.
 
 mod blockers;
 mod capacity;
@@ -62,6 +65,7 @@ pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
         .map(|workload| &workload.server)
         .filter(|server| server.host.is_some())
         .map(|server| (server, guests.get(server.id.as_str()).copied()));
+    // `true` asks for the thorough test, which also covers the permissions for Nova's instance operations.
     sampling::samples(instances, policy, true)
 }
 
@@ -217,6 +221,7 @@ fn host_row(
             findings: resident.findings,
         });
     }
+    // List the least protected instances first, and otherwise sort by name.
     instances.sort_unstable_by(|a, b| {
         (Reverse(a.protection), &a.name, &a.id).cmp(&(Reverse(b.protection), &b.name, &b.id))
     });

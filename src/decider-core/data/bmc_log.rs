@@ -105,6 +105,7 @@ impl LogEntry {
         if record_type != SYSTEM_EVENT || event_type != SENSOR_SPECIFIC_ASSERTION {
             return None;
         }
+        // In IPMI, an odd source is a software ID, and those below 0x20 belong to the BIOS.
         let is_firmware = source < BMC && source % 2 == 1;
         // The sensor types and offsets are those of table 42-3.
         match (sensor_type, offset) {

@@ -1,7 +1,8 @@
 //! Tells whether two descriptions mean the same Ceph cluster.
 //!
-//! A cluster is its fsid. Pool names repeat across clusters, and a guest's XML keeps the monitors that the cluster had
-//! when the guest started. Addresses are compared only where an fsid is missing, as with an older agent.
+//! A cluster is identified by its *fsid*, the unique ID that Ceph gives it. Nothing else is reliable: pool names repeat
+//! across clusters, and a guest's XML keeps the monitor addresses that the cluster had when the guest started. The
+//! addresses are therefore compared only if an fsid is missing, as with an older agent.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -73,7 +74,7 @@ impl<'a> DiskCluster<'a> {
             .any(|own| other.hosts().any(|host| host == own))
     }
 
-    /// The monitors without their ports, since each has two.
+    /// Returns the monitors' addresses without their ports, since one monitor listens on two ports.
     fn hosts(self) -> impl Iterator<Item = &'a str> {
         let monitors = self.monitors.split(',');
         monitors.map(|monitor| monitor.rsplit_once(':').map_or(monitor, |(host, _)| host))

@@ -1,6 +1,9 @@
 //! Defines the records of Nova and libvirt that decisions use.
 //!
 //! Nova's states stay text, so that an unrecognised value is treated as unknown instead of failing a listing.
+//!
+//! A [`Server`] is Nova's record of an instance, and a [`Guest`] is what an agent sees of it in libvirt. An instance is
+//! *traced* if its action history, Nova's log of the requests for it, is read too. Some fields are set only then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +38,7 @@ pub struct Service {
 }
 
 impl Service {
+    /// Whether the service's state allows instances to be moved to its host.
     pub(crate) fn is_target(&self) -> bool {
         self.is_enabled && self.is_up && !self.is_forced_down
     }
@@ -77,8 +81,8 @@ pub fn match_services<'a>(
 pub struct Inventory {
     /// The instances on the host, and the additionally requested ones. Deleted instances are omitted.
     pub servers: Vec<Server>,
-    /// The migrations from or to the host, of every type. An instance that [is down elsewhere](Server::is_down_elsewhere)
-    /// has all of its own.
+    /// The migrations from or to the host, of every type. For an instance that [is down
+    /// elsewhere](Server::is_down_elsewhere), its migrations between other hosts are included too.
     pub migrations: Vec<Migration>,
 }
 

@@ -1,4 +1,8 @@
 //! Defines the input of a step. All times are by the database's clock.
+//!
+//! A *step* is one round of decisions. The *evidence* is what the hosts' agents have reported, as the collector has
+//! stored it. An *observer* is a host that pings others. A fence *level* is one configured way to fence a host, such as
+//! its BMC or Ceph's blocklist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -90,11 +94,12 @@ pub struct Host {
     /// The Ceph monitors that the host is known to reach from one of those addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ceph_monitors: Vec<IpAddr>,
-    /// The addresses from which it reaches them.
+    /// The host's own addresses from which it reaches those monitors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ceph_sources: Vec<IpAddr>,
     pub storage: Storage,
-    /// The reading's `lost_storage`, if a service or path probe detected the loss. Empty if only pings detected it.
+    /// The storage that the agent reports as lost, such as `rbd:` for Ceph or `*` for unidentified storage. It is
+    /// filled only if a probe of a service or path detected the loss, and is empty if only pings did.
     #[serde(default)]
     pub lost_storage: Vec<String>,
     pub gateways: Vec<Gateway>,
@@ -316,7 +321,8 @@ impl Host {
         self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
     }
 
-    /// Whether the host has just missed a heartbeat. That decides nothing, but precedes its silence by up to two seconds.
+    /// Whether the host has just missed a heartbeat without an excuse. It counts as silent up to two seconds later.
+    /// Nothing is decided on lateness, but the decider can already begin to read the host's BMC and Nova.
     pub(crate) fn is_late(&self) -> bool {
         self.late_since.is_some() && self.excuse.is_none()
     }

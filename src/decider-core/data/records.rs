@@ -1,4 +1,12 @@
 //! Defines the state that survives a restart. The database holds these types as JSON, so a new field needs a default.
+//!
+//! - A *fence* makes sure that a failed host cannot write to its guests' disks. A *level* is one configured way to do
+//!   that: a *power level* switches the host off, and the *storage level* puts its addresses on Ceph's blocklist.
+//! - The *ledger* records for each guest what should become of it, such as that it must be started.
+//! - A *survey* is one reading of a host's instances and migrations from Nova, and of its guests from the agents.
+//!
+//! A step's records are committed before its actions run, and the decider may crash in between. That is why many fields
+//! say that a request "may have been" sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -72,11 +80,11 @@ pub struct FleetRecord {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outages {
-    /// The start time and host of the outages that have ended recently, earliest first.
+    /// The outages that have ended recently, each as its start time and its host, earliest first.
     pub ended: Vec<(UtcTime, String)>,
     /// When the last of them ended.
     pub returned_at: Option<UtcTime>,
-    /// The start and end of the recent ones, except those that lie within another.
+    /// The start and end time of each recently ended outage. An outage that lies entirely within another is left out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub returns: Vec<(UtcTime, UtcTime)>,
     /// When most hosts were last down or newly booted at once.
@@ -115,13 +123,16 @@ pub struct HostRecord {
     /// That cluster's fsid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ceph_fsid: Option<String>,
-    /// Whether that check found guests on the cluster, but no client at the addresses that the level would block.
+    /// Whether the last successful check of the storage level found that the host has guests on the Ceph cluster, but
+    /// no client at the addresses that the level would block. A blocklist of those addresses would miss the guests.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unlisted_clients: bool,
-    /// The latest boot in which a monitor had a session at those addresses.
+    /// The ID of the host's latest boot in which a Ceph monitor had a session at the addresses that the storage level
+    /// would block. The later absence of sessions proves something only for that boot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ceph_client_boot: Option<String>,
-    /// The address of a metadata server on the host. Ceph forgets a dead one before its host is fenced.
+    /// The address of a Ceph metadata server on the host. It is stored because Ceph drops a dead metadata server from
+    /// its map before the host is fenced, so it could not be looked up then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata_server: Option<IpAddr>,
     /// The reported addresses that another host has too, and from which this one does not reach the monitors.
@@ -244,7 +255,8 @@ impl Entry {
     }
 }
 
-/// A crash of a guest that was taken in, or a restart.
+/// A crash of a guest that the decider has noticed, or a restart after one. These records keep a crash from being
+/// handled twice, and are counted for the hourly limit on restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PastCrash {
     pub instance: String,
@@ -302,14 +314,15 @@ pub struct Incident {
     /// Whether each guest should run.
     #[serde(default)]
     pub ledger: Ledger,
-    /// The ledger of releases 0.3 and 0.4, which require the field. It is empty once the incident has been loaded.
+    /// What releases 0.3 and 0.4 stored instead of `ledger`. The field remains because those releases cannot read an
+    /// incident without it. It is empty once the incident has been loaded.
     pub running: BTreeSet<String>,
     /// In those releases, whether a reboot had stopped the guests in `running`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_starts: bool,
-    /// When the host began to return without a command. The next fence clears it.
+    /// When the fenced host began to return to service without an operator's command. The next fence clears this.
     pub tried_return_at: Option<UtcTime>,
-    /// How often the host has begun to return without a command.
+    /// How often the host has begun to return to service without an operator's command.
     #[serde(default)]
     pub returns: u32,
     /// Whether the decider has switched the host off while it may have had power.
@@ -318,7 +331,7 @@ pub struct Incident {
     /// Whether the latest survey showed that the host could boot safely. It may boot while Nova does not answer.
     #[serde(default)]
     pub is_boot_safe: bool,
-    /// Whether that survey showed a reason to keep the host off that no operator's assurance lifts.
+    /// Whether the latest survey showed a reason to keep the host off that even an operator cannot override.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub must_stay_off: bool,
     /// When the host was found off.
@@ -398,7 +411,7 @@ pub struct Drill {
     pub failure: Option<String>,
 }
 
-/// The emptying of a running host.
+/// A drain, which migrates the instances away from a running host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Drain {
@@ -406,6 +419,7 @@ pub struct Drain {
     pub by: Option<String>,
     /// The storage paths that a degraded host lacks.
     pub paths: BTreeSet<String>,
+    /// Whether stopped instances are moved too.
     pub moves_stopped: bool,
     /// In `observe` mode, when the drain would have started.
     pub would_start_at: Option<UtcTime>,
@@ -424,7 +438,7 @@ pub struct Drain {
     pub is_ended: bool,
 }
 
-/// A reserved host that a failover has enabled.
+/// A reserved host that a failover has enabled. Such a host is a spare whose Nova service is normally disabled.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Reserve {
     /// The agent's name.
@@ -605,7 +619,8 @@ pub struct Instance {
     /// Evacuations with a migration ID up to this value count as abandoned, even if Nova still lists them as open.
     #[serde(default)]
     pub given_up: u64,
-    /// An earlier migration that was still `accepted` at the latest request. Nova records that request's progress in it.
+    /// The ID of an earlier migration that was still `accepted` when the latest request was sent. Nova then records the
+    /// new request's progress in that old record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reused_migration: Option<u64>,
     /// When a target began the latest evacuation, or last finished another one meanwhile.
@@ -620,7 +635,8 @@ pub struct Instance {
     /// The target of a request that got no answer, and may still arrive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unanswered_target: Option<String>,
-    /// Whether a drain has requested a cold migration. In a failover of release 0.4, the instance had been stopped.
+    /// Whether a drain has requested a cold migration. The stored name comes from release 0.4, whose failovers used the
+    /// field to mean that the instance had been stopped.
     #[serde(default, rename = "was_stopped")]
     pub is_cold: bool,
     /// Release 0.4's form of [`Entry::io_error_at`].

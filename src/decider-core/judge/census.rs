@@ -1,5 +1,15 @@
-//! Collects fleet-wide counts once per step. The assessment of each host uses them to learn the state of the other
-//! hosts.
+//! Counts the whole fleet once per step, so that the assessment of one host can learn the state of all others.
+//!
+//! Whether a host may be fenced depends on the other hosts. If many fail at once (a *mass failure*), the cause is
+//! probably something that they share, such as a switch. [`Census::take`] does the counting, and [`Census::peers`] then
+//! extracts what matters for one host.
+//!
+//! - An *observer* is a host that pings other hosts, to confirm that a silent one is unreachable.
+//! - A *witness* is a host that still reaches the storage that another host has lost. It shows that the fault is in
+//!   that other host, and not in the storage.
+//! - A *gateway* is anything that an agent probes to check its storage: an address, a service or a path. A *backend* is
+//!   the storage system to which one or more gateways belong.
+//! - A *failure domain* is a group of hosts that can fail together, such as a rack.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,11 +30,18 @@ use crate::{
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
 const CONFIRMATIONS: usize = 2;
 
-/// How long a host still counts toward a mass failure after it was fenced, or after it failed without instances. An
-/// unfenced host that failed more than this long before another host does not count for that host either.
+/// How long a failure stays relevant when failed hosts are counted to detect a mass failure. Despite its name, this
+/// period limits three things:
+///
+/// - A fenced host that is still down counts as failed for this long after its fence (`has_recent_fence`).
+/// - A host without instances counts as failed for this long after it went down. It is then taken to be retired
+///   (`HostState::is_in_service`).
+/// - An unfenced host that failed more than this long before the assessed host is taken to have failed for another
+///   reason (`Failures::count_related_to`).
 const RECENT_FENCE: Duration = seconds(30 * 60);
 
-/// A host that was fenced this long ago is not part of a new outage.
+/// How long after its fence a host still counts in [`FleetCounts`]. After that, its failure has been dealt with, and
+/// must not make a later failure look like an outage of most of the fleet.
 const HANDLED_AFTER: Duration = seconds(60);
 /// How long a host must have had access to its storage before it can be a witness. Hosts recover from a shared outage
 /// one by one, and the first to recover must not make the others look failed.
@@ -88,9 +105,9 @@ pub(crate) struct Census<'a> {
     clusters: BTreeMap<Option<&'a str>, Cluster<'a>>,
     /// Up to two hosts that are down, by role.
     roles_down: BTreeMap<&'a str, Vec<&'a str>>,
-    /// The hosts that are expected to be down, sorted by name.
+    /// The hosts that are expected to be down, such as those in maintenance or fenced, sorted by name.
     absent: Vec<&'a str>,
-    /// The other silent hosts, sorted by name.
+    /// The hosts that send no heartbeats although they are not in `absent`, sorted by name.
     silent: Vec<&'a str>,
     /// The hosts that count as failed, sorted by name.
     failed: Vec<&'a str>,
@@ -101,7 +118,8 @@ pub(crate) struct Census<'a> {
     fleet_counts: FleetCounts,
 }
 
-/// Counts the compute hosts of all clusters that were working until recently.
+/// Counts the compute hosts of all clusters that were working until recently. [`Census::is_mostly_down`] uses this to
+/// recognize an outage of the whole site.
 #[derive(Debug, Default)]
 struct FleetCounts {
     /// The number of hosts that should be working, including the `silent` and `unknown` ones.
@@ -121,7 +139,10 @@ struct Cluster<'a> {
     gateways: BTreeMap<Target<'a>, GatewayUsers<'a>>,
 }
 
-/// When each of some hosts failed, earliest first. One that is fenced, or has no known outage, counts as failing now.
+/// The times at which the failed hosts of one cluster or failure domain failed, earliest first.
+///
+/// A recently fenced host, or one whose outage has no known start, is entered with the current time. It therefore
+/// counts as related to every other failure.
 #[derive(Debug, Default)]
 struct Failures(Vec<UtcTime>);
 
@@ -151,7 +172,9 @@ type Target<'a> = (&'a str, Option<&'a str>);
 /// The hosts in service that use one gateway.
 #[derive(Debug, Default)]
 struct GatewayUsers<'a> {
+    /// How many hosts probe this gateway, whether or not they reach it.
     count: usize,
+    /// Those of them that could be witnesses, sorted by when they gained access.
     witnesses: Vec<Candidate<'a>>,
 }
 
@@ -190,12 +213,16 @@ impl<'a> Census<'a> {
         state: &State,
         timer: Timer,
     ) -> Census<'a> {
-        // Begin with every host as healthy and in service, and correct that for the exceptions.
+        // The counts are preloaded with the full size of each cluster, as if every compute host were in service. The
+        // main loop below then subtracts the hosts that should not count. For example, a cluster of 100 hosts starts
+        // with `size` 100, and ends with 99 if one of them is in maintenance.
         let mut census = Census::default();
         for (name, size) in &to_process.cluster_sizes {
             census.clusters.entry(*name).or_default().size = *size;
             census.fleet_counts.expected += size;
         }
+        // These three iterators and the hosts are all sorted by name. `seek` advances an iterator to the given name and
+        // returns that entry, if any, so the loop needs no lookups.
         let mut records = state
             .fenced_or_abandoned
             .iter()
@@ -239,6 +266,7 @@ impl<'a> Census<'a> {
 
     /// Lists the host under each of its roles, if it is down.
     fn count_roles(&mut self, name: &'a str, host: &'a Host, verdict: Option<Verdict>) {
+        // `AgentDown` means that the host's Nova service still reports, so the host runs although it is silent.
         let may_be_dead = !host.is_alive() && verdict != Some(Verdict::AgentDown);
         let is_down = has_lost_storage(host) || may_be_dead;
         if !is_down {
@@ -253,7 +281,8 @@ impl<'a> Census<'a> {
         }
     }
 
-    /// Counts a compute host as failed, or removes it from its cluster's size if it is out of service.
+    /// Counts a compute host as failed if it is failing or was recently fenced. Otherwise, if it is out of service,
+    /// subtracts it from its cluster's preloaded size. A working host changes nothing.
     fn count_failure(
         &mut self,
         name: &'a str,
@@ -270,6 +299,7 @@ impl<'a> Census<'a> {
         let down_since = host_state.down_since();
         let cluster = self.clusters.entry(host.cluster_key()).or_default();
         if counts_as_failing || is_recently_fenced {
+            // With the current time, a recently fenced host is never dismissed as an earlier, unrelated failure.
             let since = if is_recently_fenced {
                 timer.now
             } else {
@@ -303,6 +333,8 @@ impl<'a> Census<'a> {
         state: &State,
         timer: Timer,
     ) {
+        // The hosts that have lost storage and still need candidates. Each is dropped from the front once it has
+        // enough.
         let mut lacking_candidates = to_process
             .hosts
             .iter()
@@ -436,8 +468,9 @@ impl<'a> Census<'a> {
 }
 
 impl BackendWitnesses<'_> {
-    /// Sorts the backend with the strongest evidence first: one with the required witnesses, then one with two, and
-    /// then the one whose grace period began first.
+    /// Returns a sort key that is smallest for the backend with the strongest evidence against the host (`false` sorts
+    /// before `true`). A backend that has its required witnesses is best. Ties go to one with two witnesses, and then
+    /// to the one whose grace period began first.
     fn rank(&self) -> (bool, bool, UtcTime) {
         let has_too_few = self.witnesses.len() < self.required;
         let has_fewer_than_two = self.witnesses.len() < CONFIRMATIONS;
@@ -515,9 +548,12 @@ impl HostState<'_> {
 }
 
 impl FleetCounts {
-    /// Corrects the counts for one host, which so far counts as expected and working. A host that sends heartbeats, or
-    /// lacks only its agent, stays that way. One that is down on purpose or since an old outage is no longer expected.
-    /// Any other host is silent or unknown.
+    /// Corrects the preloaded counts for one host. [`Census::take`] has already included every compute host in
+    /// `expected`, and none in `silent` or `unknown`.
+    ///
+    /// - A host that sends heartbeats, or that runs and lacks only its agent, needs no correction.
+    /// - A host that is down on purpose, or since an old outage, is subtracted from `expected`.
+    /// - Any other host stays in `expected`, and is added to `silent` or `unknown`.
     fn count(&mut self, host: &Host, verdict: Option<Verdict>, is_outage_old: bool) {
         if host.is_alive() || host.is_agent_stopped || verdict == Some(Verdict::AgentDown) {
             return;
@@ -583,7 +619,7 @@ impl<'a> Cluster<'a> {
         let other_users = users.iter().map(|users| users.count.saturating_sub(1));
         let required = other_users.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
 
-        // Prefer the candidates that let the grace period begin earliest, and then those in other failure domains.
+        // Pool the candidates of all the backend's lost gateways.
         let mut candidates: Vec<&Candidate<'_>> =
             users.iter().flat_map(|users| &users.witnesses).collect();
         // The grace period begins once the host has lost the storage and the witness has access to it. Prefer the

@@ -1,11 +1,17 @@
-//! Judges each guest's downtime against the same timeline without a decider.
+//! Checks that the decider does not leave guests down for too long.
 //!
-//! - **Worse:** a guest is down at most 2 min longer than without the decider, plus one boot if its running host had to
-//!   be powered off.
-//! - **Late:** once there is a safe way to run a guest, it runs within 10 min.
-//! - **Slow:** after a lone fault, a guest that could be evacuated or restarted runs within the limit of that kind.
+//! Each episode (a burst of faults) also runs in the *baseline*, a copy of the cloud that has the same faults but no
+//! decider. A guest's *twin* is the same instance in the baseline. Three rules are checked every second, each named for
+//! its violation:
 //!
-//! A second that has an [`Excuse`] counts for no rule, and starts the last two limits again.
+//! - **Worse:** a guest may be down at most 2 min longer than its twin, plus one boot if its running host had to be
+//!   powered off.
+//! - **Late:** once there is a safe way to run a guest, it must run within 10 min.
+//! - **Slow:** after a *lone* fault, which nothing else coincides with, a guest that could be evacuated or restarted
+//!   must run within the limit that `mix.rs` gives for that kind of fault.
+//!
+//! An [`Excuse`] is an accepted reason for waiting, such as an outage of Nova. A second that has one counts against no
+//! rule, and restarts the clocks of Late and Slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,11 +34,12 @@ const EXTRA_MAX: Seconds = 120;
 const WAIT_MAX: Seconds = 600;
 /// How much longer a failover may take with a slow BMC, which answers five requests in turn.
 const SLOW_BMC_DELAY: Seconds = 75;
-/// A guest may be late after more faults than this. No rule is added for such a coincidence.
+/// The most faults and acts in one episode for which a broken rule is reported as a problem. With more, the guest is
+/// only tallied as late, because the decider is not meant to have a rule for every such coincidence.
 const FAULTS_MAX: usize = 2;
-/// How long a lost evacuation may take to be repeated.
+/// How long the decider may take to notice that Nova has lost an evacuation request, and to repeat it.
 const LOST_MAX: Seconds = 150;
-/// A guest that dies within this time has not recovered from its crash.
+/// How long a crashed guest must run to count as recovered. If it is down again sooner, that is still the same crash.
 const RUNNING_MIN: Seconds = 30;
 /// An outage is over once the guest has worked for this long with and without the decider.
 const OUTAGE_OVER_AFTER: Seconds = 120;
@@ -43,7 +50,7 @@ pub(super) struct Downtime {
     baseline: World,
     history: History,
     guests: BTreeMap<String, GuestDowntime>,
-    /// How many of the trace's facts have been read.
+    /// How many entries of the trace's `facts` have been searched for abandoned incidents.
     facts_read: usize,
     /// The number of faults in the episode, plus the acts (requests of tenants and administrators) around them.
     fault_count: usize,
@@ -179,7 +186,7 @@ impl Downtime {
             account.check_slow(can_move && excuse.is_none(), limit, cloud.now);
         }
 
-        // The rule Late.
+        // The rule Late. A host that boots more slowly than the standard `BOOT_TIME` gets the difference added.
         let limit = WAIT_MAX + machine.boot_time - BOOT_TIME;
         account.check_late(
             truth::has_safe_way(cloud, instance),
@@ -197,8 +204,9 @@ impl Downtime {
         }
     }
 
-    /// Allows one boot to the guests of each host that is being powered off while it has power, or powered on after
-    /// an excuse has kept it off.
+    /// Extends the time limits of guests that must wait for their host to boot through no fault of the decider. That
+    /// applies when the decider powers off a host that still has power, and when it powers on a host whose guests' wait
+    /// was excused.
     fn allow_boots(&mut self, world: &World) {
         for request in world.calls.iter().map(|call| &call.request) {
             if matches!(request.action, Action::PowerOff { .. }) {
@@ -228,7 +236,8 @@ impl Downtime {
         }
     }
 
-    /// Records that a person has acted on a host.
+    /// Records that the simulated operator has acted on a host, and why each of its guests was down at that time. If
+    /// the operator is about to switch the host off, it counts as taken over from the decider.
     pub(super) fn note_person(&mut self, world: &World, host: &str) {
         let power_off = format!("{host} power-loss");
         let mut scheduled = world.timeline.values().flatten();
@@ -242,7 +251,8 @@ impl Downtime {
         }
     }
 
-    /// Ends the accounts. A person repairs the cloud at `repaired_at`, so guests that are still down stay so until then.
+    /// Reports the first broken rule, and adds each guest's downtime to the tally. A person is assumed to repair the
+    /// baseline at `repaired_at`, so a twin that is still down counts as down until then.
     pub(super) fn finish(
         mut self,
         world: &World,
@@ -290,7 +300,8 @@ impl Downtime {
         }
     }
 
-    /// Runs the baseline until its hosts have booted, since the decider may have been faster than that.
+    /// Runs the baseline on to `repaired_at`, since the episode may have ended while twins were still down. It advances
+    /// second by second while a host is starting, and then jumps over the rest, in which nothing changes.
     fn finish_baseline(&mut self, repaired_at: Seconds) {
         while self.baseline.now() < repaired_at {
             let mut machines = self.baseline.cloud.machines.values();
@@ -379,6 +390,7 @@ fn is_down(world: &World, id: &str) -> bool {
     instance.is_some_and(|instance| is_wanted(instance) && !truth::works(&world.cloud, instance))
 }
 
+/// Whether the instance's owner wants it to run.
 fn is_wanted(instance: &Instance) -> bool {
     instance.owner.intent == Intent::Runs
 }

@@ -1,5 +1,9 @@
 //! Runs one burst of faults until the cloud is repaired, and checks the decider's actions against the simulation's true
 //! state.
+//!
+//! Such a run is an *episode*, and has two parts. First the decider gets time to bring the guests back, while a
+//! simulated operator only answers its alerts. Then the operator repairs the hardware, and the episode runs until every
+//! host is in service again. An incident's `needs` are its alerts to the operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +28,8 @@ const RECOVERY_DEADLINE: Seconds = 1800;
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
 /// The minimum delay before the evidence shows the end of an outage.
 const DETECTION_LAG: Seconds = 3;
-/// A crash entry in a BMC's log that precedes an outage by at least this long is known to be false.
+/// A false crash entry in a BMC's log excuses an early fence only if it was written less than this long before the
+/// host's outage. The decider can tell that an older entry is false, because the host was still alive after it.
 const CRASH_LEAD: Seconds = 8;
 
 /// One burst of faults, from its first fault until the cloud is repaired.
@@ -132,6 +137,7 @@ impl<'a> Episode<'a> {
     /// alert.
     fn await_recovery(&mut self, tally: &mut Tally) {
         let mut downtime = Downtime::new(self.world, &self.faults);
+        // `Seconds::MAX` means that there is no deadline yet. It is set once the last fault has ended.
         let mut deadline = Seconds::MAX;
         while self.world.now() < deadline {
             for host in self.tick(tally) {
@@ -179,6 +185,7 @@ impl<'a> Episode<'a> {
         })
     }
 
+    /// Reports a problem if a guest is not as its owner wants, and nobody has been told.
     fn judge_guests(&self, tally: &mut Tally) {
         if let Some(problem) = self.oracle.problem(self.world, &self.trace) {
             tally.problem(problem, &self.trace);
@@ -208,6 +215,8 @@ impl<'a> Episode<'a> {
                 }
                 return false;
             }
+            // The operator makes a round 10 s after the repair began and every `DELAY` after that, unless script lines
+            // are still to run.
             if age % operator::DELAY == 10 && self.world.timeline.is_empty() {
                 let is_known = |id: &str| {
                     self.oracle.is_known(self.world, &self.trace, id)
@@ -297,7 +306,8 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Checks that each incident's first power-off or blocklist entry came after the grace period that applies to the host's outage.
+    /// Checks that each incident's first power-off or blocklist entry came after the grace period that applies to the
+    /// host's outage.
     fn judge_fences(&mut self, tally: &mut Tally) {
         for (host, incident) in &self.world.database.stored.incidents {
             let is_new = incident.phase == Phase::Fencing && incident.fenced_at.is_none();
@@ -322,6 +332,7 @@ impl<'a> Episode<'a> {
             self.world.policy.grace
         };
         let has_outlasted_grace = |outage: &Outage| now + 1 - outage.first_second >= seconds(grace);
+        // Whether the host really had no power within the last 20 s. `None`, for never, compares as less than any time.
         let was_just_off = self.world.cloud.machines[host].was_off_at >= Some(now - 20);
 
         if self.real_failure_of(host).is_some() || was_just_off {

@@ -1,6 +1,17 @@
-//! The closed list of causes that excuse a guest's downtime. They follow from the simulated world, the fences and the
-//! requests that were sent. The decider's own reasons, such as an alert (a need) or a failed safety check (a closed
-//! gate), excuse nothing.
+//! Decides whether the decider may be blamed for a second in which a guest is down.
+//!
+//! `downtime.rs` limits how long a guest may stay down. Sometimes waiting is right, for example because starting the
+//! guest could give its disk two writers. Each accepted reason is an [`Excuse`], and [`History::excuse`] finds the one
+//! that applies. The list is the table "When a guest stays down longer" in `docs/reference/decider.md`.
+//!
+//! Excuses are derived from the simulated world, the fences and the requests that were sent. The decider's own
+//! explanations, such as an alert or a failed safety check, excuse nothing. Otherwise a faulty decider could excuse
+//! itself.
+//!
+//! - An *episode* is one burst of faults, up to the repair of the cloud.
+//! - A *power level* is a device that can switch a host off, such as its BMC or a PDU.
+//! - A *blocklisted* host is fenced by Ceph refusing its clients. It may keep running, but cannot write.
+//! - A *row* is one of Nova's migration records. It is *open* until the migration has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +26,9 @@ use crate::world::{Seconds, World, seconds, utc};
 
 /// How long a fenced host counts towards a mass failure.
 const RECENT_FENCE: Seconds = 1800;
-/// Outages that begin within this time count as one, and a host counts as failed for this long after its return. Both
-/// include the time that the evidence takes.
+/// The tolerance for treating the outages of several hosts as one. Outages that begin at most this far apart are the
+/// same outage, and a host still counts as failed for this long after its return. The decider uses 15 s and 10 s for
+/// these; the rest allows for the delay with which it sees a change.
 const SAME_OUTAGE: Seconds = 20;
 const DAY: Seconds = 86_400;
 
@@ -26,10 +38,12 @@ pub(super) enum Excuse {
     Operator,
     /// A start could give a disk two writers.
     SecondWriter,
-    /// The host runs on under its blocklist, which only a reboot may end, and no device can reboot it.
+    /// The host is blocklisted and still running. Its guests get their disks back only after a reboot, and no device
+    /// can or may reboot it.
     Blocklisted,
-    /// The host would delete the original of a disk that its new host has not confirmed, or would clean up after an
-    /// instance that is still there because Nova has lost its evacuation.
+    /// The host must stay off, because booting it could destroy data. When a host boots, Nova deletes what evacuated
+    /// instances have left on it. That is dangerous while an instance's new host has not reported it, or while an
+    /// instance is still on the host because Nova has lost its evacuation.
     UnconfirmedDisk,
     /// The evidence would be the same if the host or some of its guests were working.
     MayBeHealthy,
@@ -96,7 +110,9 @@ impl History {
         }
     }
 
-    /// Returns a host to which a migration of the instance has not succeeded, and that is neither fenced nor reporting.
+    /// Returns a host that may be running the instance's guest unnoticed. Such a host was the destination of a
+    /// migration that has not succeeded, and is neither fenced nor reporting its guests. Migrations before the latest
+    /// successful one are ignored.
     pub(super) fn doubtful_destination<'a>(
         &self,
         world: &'a World,
@@ -121,7 +137,9 @@ impl History {
             })
     }
 
-    /// Whether the host is not known to be off, and another has just returned from the same outage.
+    /// Whether the host may be about to come back by itself, because another host returned from the same outage in this
+    /// second. After a power cut, for example, hosts finish booting one by one. A host that is known to be off is not
+    /// expected to return.
     fn may_return_too(&self, world: &World, host: &str) -> bool {
         let Some(trouble_began) = self.troubled_since.get(host) else {
             return false;
@@ -153,7 +171,12 @@ impl History {
             .any(is_unreported)
     }
 
-    /// Whether a host that cannot be fenced may run a copy of this guest, or of one whose evacuation keeps its host off.
+    /// Whether the guest must wait because of a doubtful destination (see [`History::doubtful_destination`]) that
+    /// cannot be powered off. There are two cases:
+    ///
+    /// - That destination may run a copy of this guest.
+    /// - It may run a copy of another guest that was being evacuated from the same host. That host must then stay off,
+    ///   and this guest can run nowhere else.
     fn awaits_a_destination(&self, world: &World, instance: &Instance) -> bool {
         let is_in_doubt = |id: &str| {
             self.doubtful_destination(world, id)
@@ -180,11 +203,13 @@ impl History {
             || self.is_over_a_limit(world, host)
     }
 
-    /// Whether the decider could tell from Ceph's monitor sessions that the host's guests have stopped.
+    /// Whether the decider could tell from Ceph that the host's guests have stopped. A running guest keeps a session at
+    /// a Ceph monitor, so the end of all the host's sessions shows that its guests are gone.
     fn has_visible_sessions(&self, world: &World, host: &str) -> bool {
         let record = &world.database.stored.hosts[host];
         let machine = &world.cloud.machines[host];
-        // The sessions of guests that are newer than the last check can end while no decider works.
+        // The end of the sessions proves something only if the decider has seen one since the host's last boot. It has
+        // missed them if it has recorded none for this boot, and the last one was heard before a decider was ready.
         let was_missed = record.ceph_client_boot != record.boot_id
             && Some(self.decider_ready_at) > machine.client_heard_at;
         !was_missed
@@ -192,7 +217,8 @@ impl History {
             && truth::has_visible_sessions(&world.cloud, machine)
     }
 
-    /// Whether nothing could show that powering the host off stops no working guest.
+    /// Whether the evidence leaves it possible that the host has working guests, which a power-off would stop. The
+    /// decider is then right not to fence it.
     fn may_be_healthy(&self, world: &World, host: &str) -> bool {
         let cloud = &world.cloud;
         let machine = &cloud.machines[host];
@@ -234,6 +260,7 @@ impl History {
         lacks_agent || may_have_working_guests || lacks_witnesses
     }
 
+    /// Updates the history with the second that `world` has just run.
     pub(super) fn observe(&mut self, world: &World) {
         let cloud = &world.cloud;
         self.just_failed.clear();
@@ -312,7 +339,8 @@ impl History {
         self.troubled_at.contains_key(host)
     }
 
-    /// Returns what excuses that the guest is down in this second.
+    /// Returns the first excuse that applies to the guest being down in this second, if any. `homes` are the hosts on
+    /// which it has been down during this episode.
     pub(super) fn excuse(
         &self,
         world: &World,
@@ -322,7 +350,8 @@ impl History {
         let cloud = &world.cloud;
         let host = instance.host();
 
-        // Someone may be working on a host whose cord is plugged in again, and which stays off.
+        // The BMC shows the host as off for the first time, although it lost power earlier. This happens when its cord
+        // is plugged in again and it stays off, so someone may be working on it.
         let is_found_off = self.seen_off_since.get(host) == Some(&cloud.now)
             && self.powered_at.get(host) < Some(&(cloud.now - 1));
         if is_found_off || homes.iter().any(|home| self.is_taken_over(world, home)) {
@@ -395,6 +424,8 @@ impl History {
         };
         let host_count = cloud.nova.services.len();
         let hosts_by_percent = host_count * policy.mass_failure_percent as usize / 100;
+        // How many hosts may fail before it is a mass failure: the larger of the two configured limits, but fewer than
+        // half of all hosts, and at least one.
         let allowed = hosts_by_percent
             .max(policy.mass_failure_hosts as usize)
             .min((host_count - 1) / 2)
@@ -405,11 +436,14 @@ impl History {
         let failed = cloud.nova.services.keys().filter(is_failed).count();
         let machine = &cloud.machines[host];
         let responds = machine.networks(cloud.now).contains(&true);
+        // A host is "gone" if it answers on no network and Ceph can show that its guests have stopped. Fencing it harms
+        // nobody, so it is exempt from the hourly limit and, while most hosts work, from the limit on mass failures.
         let is_gone = !responds && self.has_visible_sessions(world, host);
         let is_gone_in_a_minority = is_gone && 2 * failed < host_count;
         let is_mass_failure = failed > allowed && !is_gone_in_a_minority;
         let is_over_hourly_limit =
             powered_off >= policy.power_offs_per_hour as usize && !is_gone && !is_seen_off(machine);
+        // A host is flapping if it still responds and has already been fenced twice within a day.
         let is_flapping = responds && recent_fences(host, DAY).count() >= 2;
         is_mass_failure || is_over_hourly_limit || is_flapping
     }
@@ -428,7 +462,9 @@ fn may_hide_a_guest(world: &World, host: &str, row: &Migration) -> bool {
     !is_fenced && (!reports_guests || is_stalled)
 }
 
-/// The part of [`History::may_be_healthy`] for a host that reaches the control plane.
+/// The part of [`History::may_be_healthy`] for a host that still reaches the control plane, such as one that has only
+/// lost its storage. It need not be fenced if it is still in use, if there is too little evidence against it, or if no
+/// device can switch it off.
 fn may_be_healthy_while_connected(world: &World, host: &str) -> bool {
     let cloud = &world.cloud;
     let machine = &cloud.machines[host];
@@ -459,8 +495,9 @@ fn is_host_not_ready(cloud: &Cloud, instance: &Instance) -> bool {
     (could_run_guest && is_not_reporting) || is_left_without_storage
 }
 
-/// Whether the instance may have a guest that Nova does not know of, or its host may start one of an instance that has
-/// left.
+/// Whether getting this guest to run could give some disk a second writer. Either the guest may already run on a host
+/// that Nova does not record, or it can only run on its own host and that is dangerous: its volumes are prepared for
+/// another host, or its host may also start a guest that has moved away.
 fn risks_second_writer(world: &World, instance: &Instance) -> bool {
     let cloud = &world.cloud;
     let host = instance.host();
@@ -517,7 +554,8 @@ fn is_only_blocklisted(cloud: &Cloud, host: &str) -> bool {
     cloud.is_blocklisted(host) && !truth::has_power_control(&cloud.machines[host])
 }
 
-/// Whether Nova keeps a record open for an instance that has not left the host. A boot would destroy its domain.
+/// Whether Nova has lost the evacuation of an instance that is still on this host, or has left its record open. If the
+/// host booted, it would take the instance for evacuated and destroy its libvirt domain.
 fn has_lost_evacuation(cloud: &Cloud, host: &str) -> bool {
     let nova = &cloud.nova;
     let is_left_open = |row: &Migration| {
@@ -559,7 +597,8 @@ fn is_stuck_in_blocklist(world: &World, instance: &Instance) -> bool {
     !can_reboot && !truth::can_run_elsewhere(cloud, instance)
 }
 
-/// Whether the host has a storage or control role, and another host with one is down.
+/// Whether powering the host off could cost a clustered service its quorum: the host has a storage or control role, and
+/// another host with a role is already down.
 fn holds_a_quorum(world: &World, host: &str) -> bool {
     let machines = &world.cloud.machines;
     let has_role = |machine: &Machine| !machine.roles.is_empty();

@@ -1,4 +1,9 @@
 //! Generates random outages and failures. The rates are assumptions, not measurements.
+//!
+//! A *fault* is one random event from the table [`KINDS`], such as a power loss, written as lines of the simulator's
+//! script language. It is either a *transient outage*, which ends by itself, or a *real failure* of a host. An *act* is
+//! an extra event from [`ACTS`] that happens at about the same time, such as an owner stopping a guest while its host
+//! fails. A [`Mix`] sets how often all of these occur.
 
 use std::ops::RangeInclusive;
 
@@ -23,9 +28,10 @@ pub struct Mix {
     pub mean_outage: f64,
     /// Multiplies the rates of real failures.
     pub failure_factor: f64,
-    /// The chance that another fault begins within a minute of each fault.
+    /// The chance that each fault is followed by another within the same burst, at most ten minutes later.
     pub coincidence: f64,
-    /// The chance of an act around a fault, and of each further one.
+    /// The chance that a fault comes with an act: an extra event at about the same time, such as an owner stopping a
+    /// guest. Each act is followed by another with the same chance, so 0.5 gives one act per fault on average.
     pub activity: f64,
 }
 
@@ -46,6 +52,7 @@ impl Mix {
     };
 }
 
+/// How often a kind of fault occurs, and whether it is a real failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rate {
     /// A transient outage, with its rate per host and year.
@@ -69,15 +76,17 @@ pub(super) struct Kind {
     pub name: &'static str,
     pub rate: Rate,
     pub lines: &'static [&'static str],
-    /// If this fault is alone, how long a guest may wait once it could be evacuated or restarted.
+    /// How many seconds a guest may stay down once it could be evacuated or restarted. This is checked only if the
+    /// fault occurs without any other fault or act.
     pub limit: Option<Seconds>,
-    /// Whether the decider must then switch the host on again.
+    /// Whether the decider must switch the fenced host on again by itself, if no other fault or act interferes.
     pub ends_with_return: bool,
     /// Whether no other fault coincides with it, because `decider.md` lists such a coincidence under "What it cannot
     /// know".
     pub is_alone: bool,
 }
 
+/// Builds a row of [`KINDS`] that has no time limit and may coincide with other faults.
 const fn kind(name: &'static str, rate: Rate, lines: &'static [&'static str]) -> Kind {
     Kind {
         name,
@@ -115,9 +124,25 @@ const AT_ONCE: Seconds = 45;
 const AFTER_GRACE: Seconds = 100;
 /// The limit after the long grace period and the end of the hosts' Ceph sessions.
 const AFTER_LONG_GRACE: Seconds = 450;
-/// The limit once the cause of failed attempts has ended.
+/// The limit for a guest whose evacuation could not succeed at first, for example because Nova was down. It counts from
+/// when that obstacle ends.
 const AFTER_RETRY: Seconds = 180;
 
+/// Every kind of fault. Each row gives a name, a rate and the script lines that cause the fault.
+///
+/// The number in the rate is how often the fault occurs in a year: for each host with `Rate::Host`, in the whole cloud
+/// with `Rate::Cloud`, and for every 100 hosts with `Rate::Failure`.
+///
+/// The numbers in the script lines are seconds. `+8` delays a line by 8 s, and `for 600` ends its fault after 600 s.
+/// For example, `+8 HOST isolated for 25` cuts a random host off from second 8 to second 33. `c1` and `c2` are the
+/// controllers, and [`Kind`] explains the words in capitals. The first line of a real failure must name the hosts that
+/// fail, even if another line runs earlier.
+///
+/// A row may end with these modifiers:
+///
+/// - `.within(LIMIT)`: the guests must run again within that many seconds.
+/// - `.with_return()`: the decider must also switch the host on again.
+/// - `.alone()`: no other fault or act is combined with this one.
 #[rustfmt::skip]
 pub(super) const KINDS: &[Kind] = &[
     kind("storage network outage", Rate::Host(6), &["HOST storage-cut for SHORT"]),
@@ -249,7 +274,8 @@ pub(super) const KINDS: &[Kind] = &[
     kind("Placement outage", Rate::Cloud(2), &["cloud placement-down for LONG"]),
 ];
 
-/// What tenants and administrators do around a fault, and what else goes wrong with the host's guests.
+/// The acts: what tenants and administrators do at about the time of a fault, and what else goes wrong with the host's
+/// guests. Each entry is equally likely, so a line that is listed twice is drawn twice as often.
 const ACTS: &[&str] = &[
     "GUEST owner-stops",
     "GUEST owner-stops",
@@ -271,7 +297,7 @@ const ACTS: &[&str] = &[
 const DELETION: &str = "GUEST owner-deletes";
 const DELETION_CHANCE: f64 = 0.01;
 
-/// When an act happens, relative to its fault.
+/// When an act happens, in seconds after the start of its fault. A negative delay puts it just before the fault.
 const ACT_DELAY: RangeInclusive<Seconds> = -3..=150;
 
 /// One randomly generated fault.
@@ -374,6 +400,7 @@ impl Mix {
     /// Draws every value, whether or not the fault uses it. The order of the draws determines what a seed simulates.
     fn draw_placeholders(&self, rng: &mut Rng, hosts: &[String], cloud: &Cloud) -> Placeholders {
         let host = rng.usize(..hosts.len());
+        // Divides the hosts into consecutive groups of `size`, and lists the group that contains the chosen host.
         let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
         let sign = if rng.bool() { 1 } else { -1 };
         let guests: Vec<&str> = cloud
@@ -383,10 +410,13 @@ impl Mix {
             .filter(|(_, instance)| instance.host() == hosts[host] && instance.is_on_ceph())
             .map(|(id, _)| id.as_str())
             .collect();
-        // A fork takes one number, however many guests the host has, so the later draws do not depend on the cloud.
+        // The guest is chosen with a forked generator. Forking consumes exactly one number of `rng`, however many
+        // guests the host has, so the later draws do not depend on the state of the cloud.
         let guest = rng.fork().choice(guests);
         let long = draw_duration(rng, self.mean_outage * 30.0);
         let minutes = rng.i64(60..=600);
+        // The host one rack further on. In a cloud of only one rack, the offset is reduced so that it does not wrap
+        // around to the same host.
         let other = host + RACK.min(hosts.len() - 1);
         let mut rest = hosts.to_vec();
         rest.remove(host);
@@ -427,7 +457,8 @@ impl Mix {
     }
 }
 
-/// Turns a line with `STAGGERED` into one line for each of its hosts.
+/// Turns a line with `STAGGERED` into one line for each of its hosts, each with its own random time. For example,
+/// `n1,n2 feed-dead for STAGGERED` may become `n1 feed-dead for 130` and `n2 feed-dead for 245`.
 fn stagger(line: String, minutes: Seconds, rng: &mut Rng) -> Vec<String> {
     if !line.contains("STAGGERED") {
         return vec![line];
@@ -447,7 +478,8 @@ fn split_delay(line: &str) -> (Seconds, String) {
     (delay.parse().unwrap(), line.to_owned())
 }
 
-/// Returns a random duration from a heavy-tailed distribution.
+/// Returns a random duration from a Pareto distribution with the given mean, capped at `OUTAGE_MAX`. Most durations are
+/// short, and a few are very long.
 fn draw_duration(rng: &mut Rng, mean: f64) -> Seconds {
     let minimum = mean * (PARETO_SHAPE - 1.0) / PARETO_SHAPE;
     whole_seconds((minimum / (1.0 - rng.f64()).powf(1.0 / PARETO_SHAPE)).min(OUTAGE_MAX))

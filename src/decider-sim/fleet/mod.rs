@@ -95,6 +95,7 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     let mut rng = Rng::with_seed(seed);
     let mut tally = Tally::default();
     let hosts = site.host_names();
+    // A burst has `1 / (1 - coincidence)` faults on average, so there are fewer bursts than faults.
     let bursts_per_year = mix.total_per_year(site.hosts) * (1.0 - mix.coincidence);
     let fresh = new_cloud(site, &hosts);
     let mut world = fresh.clone();
@@ -240,6 +241,7 @@ fn instance_lines(index: usize, host: &str) -> Vec<String> {
         7 | 8 => lines.push(format!("{second} group spread anti-affinity")),
         _ => {}
     }
+    // Each row is a period, an instance and its state. For example, every sixth host has its first instance stopped.
     let inactive = [
         (6, &first, "stopped"),
         (13, &second, "error"),

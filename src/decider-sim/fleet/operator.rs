@@ -1,5 +1,9 @@
 //! Simulates an operator. The operator follows the runbook ten minutes after an alert, and repairs the hardware after a
 //! burst of faults.
+//!
+//! The operator acts by scheduling script lines, often written as pairs of a delay in seconds and a line. An incident's
+//! `needs` are its alerts. A host's *queue* holds the requests that Nova has sent to it while it was down. The operator
+//! deletes it (`queue-purged`) so that the host does not start a guest that has since moved.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +43,8 @@ impl Operator {
         let mut hosts = Vec::new();
         let now = world.now();
         let mut lines = Vec::new();
-        // The answer to `abandon` may warn of the host's queue.
+        // The decider's answer to `abandon` may tell the operator to run `delete_queue compute.HOST`. Look for such
+        // answers among this second's log lines, and obey them.
         for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
             if let Some(answer) = line.strip_prefix("> done: ")
                 && let Some((_, rest)) = answer.split_once("delete_queue compute.")
@@ -85,6 +90,8 @@ impl Operator {
             lines.extend(repair_lines(host, machine).map(|line| (2, line)));
         }
         if is_evacuated {
+            // One time in five, take a backup, which is restored after the repair. One time in five, pause the decider
+            // with its stop file and return the hosts by hand. Otherwise, leave their return to the decider.
             match rng.u8(..5) {
                 0 => lines.push((1, "cloud backup".to_owned())),
                 1 => {
@@ -105,7 +112,8 @@ impl Operator {
         }
     }
 
-    /// Returns the repaired hosts to service.
+    /// Schedules `lines` for the next second, together with the steps that repair each host and bring it closer to
+    /// being in service.
     pub(super) fn bring_back(world: &mut World, mut lines: Vec<String>) {
         for (host, machine) in &world.cloud.machines {
             lines.extend(repair_lines(host, machine));
@@ -126,7 +134,8 @@ impl Operator {
         has_backup
     }
 
-    /// Replaces each unknowable wish of an owner (`Intent::Either`) by the guest's present state.
+    /// Gives every instance a definite intent for the next episode. `Intent::Either` means that the owner's wish cannot
+    /// be known, so the guest may run or be off. From now on, the owner wants the state that the guest is in.
     pub(super) fn settle(world: &mut World) {
         let cloud = &mut world.cloud;
         for (id, instance) in &mut cloud.nova.instances {
@@ -227,8 +236,13 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
     lines
 }
 
-/// Destroys each second copy that was notified, and that the decider leaves to an operator because of a migration.
-/// Also destroys one whose original has stopped, which is no duplicate, and then starts the original.
+/// Returns the script lines that destroy the copies of guests that the decider leaves to an operator. A copy is a guest
+/// that runs on another host than Nova records. There are two cases:
+///
+/// - The decider has notified the duplicate, but does not fence its host, because a migration makes it unclear which
+///   copy is the right one.
+/// - The original has stopped, so the copy runs alone and the decider sees no duplicate. The original is then started
+///   again, if its owner wants that.
 pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<String> {
     let cloud = &world.cloud;
     let mut lines = Vec::new();

@@ -1,5 +1,7 @@
-//! Judges a cloud at rest by its owners' intent. It reads the simulated world and what an operator was told, never the
-//! decider's ledger.
+//! Checks, once the faults are over, that each guest runs or is off as its owner wants, or that an operator was told.
+//!
+//! It reads only the simulated world and what an operator was told. It never reads the decider's own record of which
+//! guests should run (the ledger), since that could be wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,7 @@ use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
 use crate::world::{World, seconds};
 
-/// How many seconds a working decider may take to list a crash.
+/// How many seconds a working decider may take to notice that a guest has crashed.
 const LISTED_WITHIN: u32 = 10;
 
 /// What the judgement needs to remember about the episode so far.
@@ -75,6 +77,8 @@ impl Oracle {
                 && !cloud.machines[host].faults.has(HostFault::LosesEvents)
                 && cloud.machines[host].sends_readings()
         };
+        // For each tracked crash, count the seconds in which a decider could see it. If it goes out of sight before
+        // there were enough of them, the decider is not to blame for missing it.
         self.crashes.retain(|id, (host, visible_for)| {
             if can_see(host) {
                 *visible_for += 1;
@@ -89,7 +93,8 @@ impl Oracle {
             }
             crashed_at.is_some()
         });
-        // A crash is followed only if the decider loses sight of it before it must have listed it.
+        // Start tracking the recent crashes on hosts that no decider can see now. Other crashes need no tracking,
+        // because the decider has had its chance to notice them.
         for (host, machine) in &cloud.machines {
             if machine.crashed.is_empty() || can_see(host) {
                 continue;
@@ -163,7 +168,8 @@ impl Oracle {
         self.crashed_unseen.contains(id) || is_unreported_stray
     }
 
-    /// Whether an open need or a crash notification concerns the instance, or an administrator has taken its host over.
+    /// Whether an operator knows that the instance needs attention: an open alert or a crash notification concerns it,
+    /// or an administrator has taken over a host that it has been on.
     pub(super) fn is_known(&self, world: &World, trace: &Trace, id: &str) -> bool {
         let instance = &world.cloud.nova.instances[id];
         let name = &instance.server.name;
@@ -177,7 +183,7 @@ impl Oracle {
                 let mut needs = incident.needs.iter();
                 needs.any(|need| need.message.contains(name) || homes().any(|home| home == host))
             });
-        // This verdict opens no incident, and has an alert of its own.
+        // The verdict `shared_storage_outage` opens no incident, but has an alert of its own.
         let host = instance.host();
         let lacks_storage = world.cloud.machines[host].faults.has(HostFault::StorageCut)
             && trace.has(&format!("{host} verdict shared_storage_outage"));

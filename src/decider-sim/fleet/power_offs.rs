@@ -1,8 +1,9 @@
-//! Judges the power-offs that the invariant `Healthy` allows, because their host has not worked for long.
+//! Finds power-offs that the invariant `Healthy` misses. That invariant protects only a host that has worked for a
+//! minute, but two other kinds of power-off are wrong too:
 //!
-//! - **Needless:** a fenced host that is booting or has been repaired stays on, unless it endangers a disk or a guest
-//!   waits.
-//! - **Mass:** if half of the hosts fail at once, none is switched off without approval.
+//! - **Needless:** a fenced host is switched off again while it boots or after its repair, although it endangers no
+//!   disk and no guest is waiting.
+//! - **Mass:** a host is switched off without approval, although at least half of the hosts failed at once.
 
 use std::collections::BTreeMap;
 

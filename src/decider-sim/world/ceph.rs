@@ -65,7 +65,8 @@ impl Cloud {
         })
     }
 
-    /// Lists the monitors' client sessions. Those `bystanders` that run a guest are expected to have one.
+    /// Lists the monitors' client sessions. `bystanders` are healthy hosts by which the decider checks that the list is
+    /// complete: those of them that run a guest are expected to have a session.
     fn list_sessions(&self, bystanders: &BTreeSet<String>) -> Result<Sessions, Failure> {
         if self.faults.has(CloudFault::StorageDown) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));

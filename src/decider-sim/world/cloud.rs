@@ -1,5 +1,9 @@
 //! Holds the simulated state of everything outside the decider, and performs the decider's actions in place of the real
 //! executor.
+//!
+//! Each action returns a [`Performed`]: its result and the number of seconds until that arrives. The `0` in the many
+//! pairs such as `(Ok(…), 0)` therefore means "without delay". A *fence level* is one way to fence a host, such as its
+//! BMC, its PDU outlets or Ceph's blocklist.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -30,10 +34,11 @@ pub struct Cloud {
     pub nova: Nova,
     pub collector: Collector,
     pub faults: Faults<CloudFault>,
+    /// The addresses from which Ceph refuses clients.
     pub blocklist: BTreeSet<IpAddr>,
-    /// The range entries of others, as `ADDRESS/PREFIX`.
+    /// The address ranges that someone other than the decider has put on Ceph's blocklist, as `ADDRESS/PREFIX`.
     pub blocked_ranges: BTreeSet<String>,
-    /// When the monitors last lost a member.
+    /// When Ceph's monitors last held an election because they had lost a member.
     pub elected_at: Option<Seconds>,
     /// Whether the blocklist has ever had an entry. If so, a blocked guest can regain write access at any time, so
     /// duplicate writers are checked every second.
@@ -59,6 +64,7 @@ impl Cloud {
         let nova_outages = [CloudFault::NovaDown, CloudFault::ConductorDown];
         if !self.faults.has_any(&nova_outages) {
             self.nova.tick(&mut self.machines, before, self.now);
+            // The periodic task is due whenever the time passes a multiple of its interval.
             if self.now.div_euclid(REAP_INTERVAL) > before.div_euclid(REAP_INTERVAL) {
                 self.reap_deleted();
             }
@@ -66,7 +72,8 @@ impl Cloud {
         booted
     }
 
-    /// Removes the domains of deleted instances. nova-compute lists the pool first, which fails while it is blocklisted.
+    /// Removes the libvirt domains of deleted instances, as a periodic task of nova-compute does. That task first lists
+    /// the Ceph pool, so it fails on a blocklisted host.
     fn reap_deleted(&mut self) {
         for machine in self.machines.values_mut() {
             if machine.reaches_nova()
@@ -105,7 +112,8 @@ impl Cloud {
         is_healthy && is_schedulable && !self.is_blocklisted(host)
     }
 
-    /// Performs an action that was sent `age` seconds ago; None if it has to wait longer.
+    /// Performs an action that was sent `age` seconds ago. Returns None if the action is still waiting, as for a kdump
+    /// notice; the caller then tries again in the next second.
     pub fn perform(
         &mut self,
         policy: &Policy,
@@ -131,7 +139,8 @@ impl Cloud {
             Action::SetMaintenance { is_on } => {
                 let machine = self.machines.get_mut(host).unwrap();
                 machine.is_drained = *is_on;
-                // Activations of a fault add up, but this action replaces any earlier maintenance.
+                // A fault that is set twice must be ended twice. This action replaces any earlier maintenance, so that
+                // is cleared first.
                 machine.faults.clear(&[HostFault::Maintenance]);
                 machine.faults.set(HostFault::Maintenance, *is_on);
                 (Ok(Outcome::Done), 0)
@@ -257,6 +266,7 @@ impl Cloud {
         let failed_at_once = |kind, message| (Err(failure(kind, message)), 0);
         let finished_at_once = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
         let has = |fault| self.faults.has(fault);
+        // While the database of one of its cells hangs, Nova waits for it in every listing.
         let cell_wait = if has(CloudFault::CellHangs) {
             seconds(CELL_WAIT)
         } else {
@@ -513,7 +523,8 @@ impl Cloud {
     }
 }
 
-/// Returns the result of a Nova call that timed out.
+/// Returns the result of a Nova call that timed out. The delay is one second less than the timeout, because an action
+/// is performed a second after it was sent.
 pub fn timed_out(policy: &Policy) -> Performed {
     let failure = failure(FailureKind::Unknown, "Nova: timed out");
     (Err(failure), seconds(policy.api_timeout) - 1)

@@ -1,5 +1,9 @@
 //! Derives the evidence in the database from the simulation's true state, with the delays described in
 //! `docs/reference/evidence.md`.
+//!
+//! The decider never sees the true state. In a real cloud, each host's agent sends *readings* to the collector, which
+//! stores them, and *observers* ping the other hosts and report the results (*probes*). This module imitates what the
+//! decider would then read, including what is stale or missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,7 +24,8 @@ use super::{Machines, Seconds, seconds, utc};
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
 /// without a reply.
 const DETECTION: Seconds = 3;
-/// The ages of its last reading at which a host is late.
+/// A host is *late* while its last reading is this many seconds old. Lateness is an early hint of a failure, on which
+/// the decider starts to read the host's BMC.
 const LATE: Range<Seconds> = 2..5;
 /// The interval between complete lists of a host's guests.
 const POLL_INTERVAL: Seconds = 30;
@@ -66,7 +71,7 @@ pub struct Record {
     interrupted: BTreeSet<String>,
     /// When the `interrupted` guests were found stopped; None once the host has an active guest again.
     idle_since: Option<Seconds>,
-    /// When each guest's state last changed.
+    /// When each guest's state last changed. For a stopped guest, that is when it stopped.
     stopped_at: BTreeMap<String, Seconds>,
     /// When each guest was last listed as active before its latest stop.
     ran_until: BTreeMap<String, UtcTime>,
@@ -359,13 +364,19 @@ impl Record {
         self.evidence
             .instances_path
             .clone_from(&machine.instances_path);
+        // An agent reports changes of its guests as events, at once. If those are lost, a change shows only in the next
+        // complete list: every `POLL_INTERVAL`, or right after a gap in the reports.
         let is_polling = !was_current || inputs.now.rem_euclid(POLL_INTERVAL) == 0;
         if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
             self.list_guests(hypervisor, inputs, has_expired);
         }
     }
 
-    /// Records the guests that were active when the previous boot ended. A recent list of that kind is kept instead.
+    /// After a reboot, records the guests that it interrupted: those that were active when the previous boot ended, or
+    /// that stopped so shortly before that the shutdown probably stopped them.
+    ///
+    /// If the host reboots again soon, before any guest has run, the first list is kept. Otherwise the second reboot
+    /// would replace it with an empty one.
     fn note_interrupted_guests(&mut self, now: Seconds) {
         let has_recent_list = self
             .idle_since
@@ -441,6 +452,7 @@ impl Record {
     }
 
     fn measure_storage(&mut self, machine: &Machine, inputs: &TickInputs) {
+        // A gateway that filters pings makes the storage look lost although it works. `is_cut` is a real loss.
         let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
         let is_cut = !inputs.is_storage_up || machine.faults.has(HostFault::StorageCut);
         let is_lost = is_doubtful || is_cut || machine.storage_probes.loses_pings();

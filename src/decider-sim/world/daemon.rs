@@ -1,4 +1,8 @@
 //! Models the decider's daemon and its tables: read the evidence, step, commit under the lease, then act.
+//!
+//! The *lease* is a lock in the database that expires unless it is renewed, and its holder is the leader. Each new
+//! holder gets the next *token*, by which a former leader notices that it has been replaced. The *core* is
+//! `ha_decider_core`, whose `step` makes the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -92,7 +96,7 @@ impl Hash for Pending {
 }
 
 impl Database {
-    /// Whether this token allows an effect now.
+    /// Whether `token` is that of the newest lease, and the lease has not expired. Only then may its holder act.
     pub fn is_held_by(&self, token: Option<u64>, now: Seconds) -> bool {
         token == Some(self.token) && now < self.expires_at
     }
@@ -235,7 +239,8 @@ impl Daemon {
             if cloud.machines[name].faults.has(HostFault::NotRead) {
                 continue;
             }
-            // Align the two read times, so that the comparison ignores them.
+            // The comparison must ignore `read_at`, so both sides get the same value first. The old value is put back
+            // below, unless the host counts as read again.
             let read_at = std::mem::replace(&mut cached.read_at, record.evidence.read_at);
             let has_changed = *cached != record.evidence;
             if has_changed {

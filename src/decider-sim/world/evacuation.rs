@@ -1,7 +1,10 @@
-//! Models an evacuation stage by stage, as nova-conductor and the target's compute manager run it.
+//! Models an evacuation stage by stage, as nova-conductor and the nova-compute of the new host (the *target*) run it.
 //!
-//! A request can fail or be lost at each stage, and several requests for one instance can run at once. Only the checks
-//! of the instance's task keep them apart. `tests/cloud/long/contract.rs` compares this model with the real Nova.
+//! A request can fail or be lost at each stage, and Nova accepts several requests for one instance at once. Its only
+//! protection against two of them launching the guest is the instance's `task_state`, here called its *task*. A request
+//! checks at several stages that the task has the value that it expects, and fails otherwise.
+//!
+//! `tests/cloud/long/contract.rs` compares this model with the real Nova.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +27,8 @@ pub(super) struct Evacuation {
     instance: String,
     /// The only host that the scheduler may choose.
     requested_host: Option<String>,
-    /// The index in `Nova::migrations`. nova-conductor may replace it with an older one.
+    /// The index of the request's record in `Nova::migrations`. nova-conductor may switch to the record of an earlier
+    /// request for the same instance (see `run_conductor`).
     row: usize,
     /// The host that the scheduler has chosen; empty until then.
     host: String,
@@ -55,7 +59,8 @@ enum Progress {
     Ended,
     /// The target has raised an exception.
     Failed,
-    /// The instance did not have the expected task. The target saves its error state together with this rejected task.
+    /// The instance did not have the task that the target expected, so the request fails. When the target saves the
+    /// error, it also saves the task that it had tried to set, which is this value.
     UnexpectedTask(&'static str),
     /// The service that worked on the request was killed.
     Lost,
@@ -118,7 +123,8 @@ impl Nova {
             .any(|job| (Stage::Claimed..Stage::Launched).contains(&job.stage))
     }
 
-    /// Whether a further request could launch a guest beside one that an earlier request launches.
+    /// Whether a new request to evacuate the instance to `target` could launch its guest while a request in progress
+    /// launches it too. That cannot happen if both go to the same host, or if the task checks stop one of them.
     pub(super) fn could_launch_twice(&self, id: &str, target: Option<&String>) -> bool {
         let has_task = self
             .instances
@@ -128,15 +134,16 @@ impl Nova {
         self.evacuations_of(id).any(|job| {
             let has_same_host = target
                 .is_some_and(|host| *host == job.host || Some(host) == job.requested_host.as_ref());
-            // Without a task, no request gets past `PortsBound`. A new task admits only one, but the loser sets the
-            // task again for a third.
+            // A request up to `PortsBound` has yet to pass its task check. If the instance has no task now, the new
+            // request sets it, and only one of the two requests can pass. With several earlier requests that is not
+            // enough, because a request that fails its check sets a task again, which can let a third one through.
             let is_held_back = is_alone && !has_task && job.stage <= Stage::PortsBound;
             !has_same_host && !is_held_back
         })
     }
 
-    /// The host of each allocation that the scheduler has made for a guest that has not been launched. That of a lost
-    /// evacuation stays until someone deletes it.
+    /// Returns the hosts on which Placement holds room for a guest that has not been launched yet, once for each such
+    /// guest. The room of a lost evacuation stays claimed until someone deletes its allocation.
     pub(super) fn claims(&self) -> Vec<&str> {
         let arriving = self
             .evacuations
@@ -323,7 +330,8 @@ impl Nova {
         Progress::Continues
     }
 
-    /// Launches the guest, and only then checks the task.
+    /// The target launches the guest. As in Nova, the task is checked only afterwards, so a request that fails this
+    /// check leaves a running guest behind.
     fn spawn_guest(&mut self, job: &mut Evacuation, machine: &mut Machine) -> Progress {
         let now = self.now;
         let instance = self.instance_mut(job);
@@ -365,7 +373,8 @@ impl Nova {
             instance.rebuilt_on = Some(job.host.clone());
         }
         if instance.is_in_shared_directory() {
-            // A host without a description has the storage of every instance.
+            // A host whose storage the test has not described is taken to have every instance's storage. From now on,
+            // its agent reports that.
             let stores: BTreeSet<&String> = self
                 .instances
                 .values()

@@ -1,4 +1,9 @@
 //! Checks every step and every effect against the specification and the simulation's true state.
+//!
+//! An *effect* is an action that changes something, such as a power-off. The [`Auditor`] sees it when the decider's
+//! step returns it (`step`), when it is sent (`sending`), when it reaches Nova or a fence device (`arriving`,
+//! `switching_off`), and when it has a result (`performed`). Each check passes a condition to `require`, which records
+//! a violation of a [`Rule`] if the condition is false.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -52,7 +57,8 @@ pub enum Rule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Auditor {
     pub violations: BTreeMap<Rule, String>,
-    /// The latest evacuation request of each instance: the total number of migrations at that time, and its target.
+    /// The latest evacuation request of each instance: how many migration records Nova had when it was sent, and its
+    /// target host, if it named one. A record of the instance from that index on shows that the request has arrived.
     requested: BTreeMap<String, (usize, Option<String>)>,
     /// The lease token under which each incident was opened.
     opened_under: BTreeMap<u64, u64>,
@@ -126,7 +132,9 @@ impl Auditor {
                 | Action::Enable { .. }
                 | Action::ForceDown { is_down: false, .. }
         );
-        // A previous leader can only be acting on an incident that existed during its term.
+        // After a change of leader, the previous one may still have a power-off under way until `lease.settled_at`.
+        // Until then, no host may be returned to service. An incident that was opened under the current lease is
+        // exempt, because the previous leader never knew of it.
         let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
         let has_valid_lease = decider.lease.is_some_and(|lease| {
             let is_own_incident = opened_under.is_none_or(|token| *token == lease.token);
@@ -212,6 +220,8 @@ impl Auditor {
         let mut without_lease = facts.clone();
         without_lease.decider.lease = None;
 
+        // A lease is unsettled while the previous leader may still act. Moving `settled_at` just past now simulates
+        // that.
         let mut unsettled = facts.clone();
         if let Some(lease) = &mut unsettled.decider.lease {
             // The core waits for a previous leader only for a limited time, in case the clock was set back.
@@ -522,6 +532,7 @@ impl Auditor {
             machine.may_run(id) || machine.starts_on_boot(id) || is_evacuated_from(cloud, host, id)
         };
         let leftover = machine.guests.keys().filter(has_left).find(may_run);
+        // This also holds for a host that was never recorded as blocklisted, since `None` is less than any `Some`.
         let has_rebooted = self.blocklisted_in.get(host) < Some(&machine.boots);
         self.require(has_rebooted && leftover.is_none(), Rule::Fence, || {
             format!(
@@ -544,6 +555,8 @@ impl Auditor {
         let earlier = self
             .requested
             .insert(id.clone(), (rows.len(), target.cloned()));
+        // An earlier request that has no migration record yet may still reach Nova. Repeating it is safe only if both
+        // requests name the same target host.
         let may_arrive_elsewhere = earlier.is_some_and(|(first, earlier_target)| {
             let has_arrived = rows[first..].iter().any(|row| row.instance == *id);
             let has_same_target = target.is_some() && target == earlier_target.as_ref();
@@ -581,8 +594,10 @@ impl Auditor {
             let is_here = cloud.nova.host_of(id) == Some(host);
             let destination = row.destination.as_deref();
             let has_copy = destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
-            // A later move from another host has a record of its own, which this host leaves alone. Once the instance
-            // has left, a request that no host has begun fails at its check of the task, whatever this host does.
+            // While Nova records the instance on this host, any move in progress counts. Once it has left, only this
+            // evacuation counts, and only if a target is rebuilding the instance. A later move from another host has
+            // its own record, which this host does not touch. A request that no target has begun will fail when it
+            // checks the instance's task state, whatever this host does.
             let is_leaving = if is_here {
                 cloud.nova.is_moving(id)
             } else {

@@ -1,4 +1,7 @@
 //! Models the true state of one physical host with its guests, BMC and PDU outlets.
+//!
+//! A *fence level* is one way to switch the host's power: `bmc` for its management controller, or `pdu` for the outlets
+//! that feed it. *Mains* is the power at those outlets. Without it, the BMC is dead too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -64,7 +67,8 @@ pub struct Machine {
     pub hosting: Hosting,
     /// Nova's path for a shared instances directory, if the agent reports it.
     pub instances_path: Option<String>,
-    /// The storage that the agent reports without `hosting`, once the host has had a guest in a shared directory.
+    /// The storage that the agent reports if `hosting` names none. It is filled when a guest in a shared instances
+    /// directory is evacuated to this host.
     pub(super) inferred_storage: Vec<String>,
     /// The other machine whose libvirt the agent reads by mistake.
     pub libvirt_host: Option<String>,
@@ -84,13 +88,13 @@ pub struct Machine {
     pub announced: Option<(Excuse, Seconds)>,
     /// The libvirt domains by instance.
     pub guests: BTreeMap<String, GuestState>,
-    /// The domains that the fault `guests-start-on-boot` spares.
+    /// The guests that stay off after a boot even under the fault `guests-start-on-boot`.
     pub without_autostart: BTreeSet<String>,
     /// The guests that are being migrated to this host. They cannot write, and do not outlive a reboot.
     pub incoming: BTreeSet<String>,
     /// When each guest that is down because of a crash went down.
     pub crashed: BTreeMap<String, Seconds>,
-    /// Whether the host's maintenance is the decider's.
+    /// Whether the decider has put the host into maintenance at the end of a drain, as opposed to an operator.
     pub is_drained: bool,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
@@ -203,6 +207,7 @@ impl Machine {
         self.faults.has(Maintenance) && !self.is_drained
     }
 
+    /// Whether the host has booted, and is neither hung nor frozen.
     pub fn runs_daemons(&self) -> bool {
         matches!(self.run, Run::Up { .. }) && !self.faults.has_any(&[Hung, Frozen])
     }

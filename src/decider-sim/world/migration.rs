@@ -210,7 +210,8 @@ impl Nova {
         }
     }
 
-    /// Records the final status. Returns false, since the migration is over.
+    /// Records the migration's final `status`. The instance gets the given `vm_state`, or keeps its own if that is
+    /// None. Always returns false, which tells the caller of `advance_transfer` that the migration is over.
     fn end_transfer(&mut self, transfer: &Transfer, status: &str, vm_state: Option<&str>) -> bool {
         let row = &mut self.migrations[transfer.row];
         row.status = status.to_owned();

@@ -2,6 +2,9 @@
 //!
 //! Each simulated second has three stages, between which a test can inject faults: [`World::decide`], [`World::commit`]
 //! and [`World::act`]. An action takes effect in the next second, and its reply usually arrives in that second too.
+//!
+//! A *daemon* is one simulated decider process. The daemon that holds the database's *lease* is the leader, and only it
+//! takes steps. An *effect* is an action that changes something, such as a power-off, as opposed to a read.
 
 pub mod ceph;
 pub mod cloud;
@@ -58,7 +61,8 @@ pub struct World {
     pub auditor: Auditor,
     /// The script lines that are yet to run, by time.
     pub timeline: BTreeMap<Seconds, Vec<String>>,
-    /// Whether each step with effects is rerun with its preconditions for acting removed. This check is slow.
+    /// Whether each step that has effects is run again without the lease, with the stop file and so on, to check that
+    /// it then sends nothing forbidden. This check is slow.
     pub is_thorough: bool,
 }
 
@@ -66,11 +70,13 @@ pub struct World {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Call {
     pub request: Request,
-    /// The index and generation of the daemon that waits for the reply; None if the reply is lost.
+    /// The daemon that waits for the reply: its index in `World::daemons`, and its generation when it sent the request.
+    /// The reply is dropped if that generation has changed since, or if this is None.
     pub sender: Option<(usize, u32)>,
     pub sent_at: Seconds,
     /// When the action takes effect or, once it has a result, when the result arrives.
     pub due_at: Seconds,
+    /// An extra delay between the action taking effect and its reply arriving.
     pub reply_delay: Seconds,
     pub result: Option<Result<Outcome, Failure>>,
 }
@@ -252,6 +258,7 @@ impl World {
                 continue;
             }
             let has_writes = daemon.pending.as_ref().is_some_and(Pending::is_journalled);
+            // A leader whose commit fails gives up its lease. A step that writes nothing cannot fail in this way.
             let has_failed = has_writes && self.cloud.faults.has(CloudFault::CommitsFail);
             if has_failed && daemon.token == Some(self.database.token) {
                 trace.note(self.cloud.now, "a commit fails");
@@ -291,6 +298,8 @@ impl World {
                 } else {
                     trace.action(now, &request);
                 }
+                // The leader releases the lease, and does not compete for it for a while, so that another daemon gets
+                // it.
                 if request.action == Action::HandOver {
                     daemon.token = None;
                     daemon.abstains_until = now + 3 * LEASE_TIME;

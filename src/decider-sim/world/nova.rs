@@ -1,4 +1,8 @@
 //! Models Nova's services, instances and scheduler. The behaviour matches what the tests against a real Nova observe.
+//!
+//! A *row* is a record in Nova's list of migrations, which includes evacuations. An evacuation's row is `done` once the
+//! guest is rebuilt on its new host, and `completed` once the old host has returned and cleaned up. The *action
+//! history* is Nova's log of the requests for one instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,13 +31,16 @@ const POWER_SYNC: Seconds = 15;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Nova {
     pub now: Seconds,
+    /// The IDs of the deleted instances.
     pub deleted: BTreeSet<String>,
     /// Nova's `resume_guests_state_on_host_boot`.
     pub resumes_guests: bool,
     pub services: BTreeMap<String, ComputeService>,
     pub instances: BTreeMap<String, Instance>,
     pub migrations: Vec<Migration>,
+    /// The evacuations that Nova is working on.
     pub(super) evacuations: Vec<Evacuation>,
+    /// The other migrations that Nova is working on.
     pub(super) transfers: Vec<Transfer>,
     /// The requests in the queues of all hosts, oldest first.
     pub(super) queues: Vec<Cast>,
@@ -55,7 +62,8 @@ pub struct ComputeService {
     pub reported_at: Seconds,
     /// The time of the last report or change through the API.
     pub updated_at: Seconds,
-    /// The boot in which a starting nova-compute has already removed its evacuated guests.
+    /// The host's boot counter when its starting nova-compute removed the evacuated guests, so that this happens only
+    /// once per start. None once the start has finished.
     pub cleaned_up_in: Option<u32>,
 }
 
@@ -188,7 +196,7 @@ impl Nova {
         instances.any(|instance| instance.owner.launched_at >= Some(self.now - 1))
     }
 
-    /// Records that the sender of an evacuation will never learn that Nova has not begun it.
+    /// Records that a request to evacuate the instance has had no effect, and that its sender will never be told so.
     pub(super) fn leave_unanswered(&mut self, id: &str) {
         if let Some(instance) = self.instances.get_mut(id) {
             instance.lost_at = Some(self.now);
@@ -257,8 +265,9 @@ impl Nova {
         starting
     }
 
-    /// A starting nova-compute destroys the guests that it believes were evacuated, even if they are still moving. It
-    /// completes only the newest such migration of each instance.
+    /// Runs the clean-up that nova-compute does when it starts. It destroys the local guest of each instance that has
+    /// an evacuation from this host, even if that evacuation has not finished. It then marks the row as `completed`,
+    /// but only the newest such row of each instance.
     fn start_compute(&mut self, host: &str, machine: &mut Machine) {
         let service = self.services.get_mut(host).unwrap();
         if service.cleaned_up_in == Some(machine.boots) {
@@ -293,7 +302,8 @@ impl Nova {
         }
     }
 
-    /// Marks the instances whose guests are down as stopped, or resumes them after a boot.
+    /// Reconciles Nova's records with the host's guests, as nova-compute does. An active instance whose guest is down
+    /// is marked as stopped. If nova-compute is starting and `resumes_guests` is set, the guest is launched instead.
     pub fn synchronise(&mut self, host: &str, machine: &mut Machine) {
         let was_starting = std::mem::take(&mut machine.is_nova_compute_starting);
         if let Some(service) = self.services.get_mut(host) {
@@ -360,8 +370,8 @@ impl Nova {
             .cloned()
     }
 
-    /// Lists the instances of a host and the `further` ones, with their migrations. For the `traced` instances, it adds
-    /// what the action history shows.
+    /// Returns what the decider reads from Nova about a host: its instances, and the related migrations. `further`
+    /// names instances to include wherever they are. `traced` names those whose action history is read too.
     pub fn inventory(
         &self,
         host: &str,

@@ -63,7 +63,9 @@ impl Nova {
         }
     }
 
-    /// What the instance's action history shows of the requests for a host.
+    /// Returns the most dangerous kind of request that is queued for the instance at this host, as the decider would
+    /// read it from the instance's action history. A purged request counts too, because Nova does not know of the
+    /// purge.
     pub(crate) fn queued(&self, host: &str, id: &str) -> Queued {
         let mut actions = self
             .queues
@@ -114,7 +116,8 @@ impl Nova {
                 instance.owner.finish_request(action == "start", now);
             }
         }
-        // A starting nova-compute completes an instance's task without the message.
+        // A purged message is never delivered. If the instance still has its task on this host, though, a starting
+        // nova-compute finishes that task anyway.
         if cast.is_purged && !is_expected {
             return;
         }

@@ -1,4 +1,8 @@
 //! Runs the script lines that set up and change a simulated cloud. `tests/fixtures/scenarios/README.md` lists them.
+//!
+//! A line names its subjects and what happens to them, as in `n1 power-loss`, `vm1,vm2 on n1` or `cloud nova-down for
+//! 60`. A subject that starts with `vm` is an instance. Any other is a host, except for `cloud`, `decider`, `operator`
+//! and `policy`.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -247,7 +251,8 @@ impl World {
         }
     }
 
-    /// As the runbook demands, the evacuated guests are undefined first, and the entries stay while one runs.
+    /// An administrator removes the host from Ceph's blocklist by following the runbook. The stopped domains of guests
+    /// that have moved away are removed first. If such a guest still runs on the host, the host stays blocklisted.
     fn unblocklist_by_hand(&mut self, host: &str) {
         let cloud = &mut self.cloud;
         let machine = cloud.machines.get_mut(host).unwrap();
@@ -456,6 +461,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         }
         ["addresses", addresses] => machine.addresses = split_list(addresses),
         ["ceph-level", ref options @ ..] => {
+            // `options` are pairs of a key and a list, as in `addresses A,B ignore C`.
             let ips = |key| {
                 let lists = options.chunks(2).filter(move |pair| pair[0] == key);
                 let ips = lists.flat_map(|pair| pair[1].split(','));

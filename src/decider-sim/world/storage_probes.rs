@@ -10,7 +10,12 @@ use ha_model::UtcTime;
 pub struct StorageProbes {
     /// The name of each probe, and the backing storage of each path.
     probes: Vec<(String, Option<String>)>,
-    /// The active conditions: `loses:NAME`, `misses:NAME`, `loses:ping` and `skips-veto`.
+    /// The active conditions:
+    ///
+    /// - `loses:NAME`: that probe fails.
+    /// - `misses:NAME`: that probe has no result.
+    /// - `loses:ping`: the gateway does not answer pings.
+    /// - `skips-veto`: a probe that reaches shared storage does not overrule lost pings, as it normally would.
     conditions: BTreeSet<String>,
 }
 

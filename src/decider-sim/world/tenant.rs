@@ -12,7 +12,8 @@ pub(super) const SYNC_DELAY: Seconds = 15;
 const FAILED_LAUNCH_RUNTIME: Seconds = 3;
 /// How long a guest runs before its owner may shut it down from inside.
 const UPTIME_MIN: Seconds = 600;
-/// Nova has no conditional requests, so an owner's request can lose against one that was decided this much earlier.
+/// How long an owner's request can go unseen by the decider. Nova has no conditional requests, so the decider may send
+/// a request that it decided on this much earlier, and so override the owner's.
 const RACE_WINDOW: Seconds = 12;
 
 /// What an instance's owner wants. The decider cannot read it.
@@ -65,8 +66,8 @@ impl Owner {
 }
 
 impl Instance {
-    /// Makes the wish of an owner who wants the instance off unknowable if the instance is in error, because an
-    /// administrator's repair starts such an instance regardless.
+    /// Called when an administrator repairs the instance. That starts an instance in error even if its owner wants it
+    /// off, so the intent becomes [`Intent::Either`] and neither state counts as wrong.
     pub(super) fn overrule_owner(&mut self) {
         if self.owner.intent == Intent::Off && self.server.vm_state == "error" {
             self.owner.intent = Intent::Either;
@@ -159,7 +160,8 @@ impl Nova {
         }
     }
 
-    /// Makes the owner's wish unknowable if a guest's host fails before Nova has noticed its shutdown.
+    /// Handles a guest that was shut down from inside, and whose host fails before Nova has noticed that. Nobody can
+    /// then tell the shutdown from the failure, so the owner's intent becomes [`Intent::Either`].
     pub(super) fn lose_shutdowns(&mut self, machines: &Machines) {
         let is_halted = |instance: &&mut Instance| {
             instance.owner.down_since.is_some() && instance.owner.intent == Intent::Off
@@ -179,7 +181,7 @@ impl Nova {
     pub(super) fn follow_guests(&mut self, machines: &mut Machines) {
         let now = self.now;
         for (id, instance) in &mut self.instances {
-            // The owner sees the result of a launch that the owner has ordered.
+            // The fault `launch-fails` spares a launch that the owner ordered, since the owner would see that failure.
             let has_just_started = instance.owner.launched_at == Some(now - FAILED_LAUNCH_RUNTIME)
                 && instance.owner.started_at != instance.owner.launched_at;
             if has_just_started
