@@ -55,6 +55,8 @@ fn summarize_incident(
         host = &host
     );
     let is_failover_stuck = needs_operator && !incident.is_draining();
+    // The phases are ordered as a failover passes through them, so this covers everything from the failure until the
+    // evacuation is complete.
     let awaits_evacuation = incident.phase < Phase::Evacuated;
     let host_symptoms = symptoms
         .get(host.as_str())
@@ -127,6 +129,8 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         (None, Phase::Evacuating) if total == 0 => "situation-listing",
         (None, Phase::Evacuating) => "situation-evacuating",
         (None, Phase::Evacuated) => "situation-evacuated",
+        // No fence is in force and no power-off is pending, so the host only has to stay healthy for a while before it
+        // is enabled again. That wait is its probation.
         (None, Phase::Recovering) if incident.fence.is_none() && incident.levels_off.is_empty() => {
             "situation-probation"
         }

@@ -1,4 +1,8 @@
 //! `compute-ha import-devices`: writes the fence devices file from another tool's list of BMCs.
+//!
+//! A BMC is a server's management controller, through which the decider cuts its power. The file gives each host a list
+//! of *levels*, which are ways to fence it that are tried in order. The *Ceph level* is an optional last resort that
+//! blocklists the host in Ceph instead of powering it off.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -127,6 +131,7 @@ fn parse_input_file(args: &ImportArgs) -> Result<Import, DaemonError> {
     let (source, _) = secret_file::read_bytes(&args.file).map_err(read_error_for(&args.file))?;
     let import = Import::parse(source, &default_options(args)?, &args.column)
         .map_err(|problems| invalid_input_error(args, problems))?;
+    // The account is a description of the file's format, and of what was used and ignored.
     for line in import.account() {
         print_line!("{}", printable(line))?;
     }
@@ -221,6 +226,7 @@ fn save_devices_file(
 ) -> Result<&'static str, DaemonError> {
     let shown = output.display();
     let exists = match secret_file::read(output) {
+        // `exposure` is set if other users have access to the file, in which case it does not count as unchanged.
         Ok(existing) if existing.text == text && existing.exposure.is_none() => {
             return Ok("unchanged");
         }

@@ -1,4 +1,9 @@
 //! `compute-ha key`: issues, rotates, retires and lists the keys that authenticate hosts.
+//!
+//! A *host key* authenticates the readings of one host, so that no host can report in another's name. The collectors'
+//! keys file (the key *ring*) usually holds *master keys*, from which each host's key is derived, but may also list
+//! *individual* keys of single hosts. Keys are numbered. To rotate them, the operator adds a master key, issues new
+//! host keys, and finally *retires* the old number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -160,6 +165,7 @@ fn retire_key(
     if !is_master && !is_individual {
         return Err(failed("the keys file has no key with that number"));
     }
+    // Without `--host`, the empty name asks whether the number is retired for all hosts.
     if ring.is_retired(host.unwrap_or_default(), number) {
         return Err(failed("it is already retired"));
     }
@@ -227,6 +233,7 @@ impl KeyListing {
             key.hosts.extend(host.map(str::to_owned));
         };
         for (number, is_retired) in ring.masters() {
+            // `true` marks a master key, which belongs to no single host.
             add(number, true, is_retired, None);
         }
         for (host, number) in ring.keys() {

@@ -1,5 +1,10 @@
 //! `compute-ha migrate-from-original`: converts the configuration files of "the original", the patched Ceilometer that
 //! this project replaces.
+//!
+//! The command loads the original's files with this project's parser, works out whether they configure an agent, a
+//! collector or both, and writes the options that matter to a new file. Where the original behaved differently by
+//! default, the new file states the old behaviour explicitly. Whatever cannot be converted safely is printed under "to
+//! review"; the `NOTE_` constants hold those texts.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,8 +22,8 @@ use super::upstart_job::{Job, Source};
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
 
-/// The meaning of `ping_loss_ratio` that the original Ceilometer hard-coded. Applied unless the original's files
-/// override it.
+/// Despite its name, the original compared `ping_loss_ratio` with the share of pings that were answered, not lost. This
+/// setting keeps that meaning. It applies unless the original's files set the option themselves.
 const ORIGINAL_RATIO_MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
 /// Ceilometer's default port, applied if the original collector configured none.
 const ORIGINAL_PORT_DEFAULT: &str = "[collector]\nudp_port = 4952\n";
@@ -97,6 +102,8 @@ impl Roles {
             find_option(as_written, "connection").is_some_and(|option| !option.is_default);
         Roles {
             is_agent,
+            // Files that do not configure an agent must be a collector's. An agent's files configure a collector too if
+            // they name a database.
             is_collector: !is_agent || has_database,
         }
     }
@@ -120,6 +127,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     // This first load only reads the option values. Configuration problems are reported by the second load, once it is
     // known whether the files belong to an agent or a collector.
     let is_strict = false;
+    // The empty string means that no further defaults are applied.
     let as_written = load_original(&texts, Scope::Agent, is_strict, "")?;
     let roles = Roles::infer(&as_written, job.scope);
     let secret = find_option(&as_written, "telemetry_secret");
@@ -133,7 +141,8 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         defaults += ORIGINAL_SECRET_DEFAULT;
     }
     let mut old = load_original(&texts, roles.scope(), config.strict, &defaults)?;
-    // The effective URL includes oslo.db's connection_parameters.
+    // oslo.db appends its option `connection_parameters` to the database URL. Replace the URL as it was written with
+    // the complete one, so that the new file has those parameters too.
     for option in &mut old.options {
         if option.spec.name == "connection" {
             option.value = Secret::new(old.settings.database.connection.expose());
@@ -143,7 +152,8 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let kept = options_to_keep(&old.options);
     let text = render_configuration(&kept);
     let mut files_to_write = vec![(CONFIGURATION, text.clone())];
-    // Load the new file too, to find the problems that remain and the values that the conversion changed.
+    // Load the new file too, to find the problems that remain and the values that the conversion changed. The last
+    // three arguments mean no environment variables, no host name and no strict checking.
     let path = PathBuf::from(CONFIGURATION);
     let new = ha_config::load(roles.scope(), &[ConfigText { path, text }], &[], "", false)
         .map_err(DaemonError::Config)?;
@@ -155,6 +165,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     if lacks_secret {
         to_review.push(NOTE_DEFAULT_SECRET.to_owned());
     } else if secret.is_some_and(|secret| secret.is_default) {
+        // The files set the secret, but to this project's default value, which is empty.
         to_review.push(NOTE_EMPTY_SECRET.to_owned());
     }
     let mut daemons = Vec::new();
@@ -256,6 +267,7 @@ fn print_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), 
             reason_added(option).unwrap_or_default()
         )
     };
+    // A warning about the old files counts as corrected if the new file no longer causes it.
     let is_resolved = |old: &&Problem| !new.warnings.iter().any(|new| new.message == old.message);
     let corrected = old.warnings.iter().filter(is_resolved);
     let title = "unchanged (defaults not shown)";
@@ -358,7 +370,8 @@ fn load_original(
         ha_config::load(scope, &files, &[], "", strict)
     };
     let defaults = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
-    // Allow a weak secret only if the files do not load otherwise, because the option is copied to the new file.
+    // A weak secret makes the first attempt fail, and the second attempt then allows it. `allow_weak_secret` is not set
+    // from the start, because it would then end up in the new file even where the secret is strong.
     load_over(defaults.clone())
         .or_else(|_| load_over(defaults + ALLOW_WEAK_SECRET))
         .map_err(DaemonError::Config)

@@ -55,6 +55,7 @@ pub struct SendArgs {
 
 /// Sends the readings and prints a summary. Succeeds if all readings were sent and, if a broker is used, confirmed.
 pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
+    // The empty string means that no options are appended to the default publisher URL.
     super::send(
         args,
         send.publisher.as_slice(),
@@ -147,6 +148,7 @@ fn readings_due(rate: f64, elapsed: Duration) -> u64 {
 
 /// Returns when the next reading is due, relative to the start, after `submitted` readings were submitted.
 fn next_due(rate: f64, submitted: u64) -> Duration {
+    // If the time is too large to represent, wait practically forever.
     Duration::try_from_secs_f64(submitted as f64 / rate).unwrap_or(Duration::MAX / 4)
 }
 

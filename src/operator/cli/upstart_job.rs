@@ -1,5 +1,10 @@
 //! Extracts a Ceilometer daemon's command line from an upstart job, without running the job.
 //!
+//! A job is a file such as `/etc/init/ceilometer-polling-ha.conf`. It mixes upstart's stanzas (`env`, `chdir`, `exec`)
+//! with shell script. This module is no shell parser: it follows plain variable assignments, and looks for the line
+//! that starts the daemon. What it cannot evaluate, such as an assignment inside an `if`, becomes a note for the
+//! operator.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -42,6 +47,7 @@ impl Job {
         // The number of `if` and `case` blocks around the current line.
         let mut depth = 0_usize;
         let mut commands = Vec::new();
+        // Join lines that are continued with a backslash, and cut off each line's trailing comment.
         for line in text.replace("\\\n", " ").lines() {
             let line = line.split(" #").next().unwrap_or_default().trim();
             let (first, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
@@ -61,6 +67,7 @@ impl Job {
                 "env" | "export" => rest.trim(),
                 _ => line,
             };
+            // The word after `.` or `source`, as in `. /etc/default/ceilometer`.
             let sourced_file = words
                 .iter()
                 .skip_while(|word| !is_source_command(word))
@@ -76,6 +83,7 @@ impl Job {
                 && is_variable_name(name)
             {
                 let value = split_words(&expand_variables(value, &variables)).join(" ");
+                // A variable such as `OS_USERNAME` may configure the daemon through its environment.
                 if name.starts_with("OS_") {
                     job.notes
                         .push(format!("the job sets {name}, which was not converted"));
@@ -87,6 +95,7 @@ impl Job {
                     variables.insert(name.to_owned(), value);
                 }
             } else if is_conditional && line.contains("=\"") {
+                // A line such as `[ -n "$DEBUG" ] && ARGS="$ARGS --debug"`.
                 job.note_conditional_flags(&words);
             } else if line.contains("--config-") {
                 commands.push(words);
@@ -138,6 +147,9 @@ impl Job {
             if !flag.starts_with('-') {
                 continue;
             }
+            // An option's candidate values are the text after `=`, and all words up to the next option. `read_option`
+            // returns how many of them the option takes. A variable among the rest could not be expanded, and may hide
+            // further options.
             let mut values = vec![value];
             while let Some(value) = arguments.next_if(|word| !word.starts_with('-')) {
                 values.push(value);
@@ -179,6 +191,7 @@ impl Job {
         // oslo.config turns a Boolean option off with the prefix `no`, as in `--nodebug`.
         let negated = name.strip_prefix("no").and_then(find);
         let option = find(name).or(negated).map(|(spec, _)| spec);
+        // A Boolean option takes no word as its value, a list takes all of them, and any other option takes one.
         let (value, used) = match option.map(|spec| spec.form) {
             Some(Form::Bool) => (negated.is_none().to_string(), 0),
             Some(Form::List) => (values.join(", "), values.len()),
@@ -197,7 +210,9 @@ impl Job {
     }
 }
 
-/// Selects the daemon's command. The job's pre-start and post-stop scripts may contain other commands.
+/// Selects the command that starts the daemon, since the job's pre-start and post-stop scripts may contain others. The
+/// best match names both a Ceilometer daemon and a `--config-` option. Failing that, the option alone is enough, and
+/// then the name alone. Of equally good matches, the last one wins.
 fn daemon_command(commands: &[Vec<String>]) -> Option<&Vec<String>> {
     let names_config = |words: &[String]| words.iter().any(|word| word.starts_with("--config-"));
     let names_daemon = |words: &[String]| words.iter().any(|word| daemon_named_by(word).is_some());
@@ -210,6 +225,7 @@ fn daemon_command(commands: &[Vec<String>]) -> Option<&Vec<String>> {
 
 /// Returns the kind of Ceilometer daemon that a word names, if any.
 fn daemon_named_by(word: &str) -> Option<Scope> {
+    // Keep only the program's name from a word such as `--exec=/usr/bin/ceilometer-collector`.
     let name = word
         .rsplit(['/', '='])
         .next()?

@@ -60,10 +60,13 @@ impl Access {
                 let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
                 Some((StatusCode::UNAUTHORIZED, challenge, message).into_response())
             }
+            // Without a token, a configured proxy is the only way in, and this request was not authenticated by one.
             None if !self.proxies.is_empty() => {
                 let message = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
                 Some((StatusCode::FORBIDDEN, message).into_response())
             }
+            // No authentication is configured. A hostile website could point its own DNS name at this server and read
+            // the pages through a visitor's browser, so requests for such names are refused.
             None if !is_ip_or_localhost(headers) => {
                 let message = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
                              or set [dashboard] token.\n";

@@ -80,6 +80,7 @@ pub(super) async fn fleet(
             })
         })
     };
+    // The response includes the open incidents, so the ETag must change with them too.
     let mut hasher = DefaultHasher::new();
     (snapshot.full_fingerprint, open).hash(&mut hasher);
     with_etag(hasher.finish(), &headers, response).await
@@ -202,8 +203,9 @@ impl InstanceFilter {
             .host_details
             .iter()
             .map(|(host, details)| (host.as_str(), details.impact.affected_instances.len()));
-        // With `affected=true`, the hosts that have an affected instance are all that is needed. With `affected=false`,
-        // the filter drops the affected instances, so that many more candidates are needed to fill the page.
+        // `skipped` is the number of instances that the filter may drop, and that must be read in addition to fill the
+        // page. With `affected=false`, those are all affected instances. With `affected=true`, no estimate is needed,
+        // because the hosts that have an affected instance are known.
         let skipped = match self.affected {
             Some(true) => {
                 let with_affected = affected_counts.filter(|(_, count)| *count > 0);
@@ -424,7 +426,8 @@ async fn with_etag(
     } else {
         response.await?
     };
-    // `no-store` would prevent browsers from sending `If-None-Match`.
+    // `no-cache` lets a browser keep the response and revalidate it. With the dashboard's default, `no-store`, it would
+    // keep nothing and never send `If-None-Match`.
     let cache_headers = [(ETAG, etag.as_str()), (CACHE_CONTROL, "no-cache")];
     Ok((cache_headers, response).into_response())
 }

@@ -82,6 +82,8 @@ impl TimeAxis {
 
     /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them.
     pub(super) fn ticks(self) -> Markup {
+        // Ticks lie on whole multiples of `step` microseconds. `first` and `last` number the multiples at or before the
+        // two ends of the axis.
         let step = self.span.tick_seconds() * 1_000_000;
         let first = self.start().unix_micros().div_euclid(step);
         let last = self.end.unix_micros().div_euclid(step);

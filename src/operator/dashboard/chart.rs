@@ -32,11 +32,13 @@ struct Scale {
 impl Scale {
     const LOSS: Scale = Scale {
         top: 1.0,
+        // A percentage with at most one decimal place.
         label: |ratio| format!("{} %", (ratio * 1000.0).round() / 10.0),
     };
 
     /// Returns the smallest scale with round tick values that fits `highest`, a round-trip time in microseconds.
     fn rtt(highest: f64) -> Scale {
+        // The candidates are 100, 200, 400, 1000, 2000 and so on. Each divides into four round steps.
         let mut tops =
             (2..9).flat_map(|power| [1.0, 2.0, 4.0].map(|digit| digit * 10_f64.powi(power)));
         Scale {
@@ -103,6 +105,7 @@ impl GatewayCharts<'_> {
     ) -> Markup {
         let language = self.language;
         let title = tr!(language, title_key, gateway = printable(self.name));
+        // Where one segment ends exactly as the next begins, at the start or end of an outage, draw them as one line.
         let connected_runs = line.chunk_by(|earlier, later| earlier.period.1 == later.period.0);
         let outage_key = if is_ping(self.name) {
             "legend-outage"
@@ -174,6 +177,7 @@ impl GatewayCharts<'_> {
     fn render_markers(&self, segment: &Segment, scale: &Scale) -> Markup {
         let Segment { period, points } = segment;
         let x = |at| self.axis.x(at);
+        // The horizontal positions at which one sample's hover area ends and the next one's begins.
         let mut borders = vec![x(period.0)];
         for [(earlier, _), (later, _)] in points.array_windows() {
             borders.push(x(*earlier).midpoint(x(*later)));

@@ -23,7 +23,8 @@ pub(super) struct Report {
     pub(super) latest: Option<Latest>,
     /// Sorted by name.
     pub(super) hosts: Vec<HostRow>,
-    /// The cache key: the published attempt, and the IDs and states of the open incidents.
+    /// What this report was built from: the published attempt, and the IDs and states of the open incidents. As long as
+    /// these stay the same, the hosts' rows are not read again.
     cache_key: (Option<Latest>, Vec<(u64, &'static str)>),
 }
 
@@ -47,7 +48,8 @@ impl CoverageCache {
             .iter()
             .map(|incident| (incident.id, incident.state()))
             .collect();
-        // The key holds the attempt as published, because `add_incidents` changes its summary.
+        // Copy the attempt before `add_incidents` changes its summary. Otherwise, the key would not match the published
+        // attempt at the next check.
         let cache_key = (latest.clone(), states);
         if cache_key != report.cache_key {
             let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;

@@ -2,6 +2,10 @@
 //! all clients share the result.
 //!
 //! This is separate from the fleet's snapshot, so that a missing or slow journal cannot break the other pages.
+//!
+//! The *journal* is the set of database tables in which the deciders record their state and decisions. Of the running
+//! deciders, only the *leader* acts. For each failed host that is not fenced yet, the leader publishes a *preview*: its
+//! current assessment of the host, and what a fence would mean for the instances.
 
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -172,12 +176,14 @@ impl Failover {
         }
         self.last_entry_id = journal.last_entry_id().await?;
         self.open = journal.open_incidents().await?;
+        // `false` sorts first, so the incidents that need an operator move to the front.
         self.open.sort_by_key(|incident| incident.needs.is_empty());
         let awaits_fence = self
             .open
             .iter()
             .any(|incident| incident.phase == Phase::Failed);
         if self.leader().is_some() && awaits_fence {
+            // A preview that is older than the leader's lease is no longer being updated, so it is dropped.
             let lifetime = LEASE_DURATION.as_secs_f64();
             self.previews = live::read(journal).await?;
             self.previews
@@ -207,6 +213,8 @@ impl Failover {
     /// Hashes the parts of the state whose change should refresh an open page.
     fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
+        // `outline` hashes the previews without the numbers that change every second, which would refresh the page
+        // constantly.
         let previews = live::outline(self.previews.iter().map(|live| &live.preview));
         (self.has_run, self.last_entry_id, &self.open, previews).hash(&mut hasher);
         for decider in &self.deciders {

@@ -91,6 +91,7 @@ pub(super) fn page(
     } else {
         cx.text("page-fleet")
     };
+    // The empty path is the fleet page's own entry in the navigation.
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
@@ -191,6 +192,8 @@ fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
     let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
     for host in hosts {
         let cluster = host.cluster.as_deref().unwrap_or_default();
+        // Hosts without a cluster are grouped under the empty name. The name itself is part of the key, because names
+        // such as `rack-1` and `rack-01` have the same natural sort key.
         let place = (natural_key(cluster), cluster);
         clusters.entry(place).or_default().push(host);
     }
@@ -252,7 +255,8 @@ fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Markup 
     }
 }
 
-/// A drop-down list of values with their labels.
+/// Renders a drop-down list for the query parameter `name`. Each of `options` is a value and its label, and `chosen` is
+/// the value to preselect. A first entry with an empty value stands for "all".
 pub(super) fn choice<'o>(
     cx: Context,
     label_key: &str,
@@ -342,6 +346,7 @@ impl Filter {
     /// Returns an error message if the state or problem filter is invalid.
     pub(super) fn validation_error(&self) -> Option<String> {
         let Filter { state, problem, .. } = self;
+        // `no storage` selects the hosts that have none of the four states.
         let is_state =
             state == "no storage" || HostState::ALL.iter().any(|known| known.as_str() == state);
         let is_problem = ProblemKind::ALL

@@ -88,6 +88,7 @@ pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Mark
 
 fn render_storage_state(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let storage = &host.storage;
+    // The value of `storage_connectivity` is 0 if the host has lost its storage.
     let words = match (host.why_unknown(cx.language), storage.value) {
         (Some(reason), _) => tr!(cx.language, "host-storage-unknown", reason = reason),
         (None, Some(0.0)) => cx.text("host-storage-lost"),
@@ -145,7 +146,7 @@ fn render_gateway_table(cx: Context, current: &FleetStatus, host: &HostView) -> 
     table(cx, &cx.text("host-gateways"), &columns, &rows)
 }
 
-/// Formats a gateway's measurement, or a dash if it is missing or stale.
+/// Formats a gateway's measurement with `digits` decimal places, or as a dash if it is missing or stale.
 fn format_measurement(
     gateway: &GatewayView,
     value: Option<f64>,
@@ -168,7 +169,8 @@ fn gateway_class(gateway: &GatewayView) -> &'static str {
     }
 }
 
-/// Renders the host's delivery paths and the results of external probes.
+/// Renders where the information about the host comes from. A *path* is a publisher URL by which the host's own
+/// readings reach a collector. The other rows are external probes, in which an agent on another machine pings the host.
 fn render_source_table(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {

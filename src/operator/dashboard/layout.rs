@@ -208,12 +208,14 @@ pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup)
 pub(super) fn with_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
+            // After a split at backticks, every second part was enclosed in them.
             @if index % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
 }
 
-/// A name split into pairs of a number and the text that follows it.
+/// A name split into pairs of a number and the text that follows it. For example, `rack-10` becomes `(0, "rack-")` and
+/// `(10, "")`, where the 0 stands in for the missing leading number.
 pub(super) type NaturalKey<'n> = Vec<(u64, &'n str)>;
 
 /// Returns the key for natural sort order, in which `rack-2` precedes `rack-10`.

@@ -1,4 +1,7 @@
 //! Streams server-sent events: change notifications for open pages, and fleet events for API clients.
+//!
+//! Both streams rely on *fingerprints*, which are hashes of the state that the caches compute after each poll. If a
+//! fingerprint is the same as before, there is nothing to send.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,6 +31,8 @@ pub(super) async fn changes(
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
     let permit = STREAM_PERMITS.try_acquire();
     let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+    // The state that the stream carries from one event to the next: a receiver for each of the two caches, the
+    // fingerprint that was last sent (none so far), and the permit, which is released when the client leaves.
     let state = (cache.follow(), cache.failover.follow(), None, permit);
     let changes = unfold(
         state,
@@ -114,6 +119,8 @@ impl EventCursor {
             return Vec::new();
         }
         let since = *self.since.get_or_insert(now);
+        // An event can appear in a snapshot some time after it happened, so the range overlaps the previous read. The
+        // events that both reads return are filtered out below.
         let range = (since.before(EVENT_DELAY_MAX_SECONDS), now);
         let Ok(events) = cache
             .events(Language::English, &snapshot, range, None)

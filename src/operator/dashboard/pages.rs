@@ -112,7 +112,8 @@ async fn read_history(
 ) -> Result<History, Arc<str>> {
     let name = host.host.as_str();
     let states = cache.states_of(name).await?;
-    // The states may be newer than the snapshot, so extend the time axis to the latest state change.
+    // The states were read after `now`, so one may have changed since. Extend the time axis to include that change, but
+    // ignore times too far ahead for the delay to explain.
     let end = states
         .iter()
         .map(|row| row.since)
@@ -149,7 +150,8 @@ fn estimate_clock_behind(host: &HostView, states: &[StateRow], now: UtcTime) -> 
     if let Some(behind) = host.clock_behind_seconds {
         return (behind.abs() > CLOCK_OFF_SECONDS).then_some(behind);
     }
-    // The host is not reporting: estimate from its last reading.
+    // The host is not reporting, so use its last reading. By the host's timestamp, that reading has one age, and by the
+    // database's record another. The difference is the clock offset.
     let last = states.iter().max_by_key(|row| (row.epoch, row.seq))?;
     let behind = now.seconds_since(last.observed_at) - last.age_seconds;
     (behind.abs() > SNAPSHOT_LAG_SECONDS).then_some(behind)

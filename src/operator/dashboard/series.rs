@@ -4,6 +4,9 @@
 //! sources fill these gaps. Status changes give the exact start and end of each outage. The current state gives the
 //! latest value and the time at which that value first appeared.
 //!
+//! A gateway is a storage address that the host's agent pings. An *outage* is a period in which the gateway's status
+//! was anything other than "answered". The *edges* of an outage are its start and its end.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -82,12 +85,15 @@ impl HostData {
         }
         let is_status = |meter: &str| meter == meters::GATEWAY_STATUS.name;
         let status = self.states.iter().find(|row| is_status(&row.meter));
+        // The agent's polling interval determines how long a reading stays valid without a newer one.
         let interval = status.and_then(|row| declared_interval(row.metadata.get(INTERVAL)?));
         for row in self.changes.iter().filter(|row| is_status(&row.meter)) {
             let series = by_resource.entry(&row.resource_id).or_default();
             series.add_change(row, axis.start(), believed_for(interval).as_secs_f64());
         }
         for row in &self.states {
+            // When the value was last seen, converted to the database's clock. The conversion is inexact, so keep the
+            // time from passing the end of the chart or preceding the value's first appearance.
             let seen = shifted(row.observed_at, self.clock_behind)
                 .min(axis.end)
                 .max(row.since);
@@ -121,9 +127,11 @@ impl GatewaySeries {
         }
     }
 
-    /// Applies a change of the gateway's status, where 0 means `answered` and any other code is an outage. A new outage
-    /// has zero length until the next change or the current state ends it. `start` is the start of the chart, and
-    /// `valid_seconds` is how long a reading stays valid without a newer one.
+    /// Applies a change of the gateway's status, where 0 means "answered" and any other code means an outage. If the
+    /// previous status was an outage, the change ends it. If the new status is one, an outage of zero length is added,
+    /// and the next change or the current state later supplies its end.
+    ///
+    /// `start` is the start of the chart, and `valid_seconds` is how long a reading stays valid without a newer one.
     fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
         if let Some((status, last_seen)) = row.before
             && status != 0.0
@@ -144,6 +152,8 @@ impl GatewaySeries {
 
     /// Applies a current state, whose value held from `row.since` until `seen`.
     fn add_current(&mut self, row: &StateRow, seen: UtcTime, axis: TimeAxis) {
+        // Add a point where the value began, or at the left edge of the chart if it began earlier, and another where it
+        // was last seen.
         self.add(
             &row.meter,
             (row.since.max(axis.start()).min(seen), row.volume),
@@ -165,7 +175,7 @@ impl GatewaySeries {
             match self.outages.last_mut() {
                 // The last change opened this outage, and nothing has ended it.
                 Some(((from, until), _)) if from == until => *until = end.max(*from),
-                // The outage ended after the state was read.
+                // The changes already show the end of this outage, because they were read after the state.
                 Some(((_, until), _)) if *until > row.since => {}
                 _ => self.outages.push(((row.since, end), row.volume)),
             }
@@ -187,6 +197,7 @@ impl GatewaySeries {
             .retain(|((_, until), _)| *until >= axis.start());
         let down = self.down_periods();
         let threshold = self.threshold.unwrap_or(DEFAULT_THRESHOLD);
+        // A point above `limit` indicates an outage. No round-trip time does, so its limit is infinite.
         for (points, limit) in [(&mut self.loss, threshold), (&mut self.rtt, f64::INFINITY)] {
             points.retain(|(at, _)| *at >= axis.start());
             for (at, value) in points.iter_mut() {
@@ -202,9 +213,12 @@ impl GatewaySeries {
     }
 }
 
-/// Returns a sample's time, adjusted to agree with the outages. Samples and outages are timed by different clocks, so a
-/// sample can fall just on the wrong side of an outage's start or end. Such a sample is moved to the side that matches
-/// its value.
+/// Returns a sample's time, adjusted to agree with the outages. `is_down` is whether the sample's value indicates an
+/// outage.
+///
+/// Samples and outages are timed by different clocks, so a sample of 100% loss might be drawn just before the outage
+/// that it belongs to. A sample within `CLOCK_OFF_SECONDS` of an edge is therefore moved to the side that matches its
+/// value. An outage includes its start but not its end, so "before an edge" is one millisecond earlier.
 fn align_with_outages(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
     let is_near = |edge: UtcTime| edge.seconds_since(at).abs() <= CLOCK_OFF_SECONDS;
     // Find the first outage that has not ended clearly before the sample.
@@ -234,12 +248,15 @@ pub(super) fn segments(
     axis: TimeAxis,
 ) -> Vec<Segment> {
     let bucket_seconds = axis.span.seconds() / BUCKETS;
+    // The longest time between two points that a line may bridge.
     let gap_max =
         (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(ALWAYS_JOINED_GAP_SECONDS);
     let edges: Vec<UtcTime> = outages
         .iter()
         .flat_map(|(from, until)| [*from, *until])
         .collect();
+    // Counts the edges up to a time. If two times have the same count, no outage starts or ends between them.
+    // `breaks_passed` below works in the same way.
     let edges_passed = |at: UtcTime| edges.partition_point(|edge| *edge <= at);
     // A line breaks in the middle of each period without data.
     let mut breaks: Vec<UtcTime> = no_data
@@ -289,6 +306,7 @@ fn peak_per_bucket(points: &[Point], bucket_seconds: f64) -> Vec<Point> {
         .collect()
 }
 
+/// Returns the median time between consecutive points in seconds, or 0 if there are fewer than two points.
 fn median_spacing(points: &[Point]) -> f64 {
     let mut spacings: Vec<f64> = points
         .array_windows()

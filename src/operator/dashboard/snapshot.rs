@@ -2,6 +2,10 @@
 //!
 //! All clients share the cache, so database load does not grow with the number of clients. Polling stops when there are
 //! no clients.
+//!
+//! A *snapshot* is the status of all hosts at one moment. To save memory, it leaves out the instances' details, which
+//! are read from the database when a request needs them. The first snapshot of a large fleet takes a while, so the
+//! fleet page can show a *partial* snapshot meanwhile, which has only each host's liveness and storage connectivity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -39,8 +43,8 @@ const PARTIAL_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of samples read for a host's charts. If the range has more, only every n-th sample is read. The value
 /// is below the query's row limit, because reaching that limit would drop the newest samples.
 const SAMPLES_MAX: usize = 20_000;
-/// The possible values of n when only every n-th sample is read. They are primes, so that the selection does not pick
-/// the same meter from every poll.
+/// The possible values of n when only every n-th sample is read. Each poll stores the same meters in the same order, so
+/// a step that is a multiple of their number would pick the same meter every time. Primes make that unlikely.
 const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
 /// How long the fleet page waits for a full snapshot before it falls back to a partial one.
 const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -50,7 +54,9 @@ const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) struct FleetSnapshot {
     /// The fleet's status, without `instances` and the hosts' `disks`. [`SnapshotCache::hosts`] reads those.
     pub(super) view: Arc<FleetStatus>,
+    /// A compact list of each host's instances. It shows which hosts must be read to answer a request about instances.
     pub(super) index: Arc<InstanceIndex>,
+    /// The instances that are active on two hosts. A request that reads only a few hosts could not detect them itself.
     contested: Arc<Contested>,
     /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
@@ -58,9 +64,10 @@ pub(super) struct FleetSnapshot {
     problem_groups: Arc<[CodedGroup]>,
     /// Problems and problem groups in Chinese, formatted on first use.
     chinese: Arc<OnceLock<(Vec<CodedProblem>, Vec<CodedGroup>)>>,
-    /// A hash of the problems and of the host, gateway and collector states.
+    /// A hash of the problems and of the host, gateway and collector states. When it changes, pages that are open in a
+    /// browser refresh.
     pub(super) fingerprint: u64,
-    /// Like `fingerprint`, but also covers the instances' states and placement.
+    /// Like `fingerprint`, but also covers the instances' states and placement. The API derives its ETags from it.
     pub(super) full_fingerprint: u64,
     /// When the database was last polled for changes.
     checked_at: Instant,
@@ -139,13 +146,16 @@ impl SnapshotCache {
                     other => other,
                 },
                 Err(error) => {
+                    // The tracker may have missed changes, so start again with a full read. The longer the failed
+                    // attempt took, the longer the database is left alone.
                     tracker = Tracker::default();
                     pause = RETRY_PAUSE.max((clock::now() - began) * RETRY_PAUSE_FACTOR);
                     Some(Err(describe_error(&error)))
                 }
             };
             self.newest.send_replace(result);
-            // Free the partial snapshot, but never let a request that holds its lock delay polling.
+            // The poll's result supersedes the partial snapshot, so free its memory. Skip this if a request holds the
+            // lock, because waiting for it would delay the next poll.
             if let Ok(mut partial) = self.partial_snapshot.try_lock() {
                 *partial = None;
             }
@@ -156,6 +166,7 @@ impl SnapshotCache {
     /// Returns the newest snapshot. If a large fleet's full snapshot takes too long, returns a partial one with only
     /// liveness and storage connectivity.
     pub(super) async fn latest_or_fallback(&self) -> SnapshotResult {
+        // The lock is held throughout, so that concurrent requests build only one partial snapshot between them.
         let mut partial = self.partial_snapshot.lock().await;
         let began = clock::now();
         let recent_partial = partial.clone();
@@ -235,7 +246,8 @@ impl SnapshotCache {
             .await
     }
 
-    /// Reads the rows that these agents report, in chunks. `finish` builds the status from the rows.
+    /// Reads the rows that these agents report, `CHUNK_HOSTS` agents at a time. `finish` builds the status from the
+    /// rows. Reads of more than one chunk take turns, which limits the memory that concurrent requests use.
     async fn read_agents(
         &self,
         snapshot: &FleetSnapshot,
@@ -351,13 +363,15 @@ impl SnapshotCache {
     ) -> Result<Vec<FigureRow>, Arc<str>> {
         let figures = async {
             let database = self.database().await?;
+            // First try with a step of 1, which returns every sample up to the query's row limit.
             let all = database.gateway_figures(host, range, 1).await?;
             let time = |index: usize| all.get(index).and_then(|row| row.at);
             // If there is no row at the index `SAMPLES_MAX`, the samples are few enough to return them all.
             let (Some(first), Some(last)) = (time(0), time(SAMPLES_MAX)) else {
                 return Ok(all);
             };
-            // Estimate the factor by which the range exceeds `SAMPLES_MAX` from the time that so many samples cover.
+            // Estimate how many times too many samples the range holds. For example, if the first `SAMPLES_MAX` samples
+            // cover one hour of a day, the factor is 24, and the smallest sufficient stride is 53.
             let excess = range.1.seconds_since(first) / last.seconds_since(first);
             let [.., widest] = STRIDES;
             let stride = STRIDES
@@ -402,6 +416,7 @@ impl FleetSnapshot {
         hash_status(&view, &mut hasher);
         index.disks_digest().hash(&mut hasher);
         let fingerprint = hasher.finish();
+        // `finish` does not reset the hasher, so `full_fingerprint` covers everything above as well.
         index.states_digest().hash(&mut hasher);
         FleetSnapshot {
             is_partial: false,

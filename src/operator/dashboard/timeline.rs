@@ -75,6 +75,7 @@ impl History {
             .changes
             .iter()
             .find(|row| row.meter == meters::HEARTBEAT.name);
+        // A change without a previous value is the host's very first heartbeat, so there is no data before it.
         if let Some(row) = first_heartbeat
             && row.before.is_none()
             && row.since > start
@@ -92,6 +93,9 @@ impl History {
             Some(seconds) => (axis.end.before(seconds), axis.end),
             None => (axis.start(), axis.end),
         };
+        // Draws one bar in three layers: "ok" over the whole range, then the periods without data, and on top the
+        // events of `kinds` in the CSS class `class`. `key` is the label's message key, and `unknown` is a further
+        // period without data that applies only to this bar.
         let bar = |key: &str, class: &str, kinds: &[EventKind], unknown: Option<Period>| {
             html! {
                 span { (cx.text(key)) }

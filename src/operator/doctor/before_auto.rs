@@ -21,7 +21,9 @@ const DEVICES_LACKING: [Code; 7] = [
 #[derive(PartialEq)]
 enum Progress {
     Done,
+    /// The operator still has to take this step.
     Open,
+    /// The findings do not show whether the step is done.
     Unknown,
 }
 
@@ -56,11 +58,13 @@ pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<Str
 fn checked_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [(Progress, &'static str); 8] {
     let has = |codes: &[Code]| diagnoses.iter().any(|diagnosis| diagnosis.is_any(codes));
     let is_database_down = has(&[Code::database_unavailable, Code::database_unchecked]);
+    // The schema is fine, and yet the hosts or the deciders could not be read.
     let has_failed_read =
         has(&[Code::schema_ok]) && has(&[Code::hosts_unchecked, Code::decider_unchecked]);
     let is_unreadable = is_database_down || has_failed_read;
-    // A step is open if any of the findings `open` was reported, and otherwise done if `done` was. `is_uncertain` is
-    // true if the step's check may not have run, so that the lack of both findings proves nothing.
+    // Judges one step from the findings. The arguments are the finding that shows that the step is done, the findings
+    // that show that it is not, and whether its check may have been prevented. The last matters only if none of those
+    // findings was reported: the step is then unknown, instead of open.
     let progress = |done: Code, open: &[Code], is_uncertain: bool| {
         if has(open) {
             Progress::Open
@@ -73,6 +77,7 @@ fn checked_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [(Progress, &'st
             Progress::Open
         }
     };
+    // Each entry is a step's progress, and the instruction that is shown while the step is open.
     [
         (
             progress(

@@ -1,5 +1,8 @@
 //! Weighs the findings of all checks against each other and against the decider's mode.
 //!
+//! A failure of one check is lowered to a warning if another check shows that it does no harm. For example, this host
+//! may be unable to reach Neutron, although the leading decider has just shown that Nova can.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_doctor::{Code, Diagnosis};

@@ -1,6 +1,10 @@
 //! Reports the permission problems and protection gaps from the leading decider's latest coverage report. The report is
 //! used because only the leader has the credentials to run these checks.
 //!
+//! The report predicts which instances would be recovered if their host died now. A *gap* is a reason why an instance
+//! might not be, such as a local disk. A *blocker* is a condition that would stop a host's failover altogether, such as
+//! a missing fence device. *Rights* are the OpenStack permissions that the decider needs.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -71,7 +75,8 @@ pub(super) fn findings(
     findings
 }
 
-/// Reports a blocker under its own code.
+/// Reports a blocker as a failure. The finding is "foreign": its code and remedy come from the decider, not from the
+/// catalogue of `doctor`.
 pub(super) fn blocker_diagnosis(blocker: Blocker) -> Diagnosis {
     let Blocker {
         code,
@@ -146,7 +151,9 @@ fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
     }
 }
 
-/// Reports the kinds of failure that end worse than a crash, which [`judge_gaps`] covers.
+/// Reports instances that would be recovered after a crash of their host, but not after another kind of failure. For
+/// example, a total power loss also cuts off the BMC, so a host with no other fence device cannot be confirmed off. The
+/// gaps that apply to every kind of failure are left to [`judge_gaps`].
 fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
     let all = outcomes(hosts);
     let mut findings = Vec::new();

@@ -96,7 +96,8 @@ fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
     }
 }
 
-/// Warns if the database has not been switched to the layout that avoids writing every unchanged reading.
+/// Warns if the database does not yet use the "quiet" layout of its tables, in which a reading that repeats the
+/// previous one need not be written. The switch to that layout waits until no collector runs an earlier release.
 fn judge_layout(state: SwitchState) -> Option<Diagnosis> {
     let why = match state {
         SwitchState::Done => return None,
@@ -137,6 +138,7 @@ fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
         return Code::retention_ok.found(format!("{every} forever"));
     };
     let found = format!("{every} for {} s", kept.as_secs());
+    // `RETENTION_CALM` is the shortest retention that causes no warning.
     if kept < RETENTION_CALM {
         Code::retention_short
             .found(format!(

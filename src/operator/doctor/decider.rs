@@ -1,6 +1,9 @@
 //! Checks the deciders: the lease, the stop file and open incidents.
 //!
 //! An installation without a decider gets no findings.
+//!
+//! Of several deciders, only the one that holds the *lease* in the database acts. It is the leader, and the others are
+//! standbys. A *stop file* is a file that an operator creates to suspend all actions of the decider on that host.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -34,8 +37,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     });
     match result {
         Ok(()) => {}
-        // The database and schema checks already report this error. The configuration does not suggest that a decider
-        // is installed, so no finding about it is needed.
+        // The database is unavailable or lacks the decider's tables, which other checks already report. If nothing in
+        // the configuration suggests that a decider is installed, a second finding would only be noise.
         Err(JournalError::NotMigrated | JournalError::Store(_))
             if !settings.may_act() && !has_devices => {}
         Err(error) => findings.add(unchecked(Code::decider_unchecked, &error)),
@@ -58,6 +61,7 @@ async fn check_stored_state(
     let is_running = !deciders.is_empty();
     let open = journal.open_incidents().await;
     let is_configured = is_failover_enabled || has_devices;
+    // True if there are open incidents, and also if they could not be read.
     let may_have_incidents = !open.as_ref().is_ok_and(Vec::is_empty);
     if !is_running && !is_configured && !may_have_incidents {
         return Ok(());
@@ -113,6 +117,7 @@ fn may_act(decider: &RunningDecider) -> bool {
 }
 
 async fn read_guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
+    // `false` means that this connection is not used for writing.
     let database = Database::new(&controller.settings.database.connection, false)?;
     let guests = evidence::all_guests(&database).await;
     database.close().await;
@@ -172,7 +177,8 @@ fn judge_stop_files(deciders: &[RunningDecider], local: &Path) -> Option<Diagnos
     Some(code.found(found))
 }
 
-/// Reports the guests that libvirt starts when their host boots.
+/// Warns about guests that libvirt starts when their host boots. After an evacuation, such a guest would start a second
+/// time when its old host is powered on.
 fn judge_autostart(guests: &[Guest]) -> Option<Diagnosis> {
     let named: Vec<_> = guests
         .iter()

@@ -1,5 +1,8 @@
 //! Reports the stored results of the decider's device checks and identity verification.
 //!
+//! A *level* is a set of fence devices that together cut off one host. The leading decider regularly checks that each
+//! level works. It also *verifies* that the level controls that very host, and never uses a level that is unverified.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -47,6 +50,7 @@ pub(super) fn findings(
 /// Reports the problems of a host's fence devices. A problem is a failure if the host cannot be fenced or if a device
 /// controls another machine. Any other problem is a warning.
 fn judge_device_problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
+    // The host can still be fenced if one of its verified levels has no problem.
     let has_fallback = record
         .verified
         .keys()

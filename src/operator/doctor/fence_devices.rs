@@ -1,6 +1,10 @@
 //! Asks the fence devices for their power state, which switches nothing.
 //!
 //! The leader checks them only hourly, so its results would miss a device that has just failed.
+//!
+//! A *level* is a set of fence devices that together cut off one host, such as its BMC. A host may have several, which
+//! are tried in order. A level is *verified* once the leading decider knows that it controls that very host. If one
+//! level fails, another verified level that answers is the host's *fallback*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +23,8 @@ use super::Controller;
 
 /// Timeout for one level's power state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(12);
-/// The time for asking all levels. It ends before the overall timeout, so that the results so far are reported.
+/// How long the levels are asked, counted from the command's start. It is three seconds less than the command's overall
+/// timeout, so that the answers received by then are still reported.
 const ASKING_TIME: Duration = OVERALL_TIMEOUT.saturating_sub(Duration::from_secs(3));
 /// Timeout for asking the leader to repeat its own check.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,6 +86,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             tokio::time::timeout_at(deadline, read_stored_state)
         )
     });
+    // If the database could not be read in time, judge the answers without it.
     let (fleet, records) = stored_state.unwrap_or_default();
     let records = records.unwrap_or_default();
     let outdated = outdated_hosts(&answers, fleet, &records);
@@ -118,6 +124,7 @@ async fn request_check(controller: &Controller, hosts: Vec<String>) {
         return;
     };
     let request = async {
+        // Queue the order in the name of `doctor`, with an empty reason, and do not wait for the response.
         let _ = journal
             .submit(
                 Ticket::random(),

@@ -76,6 +76,7 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
 /// Finds files that root can read but the decider's user cannot. Applies only to a directory that belongs to the
 /// decider's group, as in a package installation.
 fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
+    // Skip the check if the lookup fails, or if the user does not exist.
     let user = User::from_name(DECIDER).ok()??;
     let uid = user.uid.as_raw();
     let gid = user.gid.as_raw();
@@ -127,12 +128,15 @@ async fn check_agents(file: &DevicesFile) -> Vec<Diagnosis> {
 
 /// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
 fn check_host_entries(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
+    // An entry may name any machine with an agent, but only compute nodes need one. `observers` are the agents on the
+    // other machines.
     let nodes = fleet.hosts.iter().filter(|host| host.heartbeat.is_some());
     let nodes: Vec<_> = nodes.map(|host| host.host.as_str()).collect();
     let observers = fleet.observers.iter().filter(|observer| !observer.is_host);
     let agents = observers
         .map(|observer| observer.observer.as_str())
         .chain(nodes.iter().copied());
+    // The fencer is used only to match names. It contacts no device, so its timeout can be zero.
     let fencer = Fencer::new(file, agents, Duration::ZERO);
     let devices = fencer.devices();
     let without_devices: Vec<_> = nodes

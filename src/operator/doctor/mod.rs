@@ -1,6 +1,11 @@
 //! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
 //!
 //! The command changes nothing in the cloud. Its only writes ask the leader for a coverage report or a device check.
+//!
+//! Each check reports *findings*. `Code::name.found(text)` builds one from an entry in the catalogue of codes, which
+//! supplies its severity and remedy, and from the text of what was observed. `tolerated_if` lowers a failure to a
+//! warning, and `filling` replaces a placeholder in the remedy. A code that ends in `_unchecked` means that the check
+//! could not run.
 
 mod accounts;
 mod before_auto;
@@ -39,8 +44,9 @@ use tokio::sync::OnceCell;
 
 use crate::fleet_status;
 
-/// The groups of checks, which run in parallel, each with the code that is reported if it does not finish. Findings
-/// with the same verdict are shown in this order, so the parts that others depend on come first.
+/// The groups of checks, which run in parallel. Each entry has the code to report if the group does not finish, and the
+/// function that runs it. Findings with the same verdict are shown in this order, so basic parts such as the database
+/// come before those that depend on them.
 const GROUPS: &[Group<Controller>] = &[
     (Code::database_unchecked, database::check),
     (Code::openstack_unchecked, openstack::check),
@@ -60,9 +66,12 @@ const GROUPS: &[Group<Controller>] = &[
 struct Controller {
     args: ConfigArgs,
     settings: AllSettings,
+    /// The options that the configuration sets explicitly, with their origins.
     options: Vec<SetOption>,
+    /// The configuration's raw values, which show whether an option was set or left at its default.
     texts: Draft,
     runtime: Handle,
+    /// When the command started. The checks' deadlines count from here.
     started: Instant,
     /// Whether this configuration, or a running decider, has a mode other than `observe`.
     is_failover_enabled: AtomicBool,
@@ -81,7 +90,8 @@ impl Controller {
         )
     }
 
-    /// Whether the decider may act or has a credential.
+    /// Whether the configuration suggests that a decider is in use: it has a mode other than `observe`, or the file
+    /// with its OpenStack credential exists.
     fn has_decider(&self) -> bool {
         let decider = &self.settings.decider;
         decider.may_act() || decider.clouds_file.as_deref().is_some_and(Path::exists)

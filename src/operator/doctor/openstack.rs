@@ -22,7 +22,9 @@ struct Service {
     name: &'static str,
     /// Its types in Keystone's catalog, in order of preference.
     types: &'static [&'static str],
+    /// The API version in the service's URL, such as `v3`. It is empty if the URL has none.
     version: &'static str,
+    /// The finding to report if the service does not answer.
     unavailable: Code,
 }
 
@@ -66,7 +68,8 @@ async fn check_services(nova: &Client) -> Vec<Diagnosis> {
             ];
         }
     };
-    // Unlike a version document, this listing needs Nova's databases.
+    // Ask Nova for its compute services and not just for its API version, because only the former shows that its
+    // databases work.
     let listing = Call::get(&["os-services"], &[("binary", "nova-compute")]);
     let others = BEHIND_NOVA
         .iter()

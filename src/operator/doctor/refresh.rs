@@ -47,6 +47,8 @@ pub(super) async fn check(
     );
     let freshness = match refreshed {
         Ok(is_new) if is_new || !needs_new_report => Freshness::Current,
+        // No new report arrived, but a large cloud can take longer than this command waits. The stored report is
+        // recent, so it is still trusted.
         Ok(_) if may_be_slow => {
             findings.add(Code::coverage_slow.found(late_message));
             Freshness::Current
@@ -87,6 +89,8 @@ fn is_large_and_recent(latest: &Latest, now: UtcTime) -> bool {
 /// The request fails on a read-only database.
 async fn request_new_report(journal: &Journal, deadline: Instant) -> Result<bool, JournalError> {
     let asked_at = journal.now().await?;
+    // Queue the order in the name of `doctor`, with an empty reason. Success shows as a newer report, so the response
+    // is not read.
     journal
         .submit(Ticket::random(), "doctor", "", Order::RefreshCoverage)
         .await?;

@@ -1,4 +1,9 @@
 //! `compute-ha coverage`: shows which instances would be recovered if their host died now.
+//!
+//! The leading decider computes the report and stores it in the database. This command asks for a new one, waits for
+//! it, and prints what is stored. The report consists of *findings* on hosts and instances. Each has a *reason*, which
+//! is a stable code such as `local_disk`, and an *effect* on the protection. Findings are printed grouped by reason, as
+//! *gaps*.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,6 +102,8 @@ async fn request_new_report(
 ) -> Result<Option<String>, Failure> {
     let asked_at = journal.now().await?;
     let shutdown = ShutdownSignals::here()?;
+    // The empty string is the operator's reason, which this order does not need. If the leader refuses or does not
+    // answer, the stored report is shown with a warning. Only an interruption ends the command.
     match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
         Ok(Response::Refused(why)) => return Ok(Some(why)),
         Ok(_) => {}
@@ -155,6 +162,7 @@ async fn read_report(
         let name = resolve_in_report(&hosts, name)?;
         hosts.retain(|row| row.host == name);
     }
+    // The least protected hosts come first. Among equally protected hosts, those with findings come first.
     hosts.sort_by_cached_key(|row| (Reverse(row.worst()), row.reasons().is_empty()));
     let now = journal.now().await?;
     Ok(Report {
@@ -247,12 +255,14 @@ fn render_instance_lists(page: &mut Page, rows: &[&HostRow]) {
         page.heading(&format!("Instances on {}", printable(&row.host)));
         for instance in &row.instances {
             let label = format!("  {:<16}{}", instance.protection, instance.id);
+            // The name starts in column 56, after the protection and the UUID.
             page.item(&label, 56, &printable(&instance.name));
         }
     }
 }
 
-/// Describes the loss of each failure domain, the worst first.
+/// Describes what losing each failure domain, such as a rack, would lead to. The domain with the most instances that
+/// would wait for a person comes first.
 fn render_domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
     let mut domains: Vec<_> = domains.iter().collect();
     domains.sort_by_key(|outcome| Reverse(outcome.waiting));
@@ -322,6 +332,7 @@ fn render_gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
         };
         page.heading(&format!("{reason} ({effect})"));
         for (message, names) in subjects.iter().take(limit) {
+            // Lists the first `limit` names and counts the rest. The 1 means that each name stands for one item.
             let names = some_of(names.iter().map(|name| (name.clone(), 1)), limit);
             page.item("", 2, &format!("{names}: {message}"));
         }

@@ -60,6 +60,7 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
     run(config, &what, command, |_, outcome| {
         let problem = outcome.problem();
         format::print_result(args.format, &outcome.to_json(), |_| {
+            // A problem is printed as the command's error below. Without a run, this was a dry run.
             match (&problem, &outcome.run) {
                 (Some(_), _) => String::new(),
                 (None, None) => "\nNothing was changed.\n".to_owned(),

@@ -1,5 +1,9 @@
 //! `compute-ha drill`: asks the leading decider to test failover and recovery on a healthy host, and shows the
 //! progress.
+//!
+//! A drill really cuts the host's power and evacuates its instances. The order is therefore sent twice: first as a dry
+//! run, in which the leader only checks the preconditions, and then for real once the operator has confirmed. A *level*
+//! is a set of fence devices that together cut off the host.
 
 use std::io::{self, IsTerminal};
 
@@ -62,6 +66,7 @@ pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
     run(config, &what, command, |_, outcome| {
         let problem = outcome.problem();
         format::print_result(args.format, &outcome.to_json(), |_| {
+            // A problem is printed as the command's error below. Without a run, this was a dry run.
             match (&problem, &outcome.run) {
                 (Some(_), _) => String::new(),
                 (None, None) => "\nAll checks passed. Nothing was changed.\n".to_owned(),
@@ -122,6 +127,7 @@ async fn run_drill(
         show(&report)?;
         return Ok(Outcome { report, run: None });
     };
+    // `|_| false` means that there is no reason to stop following before the incident is closed.
     let run = progress::follow(journal, id, "drill", shows_progress, |_| false).await?;
     Ok(Outcome {
         report,
@@ -210,6 +216,7 @@ impl Outcome {
                 sanitize(&closure.message)
             ));
         }
+        // The incident is no longer marked as a drill if a real failure has taken over.
         let Some(drill) = &incident.drill else {
             return Some("the host really failed during the drill".to_owned());
         };

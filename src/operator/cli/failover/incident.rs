@@ -144,7 +144,9 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     }
 }
 
-/// Describes whether the host was fenced or, in `observe` mode, would have been.
+/// Describes whether the host was fenced or, in `observe` mode, would have been. A fence is confirmed by a level of
+/// fence devices that cut the power, by a Ceph blocklist (`Storage`), which leaves the host running, or by an operator.
+/// Returns `None` if there is nothing to report yet.
 fn fence_text(incident: &Incident) -> Option<String> {
     let after = |at| between(incident.failed_at, at);
     if let Some(at) = incident.fenced_at {
@@ -164,6 +166,7 @@ fn fence_text(incident: &Incident) -> Option<String> {
         };
         return Some(format!("after {}{how}", after(at)));
     }
+    // `levels_off` lists the fence levels to which a power-off may have been sent.
     if !incident.levels_off.is_empty() {
         return Some("not confirmed; power-off may have been sent".to_owned());
     }

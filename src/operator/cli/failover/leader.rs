@@ -1,4 +1,7 @@
 //! Sends a command to the leading decider and waits for its answer.
+//!
+//! The command, or *order*, travels through the database. It is queued under a random *ticket*, and the leader stores
+//! its response under the same ticket.
 
 use std::time::Duration;
 
@@ -32,9 +35,11 @@ pub(super) enum NoAnswer {
     OutcomeUnknown(JournalError),
 }
 
-/// Sends an order to the leader. If no answer arrives, the order is withdrawn so that it cannot take effect later. The
-/// outer error means that the command failed before it tried to queue the order. The inner error explains why there is
-/// no answer, so that the caller can fall back to stored data.
+/// Sends an order to the leader on behalf of the operator `by`, and waits for the response. If none arrives, the order
+/// is withdrawn so that it cannot take effect later.
+///
+/// The result has two layers. The outer error means that this function failed before it tried to queue the order. The
+/// inner error explains why there is no response, so that the caller can fall back to stored data.
 pub(super) async fn send(
     journal: &Journal,
     by: &str,

@@ -1,4 +1,7 @@
 //! The commands that change something: `approve`, `confirm-off`, `recover`, `abandon` and `confirm-identity`.
+//!
+//! Each of them queues an *order* in the database. The leading decider executes it and responds, and the command prints
+//! that response.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};
@@ -251,7 +254,7 @@ fn parse_expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
 }
 
 async fn incidents_awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
-    // This filter matches no closed incident.
+    // Select only open incidents: no incident was closed after the end of time, and no closed ones are requested.
     let open = IncidentFilter {
         host: None,
         closed_since: UtcTime::from_unix_micros(i64::MAX),

@@ -26,7 +26,8 @@ pub(super) struct Sender<'a> {
     pub(super) reason: &'a str,
 }
 
-/// Sends the order repeatedly until the leader has finished its checks.
+/// Sends a drill or drain order, and returns the leader's final response. The leader first checks the preconditions,
+/// and responds with `Pending` meanwhile. The same order is therefore sent again until the result is ready.
 pub(super) async fn await_checks(
     journal: &Journal,
     sender: &Sender<'_>,

@@ -31,7 +31,9 @@ pub(super) struct InspectedMessage {
     evidence: Option<Evidence>,
 }
 
-/// The message fields that are shown to the operator.
+/// What a message states about itself. The fields are shown even if the message fails verification, so they may be
+/// forged. `observer` is the reporting host, `epoch` identifies the run of its agent, `seq` numbers the readings of
+/// that run, and `path` is the publisher URL by which the message was sent.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct Claims {
     observer: Option<String>,
@@ -85,6 +87,8 @@ impl InspectedMessage {
             Ok(frame) => frame,
             Err(refusal) => return undecodable(refusal),
         };
+        // `proof` is the kind of key that authenticated the frame, or the reason for its rejection. After a rejection,
+        // the readings are decoded with a placeholder, only so that they can be shown.
         let proof = frame.authenticate(verifier);
         let readings = match frame.readings(proof.unwrap_or_default()) {
             Ok(readings) => readings,

@@ -84,6 +84,7 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
             timer_stop.stop();
         });
     }
+    // Like a collector, also accept the secondary secret. The callback on its use does nothing here.
     let secondary = settings.secondary_secret.clone();
     let mut listener = Listener {
         args: listen,

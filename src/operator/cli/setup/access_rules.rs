@@ -25,8 +25,10 @@ pub(super) struct Rule {
 
 pub(super) type Rules = BTreeSet<Rule>;
 
-/// Returns the shipped rules, and a copy of each for the path prefix of each endpoint. Both forms are needed, because
-/// a proxy may remove the prefix. `catalog` has the URLs by service type.
+/// Returns the access rules for a cloud. `catalog` has the endpoint URLs by service type.
+///
+/// An endpoint may have a path prefix, such as `/compute` in `https://cloud/compute/v2.1`. Whether the service sees
+/// that prefix depends on the proxy in front of it. Each shipped rule is therefore included both without and with it.
 pub(super) fn for_catalog(
     catalog: &BTreeMap<String, BTreeSet<String>>,
 ) -> serde_json::Result<Rules> {

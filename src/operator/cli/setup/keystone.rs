@@ -121,6 +121,7 @@ impl<'a> Keystone<'a> {
         self.get::<Record>(&["domains", self.domain], &[], "domain")
             .await?;
         let name_query = [("name", self.name), ("domain_id", self.domain)];
+        // Start with all wanted roles. Those that the user already has are removed below.
         let mut missing_roles = BTreeMap::new();
         for name in roles {
             let role = self.find("roles", &[("name", name)]).await?;
@@ -156,7 +157,8 @@ impl<'a> Keystone<'a> {
 
     /// Creates what is missing, and logs in as the user with a new password that is never stored.
     pub(super) async fn prepare(&self, account: &Account) -> Result<Owner, Error> {
-        // The prefix satisfies the usual rules on character classes.
+        // Keystone can require passwords to have upper-case and lower-case letters, digits and punctuation. The prefix
+        // supplies one of each.
         let password = format!("Aa1-{}", secret::generate()?);
         let name = self.name;
         let domain = self.domain;

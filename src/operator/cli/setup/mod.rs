@@ -1,6 +1,10 @@
 //! `compute-ha setup`: creates the decider's OpenStack user and credential, and tests its rights.
 //!
 //! Everything that can be checked is checked before the first change. The administrator's login is only read.
+//!
+//! The credential is a Keystone *application credential*. Its *access rules* limit it to the API routes that the
+//! decider needs, although its user has the role `admin`. The command can be repeated: an installed credential that is
+//! still current is only tested.
 
 mod access_rules;
 mod ceph;
@@ -103,6 +107,7 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
             Some(path) => Some(ceph::Step::check(config, path, args.output.as_deref()).await?),
             None => None,
         };
+        // This future does nothing until `set_up` awaits it, after the OpenStack credential has been tested or planned.
         let set_up_ceph = async {
             match ceph {
                 Some(step) => step.run(args.dry_run).await,
@@ -144,6 +149,7 @@ async fn set_up(
     };
     let account = keystone.account(roles).await.map_err(failed)?;
     let installed = read_installed_credential(output, cloud_name, &account)?;
+    // `instance-ha` is the service type of Masakari, which also evacuates failed hosts.
     if catalog.contains_key("instance-ha") {
         print_line!("warning: this cloud runs Masakari; disable it before leaving observe mode")?;
     }

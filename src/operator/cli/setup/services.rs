@@ -1,8 +1,13 @@
 //! Tests whether each service that a failover needs accepts a credential's token, even in a cloud without instances.
 //!
-//! keystonemiddleware rejects a token with access rules unless the service's own `service_type` is in the catalog. It
-//! then accepts a request that matches a rule, or that comes with a service token, as those from Nova should. Nova
-//! reports a rejection as 500, like an outage, so a failed request is repeated with the administrator's login.
+//! keystonemiddleware, which authenticates requests in each service, rejects a token with access rules unless the
+//! service's own `service_type` setting is in the catalog. If it is, a request is accepted when it matches a rule, or
+//! when it comes with a service token, as requests from Nova should.
+//!
+//! Services are therefore tested in up to two ways. A *direct* request tests the `service_type` setting. A *proxied*
+//! request asks Nova for something that it has to fetch from the service, and so tests Nova's service token. Nova
+//! reports a rejection as 500, just like an outage. To tell the two apart, a failed request is repeated with the
+//! administrator's login.
 
 use std::time::Duration;
 
@@ -142,6 +147,8 @@ impl Service {
             return direct;
         };
         let send_tokens = "set `[service_user] send_service_user_token = true` for Nova";
+        // If the service accepted the direct request, only Nova's service token can be at fault. If that is unknown,
+        // either setting may be.
         let remedy = match direct {
             Outcome::Rejected { .. } => return direct,
             Outcome::Accepted => send_tokens.to_owned(),
@@ -159,8 +166,9 @@ fn service_type_remedy(name: &str, kind: &str) -> String {
     )
 }
 
-/// Sends a request with the credential. The status 401 or `rejection` counts as a rejection, unless the same request
-/// fails for the administrator too.
+/// Sends a request with the credential under test. `rejection` is the status by which this route reports a rejected
+/// token: 401 for a direct request, and 500 for one through Nova. That status, or 401, counts as a rejection only if
+/// the same request succeeds for the administrator. Any other failure leaves the outcome unknown.
 async fn test_request(
     clients: &Clients,
     path: &[&str],

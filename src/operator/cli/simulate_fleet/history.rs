@@ -47,6 +47,8 @@ pub(super) fn difference(
 ) -> Option<String> {
     let sent = reported.sent?;
     samples.sort_by_key(|(at, _)| *at);
+    // A simulated host has storage until it loses it, and never regains it. So the value is 1, except from the time of
+    // a loss onwards.
     let expected = |at: i64| {
         let has_storage = reported.storage == 1 || at < reported.since;
         if has_storage { 1.0 } else { 0.0 }
@@ -66,7 +68,8 @@ pub(super) fn difference(
     {
         return Some("history has a sample twice".to_owned());
     }
-    // In a large fleet, the collector staggers the hosts' first samples.
+    // In a large fleet, the collector does not store all hosts' first samples at once, but spreads them over time. A
+    // host's history may then begin late, or still be empty after a short run.
     let may_begin_late = fleet_size > SMALL_FLEET && !interval.is_zero();
     if samples.is_empty() && !may_begin_late {
         return Some("history has no sample".to_owned());
@@ -75,6 +78,7 @@ pub(super) fn difference(
     // intervals apart.
     let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
     let gap_max = sent.gap_max.saturating_add(interval.saturating_mul(2));
+    // Put the first and the last sending time around the samples, so that a gap at either end is found too.
     let mut times = Vec::new();
     if !may_begin_late {
         times.push(sent.first_at);

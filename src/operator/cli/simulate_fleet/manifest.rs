@@ -1,5 +1,9 @@
 //! Records the final state of the simulated hosts in a manifest, and compares each host's state in the database with
 //! that manifest.
+//!
+//! The manifest is a JSON file that a simulation run writes, and that `--verify` reads later. [`HostState`] describes
+//! both sides of the comparison: what a host *reported*, according to the manifest, and what is *stored* in the
+//! database.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,10 +25,10 @@ pub(super) type Manifest = BTreeMap<String, HostState>;
 /// A host's last reported state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct HostState {
-    /// The epoch and sequence number of the host's last storage reading.
+    /// The epoch (the number of the agent's run) and the sequence number of the host's last storage reading.
     pub(super) epoch: u64,
     pub(super) seq: u64,
-    /// The value of `storage_connectivity`: 1 or 0.
+    /// The value of `storage_connectivity`: 1 if the host reaches its storage, and 0 if it has lost it.
     pub(super) storage: i64,
     /// When the host first reported this value, in Unix microseconds.
     pub(super) since: i64,
@@ -75,6 +79,7 @@ pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError>
 pub(super) fn state_from_rows(states: &[StateRow]) -> Option<HostState> {
     let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
     let storage = states.iter().find(is_of_storage)?;
+    // One row for each instance that is currently on the host.
     let present = states
         .iter()
         .filter(|state| state.place == Some(Place::There));
@@ -85,7 +90,9 @@ pub(super) fn state_from_rows(states: &[StateRow]) -> Option<HostState> {
         storage: i64::from(storage.volume > 0.0),
         since: storage.since.unix_micros(),
         instances: present.count().try_into().ok(),
+        // If the reading is too old, the database may no longer report a conflict, so the answer is `None`.
         is_double: (storage.age_seconds < DUPLICATE_CHECK_AGE_MAX_SECONDS).then_some(is_double),
+        // The current state has only the newest timestamp. `difference` uses only `last_at` of this value.
         sent: Some(SentTimes::including(
             None,
             storage.observed_at.unix_micros(),

@@ -1,4 +1,12 @@
 //! `compute-ha simulate-fleet`: load-tests a collector and its database with signed readings from simulated hosts.
+//!
+//! One process plays the agents of all hosts. In each *round*, which lasts `--interval`, every host sends its health
+//! polls: storage, heartbeat and hypervisor. A *poll* is the batch of readings from one measurement. Some hosts can be
+//! given a fault, such as a storage loss, which by default begins halfway through the run. *Observers* are simulated
+//! agents that report whether the hosts answer pings.
+//!
+//! While sending, each host records what the database should hold afterwards. `--manifest` writes these expectations to
+//! a file, the *manifest*, and a later run with `--verify` compares the database with it.
 
 mod history;
 mod manifest;
@@ -33,7 +41,7 @@ const HOSTS_MAX: u32 = 100_000;
 const INSTANCES_EVERY: Duration = Duration::from_secs(30);
 /// An agent sends Ceilometer's meters `instance` and `power.state` once in this many instance polls.
 const METERS_EVERY: u32 = 19;
-/// Minimum sleep duration. If a host's poll is due sooner than this, the poll is sent immediately.
+/// The shortest wait that is worth a sleep. A poll that is due sooner than this is sent at once, slightly early.
 const SLEEP_MIN: Duration = Duration::from_millis(2);
 /// Interval between progress updates on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,8 +49,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const LOSS_EVERY: u32 = 3;
 /// Clock offset of a skewed host, in microseconds. It is within the default `clock_tolerance`.
 const SKEW_MICROS: i64 = 120_000_000;
-/// Time within which the collector must detect a second agent with the same host name. Until then, the collector may
-/// treat the first agent's readings as late arrivals.
+/// How long a second agent must run under a host's name before the manifest expects the collector to have noticed. At
+/// first, the collector may mistake the first agent's readings for late arrivals from before a restart.
 const DUPLICATE_DETECTION_TIME: Duration = Duration::from_millis(2500);
 
 /// The arguments of `compute-ha simulate-fleet`: the fleet's size and the faults to inject.
@@ -127,7 +135,7 @@ enum Fault {
     Cut,
     /// The host stops reporting.
     Silent,
-    /// The agent restarts with a new epoch.
+    /// The agent restarts, and so begins a new epoch. An epoch is the number that identifies one run of an agent.
     Restart,
     /// A second agent starts with the same host name.
     Double,
@@ -147,13 +155,15 @@ struct SimulatedHost {
     skew: i64,
     /// Start time relative to the first host.
     start_delay: Duration,
+    /// Turns the host's samples into readings, by adding its name, its epoch and consecutive sequence numbers.
     emitter: Emitter,
     /// A second agent that uses the same host name.
     second_agent: Option<Emitter>,
     signing: Signing,
     /// The state that the database should hold for the readings sent so far. It goes into the manifest.
     reported: HostState,
-    /// Template for the frames that carry the host's health readings. Used only while the host has no fault.
+    /// The frames (datagrams) of an earlier health poll, from which the next ones are derived cheaply. Only a host with
+    /// `Fault::None` gets a template, because a template repeats the same state in every round.
     template: Option<FrameTemplate>,
 }
 
@@ -214,10 +224,13 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
 fn create_hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
     let faults = fleet.faults().into_iter();
+    // Expand the counts into one fault per host. For example, `--cut 2 --silent 1` gives `Cut`, `Cut` and `Silent` to
+    // the first three hosts, and no fault to the others.
     let mut faults = faults.flat_map(|(count, fault)| (0..count).map(move |_| fault));
     let host = |number: u32| {
         let name = format!("simulated-{number:05}");
         let fault = faults.next().unwrap_or(Fault::None);
+        // Skewed hosts with an even number are ahead, and those with an odd number are behind.
         let skew = match (fault, number % 2) {
             (Fault::Skewed, 0) => SKEW_MICROS,
             (Fault::Skewed, _) => -SKEW_MICROS,
@@ -280,10 +293,12 @@ fn send_all(
                 round_at.checked_duration_since(faults_at),
             )
         };
+        // `position` is the host's place in the sending order. It fixes the host's time slot within the round.
         for (position, host) in (0..).zip(&mut *hosts) {
             let due = round_at + spacing * position;
             let now = clock::now();
             let is_early = now + SLEEP_MIN < due;
+            // `wait_until` sleeps until the poll is due, and returns true if the command is interrupted meanwhile.
             if (is_early && stop.wait_until(due)) || stop.is_set() {
                 break 'all;
             }
@@ -299,7 +314,8 @@ fn send_all(
             if due < begins_at || (have_faults_begun && host.fault == Fault::Silent) {
                 continue;
             }
-            // Stagger the slower polls across rounds, like agents that started at different times.
+            // Instances are polled only in every n-th round. Adding the host's position makes different hosts reach
+            // that round at different times, like real agents that were not started together.
             let staggered_round = round + position;
             let is_lost =
                 have_faults_begun && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
@@ -336,6 +352,7 @@ fn probe_results(
     let mut probed = Vec::new();
     for host in hosts.iter().filter(|host| host.start_delay <= since_start) {
         let answers = match (host.fault, since_faults) {
+            // A host that has only just fallen silent gets no result yet. Later, it counts as unreachable.
             (Fault::Silent, Some(silence)) if silence < UNDECIDED => None,
             (Fault::Silent, Some(_)) => Some(false),
             _ => Some(true),
@@ -366,6 +383,7 @@ impl SimulatedHost {
         sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
+        // All hosts share the publishers, so switch them to this host's signature and source address.
         sending.pretend(&self.signing, self.address);
         self.send_health(fleet, have_faults_begun, sending, stop);
         if fleet.complete
@@ -377,6 +395,8 @@ impl SimulatedHost {
         }
         let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
         if round.is_multiple_of(instances_every) {
+            // Ceilometer's meters go with a host's first instance poll, and then with one poll in `METERS_EVERY`.
+            // Adding the host's number spreads those larger polls over time.
             let poll_number = round / instances_every + self.number;
             let is_first_poll = self.reported.instances.is_none();
             let has_meters = is_first_poll || poll_number.is_multiple_of(METERS_EVERY);
@@ -392,6 +412,7 @@ impl SimulatedHost {
     /// Emits a round's polls without sending them. Like a loss in transit, this leaves a gap in the sequence numbers.
     fn lose_round(&mut self, fleet: &FleetArgs, round: u32) {
         let have_faults_begun = true;
+        // `drop` takes the place of the function that would send each poll.
         self.emit_health_polls(fleet, have_faults_begun, drop);
         if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
             let has_meters = false;
@@ -475,10 +496,13 @@ impl SimulatedHost {
             let begin = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
             let second_agent = self.second_agent.get_or_insert_with(begin);
             let now = clock::utc();
+            // The value 0 is a placeholder. The emitter sets a heartbeat's value to its sequence number.
             let beat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
             second_agent.emit(fleet.interval, vec![beat], |readings| {
                 send(readings.into());
             });
+            // The epoch is the agent's start time in Unix milliseconds. Until the collector has had time to notice the
+            // second agent, `None` makes `--verify` accept either result.
             let uptime =
                 Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()));
             reported.is_double = if uptime > DUPLICATE_DETECTION_TIME {
@@ -494,6 +518,8 @@ impl SimulatedHost {
         let batch = self.emit(fleet.interval, self.storage_samples(fleet, is_up, now));
         if let Some(first) = batch.first() {
             let storage = i64::from(is_up);
+            // Record when the current value began: at a change, or at the first poll, when `since` is still 0. The skew
+            // is removed, because the time is later compared with one from the database.
             if reported.storage != storage || reported.since == 0 {
                 reported.storage = storage;
                 reported.since = now.unix_micros() - self.skew;
@@ -553,6 +579,7 @@ impl SimulatedHost {
     fn instance_samples(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
         let host = self.name.as_str();
         let instance = |instance: u32| {
+            // 8 is the UUID version for custom contents.
             let id = uuid(stable_hash(host, instance), 8);
             let about = metadata([
                 ("host", host.into()),
@@ -563,6 +590,7 @@ impl SimulatedHost {
                 ("project", "simulated".into()),
                 ("reason", "booted".into()),
             ]);
+            // 1 is libvirt's code for a running domain.
             Sample::new(meters::INSTANCE_STATE, Volume::Int(1), id, now, about)
         };
         let mut samples: Vec<Sample> = (0..fleet.instances).map(instance).collect();
@@ -572,7 +600,7 @@ impl SimulatedHost {
     }
 }
 
-/// A round-trip time in microseconds that varies from poll to poll.
+/// Returns a made-up round-trip time between 150 and 246 microseconds, which varies from poll to poll.
 fn rtt_at(now: UtcTime) -> i64 {
     150 + now.unix_micros() % 97
 }

@@ -15,7 +15,8 @@ use super::shipped::Probed;
 use super::template::FrameTemplate;
 use super::{FIRST_ADDRESS, FleetArgs, INSTANCES_EVERY, rounds_between, shipped};
 
-/// How long after a host stops answering the observers report no result for it, before they report it as unreachable.
+/// When a host stops answering, the observers first report no result for it for this long. After that, they report it
+/// as unreachable.
 pub(super) const UNDECIDED: Duration = Duration::from_secs(3);
 
 pub(super) struct SimulatedObserver {
@@ -48,6 +49,7 @@ impl SimulatedObserver {
         sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
+        // Send as this observer. The hosts' addresses count up from `FIRST_ADDRESS`, and the observers' count down.
         sending.pretend(
             &self.signing,
             Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() - self.number),
@@ -69,6 +71,7 @@ impl SimulatedObserver {
                 .map(|frames| (hosts.to_vec(), FrameTemplate::new(frames, &polls)));
         }
         if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
+            // The number determines the reported addresses. Observers count down from the top, and hosts up from 1.
             let details = shipped::host_info(&self.name, u32::MAX - self.number, clock::utc());
             sending.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
         }

@@ -1,5 +1,8 @@
 //! Builds the readings of the shipped pipeline that a plain simulation leaves out, with metadata of realistic size.
 //!
+//! The shipped pipeline is the set of meters that an agent sends by default. Most of these readings are sent only with
+//! `--complete`. The observers' probe results are built here too.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::Ipv4Addr;
@@ -12,11 +15,13 @@ use super::stable_hash;
 /// The networks on which observers probe the hosts. The range is reserved for benchmarks.
 const NETWORKS: [Ipv4Addr; 2] = [Ipv4Addr::new(198, 18, 0, 0), Ipv4Addr::new(198, 19, 0, 0)];
 
+/// Returns the address of the host with this number in a /16 network. Larger numbers wrap around.
 fn host_address(network: Ipv4Addr, number: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(network.to_bits() + number % (1 << 16))
 }
 
-/// Returns a UUID that depends only on `name` and `number`.
+/// Returns a UUID that depends only on `name` and `number`. The number tells apart several UUIDs of one name. For a
+/// host, `u32::MAX` gives its boot ID and `u32::MAX - 1` its system UUID, while small numbers give its instances.
 fn stable_uuid(name: &str, number: u32) -> String {
     uuid(stable_hash(name, number), 8)
 }
@@ -77,6 +82,7 @@ pub(super) fn with_disks(mut state: Sample) -> Sample {
 /// Ceilometer's meters `instance` and `power.state` for the instance of an `instance.state` sample.
 pub(super) fn ceilometer_meters(host: &str, state: &Sample) -> [Sample; 2] {
     let map = |entries: Metadata| Value::Map(entries.into_iter().collect());
+    // Gives each named size the same arbitrary value, since only the amount of metadata matters here.
     let sizes = |names: [&str; 5]| -> Metadata {
         names
             .into_iter()

@@ -2,6 +2,11 @@
 //!
 //! If the simulation built every reading from scratch, it would use half as much CPU as the collector under test.
 //!
+//! A frame is one datagram in the compact format, and carries several readings of one agent. While the agent's state
+//! stays the same, its frames differ from round to round only in the *measurements*: each reading's sequence number,
+//! time and value. A template keeps the frames of one round, so that later rounds need only replace these and sign the
+//! result.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_config::pipeline::Emitter;
@@ -13,11 +18,15 @@ use super::rtt_at;
 
 /// The source of a reading's value in each poll.
 enum ValueSource {
+    /// The value stays as it was in the template's round.
     Constant(Volume),
+    /// A gateway's round-trip time, which is made up anew for each poll.
     RoundTripTime,
+    /// A heartbeat, whose value is its own sequence number.
     SequenceNumber,
 }
 
+/// The frames of one round, and what is needed to fill them with the measurements of a later round.
 pub(super) struct FrameTemplate {
     /// The frames of each publisher.
     frames: Vec<Vec<Datagram>>,

@@ -1,5 +1,9 @@
 //! Renders the coverage page: totals, gaps by reason, and the least protected hosts and instances.
 //!
+//! The coverage report predicts which instances would be recovered if their host died now. A *finding* is a remark on a
+//! host or an instance. Its *reason* is a stable code such as `local_disk`, and its *effect* is the best protection
+//! that remains possible. A finding with the effect `Protected` is only a warning, and any other is a *gap*.
+//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
@@ -156,6 +160,7 @@ struct GapTotals {
 /// Renders one row per reason, so that the table's size does not grow with the cloud.
 fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
     let mut totals: BTreeMap<Reason, GapTotals> = BTreeMap::new();
+    // One finding per reason supplies the row's effect and remedy. Both maps get the same keys, so they can be zipped.
     let mut examples: BTreeMap<Reason, &Finding> = BTreeMap::new();
     for host in hosts {
         for (reason, instances) in host.reasons() {
@@ -318,6 +323,7 @@ fn protection_label(cx: Context, protection: Protection) -> String {
     cx.text(&format!("protection-{protection}"))
 }
 
+/// Returns the CSS class for a protection level. The classes are named after the host states of the same colour.
 fn protection_class(protection: Protection) -> &'static str {
     match protection {
         Protection::Protected => "reachable",

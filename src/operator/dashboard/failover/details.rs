@@ -1,4 +1,9 @@
 //! Reads a list of incidents, or one incident with its gates, instances and timeline.
+//!
+//! *Gates* are the safety conditions that must all be open before a host is fenced. An *assessment* is the decider's
+//! verdict on a host together with the state of each gate. Until the host is fenced, the leading decider publishes a
+//! *preview* with its current assessment and the instances that it would evacuate. The *timeline* is the incident's
+//! entries in the decider's journal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +26,12 @@ const CLOSED_MAX: u16 = 200;
 /// has not listed them.
 const FLEET_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The states of an instance before its evacuation is planned.
+/// The state of an instance that the leader's preview expects to evacuate. This state and the next two apply only until
+/// the evacuation is planned.
 pub(super) const EVACUABLE: &str = "evacuable";
+/// The state of an instance that the leader's preview would not evacuate.
 pub(super) const EXCLUDED: &str = "excluded";
+/// The state of an instance that is known only from the last report of the host's agent.
 pub(super) const REPORTED: &str = "reported";
 
 /// Selects incidents.
@@ -54,6 +62,7 @@ pub(super) struct Details {
     /// for the latest fencing decision.
     pub(super) assessment: Option<(UtcTime, Assessment)>,
     pub(super) instances: Vec<AffectedInstance>,
+    /// The number of instances that the leader left out of its preview, as it does during a mass outage.
     pub(super) instances_omitted: usize,
     pub(super) timeline: Vec<Entry>,
 }
@@ -151,6 +160,7 @@ impl Details {
         let timeline = or_empty(journal.timeline(id).await)?;
         let live = failover.preview(&incident);
         let preview = live.map(|live| &live.preview);
+        // Without a preview, use the decision's *basis*, which is the input and the assessment that the journal stored.
         let assessment = match (preview, last_decision_at(&timeline)) {
             (Some(preview), _) => Some((preview.at, preview.assessment.clone())),
             (None, Some(at)) => or_empty(journal.basis_at(&incident.host, at).await)?
@@ -171,9 +181,12 @@ impl Details {
     }
 }
 
-/// Returns the time of the latest timeline entry that records a decision to fence or not to fence the host.
+/// Returns the time of the latest decision to fence the host or not, so that the page can show the gates as they were
+/// then. The start of a failure counts too. Once fencing has begun, later entries are ignored until the host fails
+/// anew, so that the page keeps showing why it was fenced.
 fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
     let has_kind = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
+    // The message of a phase change starts with the new phase and a colon.
     let enters = |entry: &Entry, phase: Phase| {
         let entered = entry.message.split_once(':').map(|(phase, _)| phase);
         has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
@@ -184,6 +197,7 @@ fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
     for entry in timeline {
         let is_new_failure = has_kind(entry, EventKind::Opened) || enters(entry, Phase::Failed);
         let begins_fencing = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
+        // `Held` means that a closed gate prevented the fence, and `WouldFence` that `observe` mode did.
         let withholds_fence =
             has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
         let is_decision = awaits_decision && (begins_fencing || withholds_fence);

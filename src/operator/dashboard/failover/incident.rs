@@ -2,6 +2,10 @@
 //!
 //! The decider's messages are not translated and can contain names chosen by tenants, so they are shown as plain text.
 //!
+//! An incident is one failure, drill (rehearsed failover) or drain (planned emptying) of one host. *Gates* are the
+//! safety conditions that must all be open before the host is fenced. String literals such as `step-fenced` are keys of
+//! translated messages.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_decider::journal::Entry;
@@ -175,7 +179,8 @@ fn steps(incident: &Incident) -> Vec<(&'static str, Option<UtcTime>)> {
     steps
 }
 
-/// Whether the host is not going to be fenced, because it returned by itself or the decider only observes.
+/// Whether the host is not going to be fenced, either because it returned by itself or because the decider is in
+/// `observe` mode. The page then shows the host's return in place of the steps for fencing and recovery.
 fn is_left_unfenced(incident: &Incident) -> bool {
     let has_reason = incident.returned_at.is_some() || incident.would_fence_at.is_some();
     let is_outside_failover = matches!(incident.phase, Phase::Failed | Phase::Releasing);
@@ -188,6 +193,7 @@ fn recovered_at(incident: &Incident) -> Option<UtcTime> {
     let mut last = None;
     for instance in incident.instances.values() {
         match instance.state {
+            // These instances are not evacuated, so the recovery does not wait for them.
             Deleted | Ineligible | OptedOut => {}
             Recovered => last = last.max(Some(instance.since)),
             _ => return None,
@@ -219,7 +225,8 @@ fn render_decisions(cx: Context, incident: &Incident) -> Markup {
 
 fn render_instance_table(cx: Context, details: &Details) -> Markup {
     let mut instances: Vec<_> = details.instances.iter().collect();
-    // Instances with a problem come first, so that the truncation drops them last.
+    // The class `lost` marks a problem, and `false` sorts first. Such instances therefore stay in the table if it is
+    // truncated.
     instances.sort_by_key(|instance| instance_class(instance) != "lost");
     let count = instances.len() + details.instances_omitted;
     instances.truncate(INSTANCES_MAX);
@@ -319,6 +326,7 @@ fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assess
 fn render_timeline(cx: Context, details: &Details) -> Markup {
     let incident = &details.incident;
     let entries = &details.timeline;
+    // Keep up to `ENTRIES_MAX` entries from the start and as many from the end, and omit those in between.
     let (first, rest) = entries.split_at(entries.len().min(ENTRIES_MAX));
     let (omitted, last) = rest.split_at(rest.len().saturating_sub(ENTRIES_MAX));
     let row = |at: UtcTime, class: &str, text: &str| {
@@ -372,6 +380,7 @@ fn entry_class(entry: &Entry) -> &'static str {
 /// An entry's message, with the UUIDs of the incident's instances abbreviated as in the table.
 fn entry_message(incident: &Incident, entry: &Entry) -> String {
     let mut message = sanitize(&entry.message);
+    // Only IDs in parentheses are abbreviated, as in `web-1 (UUID)`.
     let words = entry.message.split(['(', ')']);
     for id in words.filter(|word| incident.instances.contains_key(*word)) {
         message = message.replace(id, abbreviate_uuid(id));

@@ -1,5 +1,9 @@
 //! Renders the decider's status and the summary of an incident, which several pages show.
 //!
+//! A *card* is the box that summarizes one open incident. The incident's *symptoms* are the monitoring problems that it
+//! explains, such as its host being silent. The *grace period* is how long a failure must last before the host is
+//! fenced, and *gates* are the safety conditions that must all be open for the fence.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_decider::journal::DeciderStatus;
@@ -203,12 +207,15 @@ pub(super) fn cause(cx: Context, incident: &Incident) -> String {
     label(cx, "verdict", incident.verdict.as_str())
 }
 
-/// The display name of one of the decider's codes.
+/// Returns the translated name of one of the decider's codes, such as `fencing` in the group `phase`. Without a
+/// translation, the code itself is shown.
 pub(super) fn label(cx: Context, group: &str, code: &str) -> String {
     cx.language.code(group, code, code)
 }
 
-/// Returns the CSS class that colours an incident.
+/// Returns the CSS class that colours an incident. It is `urgent` if an operator is needed or a failed host awaits its
+/// fence, `good` if the host is evacuated, drained or recovered, `neutral` if the incident was closed in another way,
+/// and otherwise `busy`.
 pub(super) fn tone(incident: &Incident) -> &'static str {
     if let Some(closure) = &incident.closed {
         return match closure.ending {
@@ -227,6 +234,7 @@ pub(super) fn tone(incident: &Incident) -> &'static str {
 }
 
 pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
+    // The classes of badges are named after the host states that have the same colour.
     let class = match tone(incident) {
         "urgent" => "lost",
         "busy" => "silent",
@@ -276,6 +284,7 @@ fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident)
         return html! { (cx.text("situation-unassessed")) };
     };
     let assessment = &preview.assessment;
+    // There is a grace period only while the verdict is a failure.
     let Some(grace) = &assessment.grace else {
         return html! { (cx.text("situation-inconclusive")) };
     };
@@ -298,6 +307,7 @@ fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident)
     {
         return after("situation-would-fence", at);
     }
+    // The grace period is over, so the fence is due unless a closed gate holds it back.
     let closed = assessment
         .closed_gates()
         .map(|report| label(cx, "gate", report.gate.as_str()));

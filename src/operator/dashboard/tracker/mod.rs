@@ -5,6 +5,13 @@
 //! | poll | every call | rows in `ha_change`, silence and name conflicts |
 //! | roster | every 1 to 10 s | added, removed and restarted agents, overdue readings, times last seen |
 //! | rolling refresh | with the roster | everything else |
+//!
+//! The *poll* reads the table `ha_change`, in which the collectors record each change of a value. The *roster* is the
+//! list of all agents and collectors, with one row for each. The *rolling refresh* rereads all hosts in turn, to catch
+//! what the other two miss. These steps only name the hosts to read. [`schedule`] then limits how many of them are read
+//! at once, with a *budget* of database rows that grows with the time since the last step.
+//!
+//! The rows go into a summary per host. A *rebuild* combines all summaries into a new [`Overview`] of the fleet.
 
 mod schedule;
 
@@ -37,8 +44,10 @@ const ROSTER_PAUSE_MAX: Duration = Duration::from_secs(10);
 const REBUILD_PAUSE_PER_HOST: Duration = Duration::from_micros(500);
 
 /// The database counts as overloaded if a collector's heartbeat within the last minute took longer than this many
-/// seconds to be stored. All read budgets are then divided by `OVERLOAD_DIVISOR`, to leave it to the collectors.
+/// seconds to be stored.
 const OVERLOAD_LAG_SECONDS: f64 = 2.0;
+/// While the database is overloaded, all read budgets are divided by this number, so that the dashboard does not slow
+/// down the collectors' writes further.
 const OVERLOAD_DIVISOR: u32 = 20;
 
 /// The status of the fleet, excluding healthy instances, together with the data needed to read those instances on
@@ -53,8 +62,10 @@ pub(super) struct Overview {
 /// The incrementally updated state of the fleet. It must be recreated after an error.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
+    /// Reports which hosts have changed since the previous step, and reads the roster.
     feed: ChangeFeed,
     schedule: Schedule,
+    /// The condensed rows of every host, as last read.
     summary: FleetSummary,
     /// The collectors whose heartbeat was overdue at the last roster read.
     silent_collectors: BTreeSet<String>,
@@ -97,6 +108,8 @@ impl Tracker {
                 let must_rebuild = self.update(database, now, &mut times).await?;
                 (times, must_rebuild)
             }
+            // There is no usable earlier state, or the feed cannot tell what changed, for example after the database
+            // was restored. Read every host, and always rebuild.
             _ => (self.load(database, now).await?, true),
         };
         let mut overview = None;
@@ -140,6 +153,7 @@ impl Tracker {
         } else {
             1
         };
+        // The schedule grants rows in proportion to this pause, so shortening it shrinks the budgets.
         let pause = (now - times.stepped_at) / divisor;
         let since_roster = now - times.roster_read_at;
         let mut hosts_to_read = self.schedule.waiting(Priority::Urgent, pause);
@@ -156,6 +170,8 @@ impl Tracker {
             times.roster_read_at = now;
             let roster = self.feed.roster(database).await?;
             self.apply_roster(roster);
+            // An unsettled host is one whose status is likely to change without a row in `ha_change`. Such hosts are
+            // refreshed more often than the others.
             let due = self
                 .schedule
                 .due(self.summary.unsettled(), since_roster / divisor);
@@ -172,17 +188,21 @@ impl Tracker {
 
     /// Schedules a read of each host that has changed according to the roster.
     fn apply_roster(&mut self, roster: Roster) {
+        // Start with the hosts that have an overdue polling round or publisher since the previous roster.
         let mut changed = roster.expired;
         let mut unlisted: BTreeSet<&str> = self.schedule.hosts().collect();
         // When a collector falls silent, the states of its hosts become unknown. Read those hosts again whenever their
         // collector falls silent or recovers.
         let silent = silent_collector_names(&roster.collectors);
+        // `^` yields the collectors that are in only one of the two sets.
         let changed_collectors = &silent ^ &self.silent_collectors;
         self.silent_collectors = silent;
         for agent in roster.agents {
             let name = agent.observer.clone();
             let is_new = !unlisted.remove(&*name);
             let has_collector_changed = changed_collectors.contains(&agent.collector);
+            // `update_contact` stores when the agent was last seen, and returns true if it has restarted or resumed
+            // reporting.
             if self.summary.update_contact(roster.now, agent) || is_new || has_collector_changed {
                 changed.push(name);
             }
@@ -217,10 +237,12 @@ impl Tracker {
 
     /// Builds the fleet's status from the summary, and notes whether the database is overloaded.
     async fn build_overview(&mut self, database: &Database) -> Result<Overview, StoreError> {
+        // Reread the hosts with an instance that has become a duplicate, or has ceased to be one.
         let affected = self.summary.compare_instances();
         self.read_hosts(database, affected).await?;
         self.has_changes = false;
         let liveness = database.liveness().await?;
+        // With an empty list of hosts, the query returns only the current time and the collectors.
         let current = database.fleet_of(&[]).await?;
         let is_late = |collector: &CollectorRow| {
             collector.lag_seconds > OVERLOAD_LAG_SECONDS && collector.age_seconds < 60.0

@@ -2,6 +2,10 @@
 //!
 //! Reading a row takes about 20 µs of CPU time. Within each priority, the least recently read host comes first.
 //!
+//! A budget is a rate, like a token bucket. For example, after a pause of 250 ms, a rate of 20,000 rows per second
+//! allows 5,000 rows, or 50 hosts of 100 rows each. The hosts that do not fit stay in the queue for the next step. A
+//! host's cost is taken to be the number of rows that its last read returned.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +15,12 @@ use std::time::Duration;
 /// instance.
 pub(super) const REFRESH_PERIOD_MAX: Duration = Duration::from_secs(300);
 
-/// The rolling refresh reads at least this many rows per second, so a small fleet is read in full every second.
+/// The minimum rate of the rolling refresh, which rereads all hosts in turn even if no change is known. A fleet with
+/// fewer rows than this is read in full every second.
 const REFRESH_ROWS_PER_SECOND: f64 = 1000.0;
 
-/// Additional refresh budget, in rows per second, for hosts in an abnormal condition.
+/// Additional refresh budget, in rows per second, for unsettled hosts. Their status is likely to change without a row
+/// in the table `ha_change`, so only rereading them reveals it.
 const UNSETTLED_ROWS_PER_SECOND: f64 = 500.0;
 
 /// Budget for urgent changes, in rows per second of pause between polls. It limits their cost to 70% of a core.
@@ -32,7 +38,9 @@ const NEW_HOST_ROWS: usize = 60;
 pub(super) enum Priority {
     /// A periodic refresh without a known change.
     Refresh,
+    /// The host is known to have changed, but not in an urgent way.
     Changed,
+    /// A storage loss, a silence or a name conflict has begun or ended.
     Urgent,
 }
 
@@ -40,13 +48,16 @@ pub(super) enum Priority {
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     hosts: BTreeMap<String, LastRead>,
+    /// The hosts that are queued for a read.
     waiting: BTreeMap<String, Priority>,
     /// The number of reads so far, from which each read gets its sequence number.
     reads: u64,
+    /// `urgent`, `changed` and `refresh` limit how many queued hosts of each priority are read in one step.
     urgent: Budget,
     changed: Budget,
     refresh: Budget,
-    /// `rolling` and `unsettled` limit how many hosts become due for a refresh.
+    /// `rolling` and `unsettled` limit how many hosts are queued for a refresh in the first place. The former chooses
+    /// among all hosts, and the latter among the unsettled ones.
     rolling: Budget,
     unsettled: Budget,
 }
@@ -119,7 +130,8 @@ impl Schedule {
     }
 }
 
-/// A row budget. An overrun is charged to the next call; unused allowance is not carried over.
+/// Limits the rows that are read over a series of calls. Hosts are read whole, so a call may exceed its allowance, and
+/// the excess is deducted from the next call's. Unused allowance is not saved up.
 #[derive(Debug, Default)]
 struct Budget {
     /// The number of rows by which earlier calls exceeded their allowance.
