@@ -1,5 +1,9 @@
 //! Creates the database and its three accounts on a MariaDB or MySQL server, and reads what an account may write.
 //!
+//! The three accounts are a shared one that only reads, the collectors' and the decider's. The decider is the service
+//! that fences and evacuates failed hosts. In this module, its *journal* means all of its tables, including the queue
+//! of operators' commands.
+//!
 //! The decider trusts its journal and the commands in it, so no other account may write those tables.
 
 use std::collections::BTreeSet;
@@ -41,14 +45,18 @@ pub enum AccountError {
     Store(#[from] StoreError),
 }
 
-/// A privilege on a table, or on the whole database if the table is empty.
+/// A table's name and a privilege on it, such as `("ha_state", "INSERT")`. The name [`ALL_TABLES`] stands for the whole
+/// database.
 type Grant = (String, String);
 
 /// The table of a [`Grant`] on the whole database.
 const ALL_TABLES: &str = "";
 
-/// Brings the database, its schema and the accounts into the wanted state. Returns one line for each change. A dry run
-/// lists the changes that it can foresee.
+/// Creates the database if it is missing, migrates its tables, and gives each account its password and exactly the
+/// privileges that it needs. `admin` is the login that makes these changes.
+///
+/// Returns one line for each change. A dry run changes nothing, and its list may be incomplete, because some changes
+/// depend on tables that do not exist yet.
 pub async fn set_up(
     admin: &MysqlConnection,
     accounts: &[(Account, MysqlConnection)],
@@ -84,18 +92,22 @@ pub async fn set_up(
             schema::dbsync(&target).await?;
         }
     }
-    // A dry run has not migrated the database, so it cannot tell whether a switch would be due.
+    // The switch to the quiet layout, in which unchanged readings are not written, renames three tables; see
+    // `schema::layout`. Whether it is due can be read only from a migrated database, and a dry run has skipped any
+    // migration that it listed above.
     let can_inspect_layout = !is_dry_run || changes.is_empty();
     let is_switch_due = can_inspect_layout && switch::inspect(&target).await? == SwitchState::Due;
     if is_switch_due {
         changes.push("switch to the quiet layout".to_owned());
         if !is_dry_run {
-            // The collectors need their privileges on the renamed tables from the moment of the switch.
+            // Privileges are granted by table name, and only on tables that exist. Running collectors need them on the
+            // new names from the moment of the switch, so create empty tables under those names and grant first.
             switch::reserve_names(&target).await?;
             changes.extend(set_up_accounts(&mut server, accounts, is_dry_run).await?);
             switch::to_quiet(&target).await?;
         }
     }
+    // The accounts may already have been set up for the switch. A change that occurs twice is reported once.
     for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
         if !changes.contains(&change) {
             changes.push(change);
@@ -140,7 +152,8 @@ pub async fn writable_journal(account: &MysqlConnection) -> Result<Vec<String>, 
     let mut session = DbTarget::mysql(account.clone())
         .connect(Access::Read)
         .await?;
-    // This column also reflects roles and global privileges.
+    // The column `privileges` lists what the logged-in account may do with each column, including what it may do
+    // through a role or a global privilege.
     let text = "SELECT DISTINCT CAST(table_name AS CHAR) FROM information_schema.columns \
                 WHERE table_schema = DATABASE() AND (privileges LIKE '%insert%' OR privileges LIKE '%update%')";
     let mut tables: Vec<String> = session.fetch_all(READ_OPERATION, text, vec![]).await?;
@@ -215,7 +228,8 @@ fn check_urls(
     Ok(())
 }
 
-/// A target that works before the database exists, and for an account without privileges.
+/// The same server and login, but with `information_schema` as the database. Every account can connect to that, even
+/// before our database exists or the account has privileges on it.
 fn information_schema_target(login: &MysqlConnection) -> DbTarget {
     DbTarget::mysql(MysqlConnection {
         database: "information_schema".to_owned(),
@@ -245,6 +259,7 @@ async fn read_privileges(
     server: &mut DbSession,
     account: &MysqlConnection,
 ) -> Result<Vec<(String, String, String)>, StoreError> {
+    // The server has one view each for global, database and table privileges. `USAGE` means "no privileges".
     let select = |database: &str, table: &str, view: &str| {
         format!(
             "SELECT CAST({database} AS CHAR), CAST({table} AS CHAR), CAST(privilege_type AS CHAR) \
@@ -263,7 +278,8 @@ async fn read_privileges(
         .await
 }
 
-/// Refuses an account that serves another purpose, which a new password or fewer privileges would break.
+/// Refuses an account that has global privileges, or privileges on another database. It probably belongs to another
+/// service, such as Nova, which would break if its password or privileges were changed here.
 async fn refuse_if_used_elsewhere(
     server: &mut DbSession,
     account: &MysqlConnection,
@@ -281,7 +297,8 @@ async fn refuse_if_used_elsewhere(
     }
 }
 
-/// Returns the description and the statements of each change that an account needs.
+/// Returns the description and the statements of each change that an account needs to have its password and exactly the
+/// `wanted` privileges. The statements are a [`Secret`], because they may contain the password.
 async fn plan_account_changes(
     server: &mut DbSession,
     account: &MysqlConnection,
@@ -297,7 +314,8 @@ async fn plan_account_changes(
     {
         Ok(session) => session.close().await,
         Err(_) => {
-            // Sessions never have the SQL mode NO_BACKSLASH_ESCAPES.
+            // The password is escaped for an SQL string by doubling backslashes and quotes. That is correct because our
+            // sessions never have the SQL mode NO_BACKSLASH_ESCAPES.
             let password = account.password.as_ref().map_or("", Secret::expose);
             let login = format!(
                 "{name} IDENTIFIED BY '{}'",
@@ -319,7 +337,7 @@ async fn plan_account_changes(
         ALL_TABLES => format!("`{}`.*", account.database),
         table => format!("`{}`.`{}`", account.database, table.replace('`', "``")),
     };
-    // Grant first, so that a running program never lacks a privilege.
+    // Grant before revoking, so that a running program never lacks a privilege that it needs.
     let missing = wanted
         .difference(&held)
         .map(|(table, privilege)| format!("GRANT {privilege} ON {} TO {name}", scope(table)));
@@ -336,7 +354,10 @@ async fn plan_account_changes(
     Ok(changes)
 }
 
-/// Logs in as the account, because a role, or an account of the same name for this host, may give it other privileges.
+/// Checks that the account can write the journal if it is the decider's, and cannot otherwise.
+///
+/// This logs in as the account instead of trusting the grants. An SQL role may add privileges, and the server prefers
+/// an account such as `'user'@'localhost'` to the `'user'@'%'` that was set up here.
 async fn verify_journal_access(
     role: Account,
     account: &MysqlConnection,

@@ -2,6 +2,10 @@
 //!
 //! In the quiet layout, that view looks at all paths of an agent. One lookup shows that most agents follow a watermark
 //! that is current, so that only the others need the view.
+//!
+//! An agent is *overdue* if none of its readings has arrived within its timeout. A *watermark* is one row that records
+//! when the unchanged frames of many agents last arrived, and an agent *follows* it while its frames keep arriving on
+//! time. The *candidates* are the agents that do not follow the most used watermark.
 
 use std::ops::Range;
 
@@ -71,6 +75,9 @@ impl OverdueSearch {
         let Some(candidates) = &self.candidates else {
             return Ok(Vec::new());
         };
+        // A row of `ha_steady` has a `received_at` of its own once it has stopped following its watermark. Select the
+        // agents that have no recent stored reading, have recently left the most used watermark, and follow no other
+        // watermark that is current.
         let text = AssertSqlSafe(format!(
             "SELECT agent.observer FROM ha_observer_stored AS agent WHERE agent.received_at < ? \
              AND (SELECT received_at FROM ha_steady WHERE observer = agent.observer AND epoch = agent.epoch \
@@ -148,6 +155,7 @@ async fn find_candidates(
     if current.iter().any(|mark| mark.newest > future) {
         return Ok(None);
     }
+    // Prefer the path with the most hosts, then the shortest timeout, then the most recent arrivals.
     let most_used = current
         .iter()
         .max_by_key(|mark| (mark.hosts, -mark.believed_for, mark.oldest));

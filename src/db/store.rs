@@ -1,4 +1,7 @@
 //! The [`Database`] methods that write readings, collector heartbeats and Nova notifications.
+//!
+//! The second argument of `with_writer!` says whether the transaction is a dry run, which none of these is. The *quiet
+//! route* keeps unchanged frames in memory, and records only their arrival, in rows called *watermarks*.
 
 use std::borrow::Borrow;
 use std::sync::Arc;

@@ -1,5 +1,12 @@
 //! Implements the `forget` and `reset-identity` commands.
 //!
+//! `forget` removes a host from current state, for example after it was decommissioned. `reset-identity` accepts an
+//! agent whose epoch is lower than the stored one.
+//!
+//! An *observer* is a host whose agent reports readings, about itself or about hosts that it *probes*. Each start of
+//! the agent begins an *epoch*, in which its readings have increasing sequence numbers. Normally the highest epoch is
+//! the current one. To *retire* readings is to record in `ha_seen` that they may never update current state again.
+//!
 //! Both keep history and deduplication records, so a replayed reading cannot restore removed state.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +31,8 @@ use crate::write::transaction::{RETIRED, Transaction, decode_seen};
 /// this time, two agents are running under the same name.
 const RECENTLY_SEEN_SECONDS: f64 = 60.0;
 
-/// The upsert that retires an epoch: readings up to the stored sequence number no longer update current state. The
-/// deduplication records are kept.
+/// The upsert that retires an epoch's readings up to the sequence number `retired_seq`. In an existing row, it changes
+/// only that column. The listed ones are kept, including `runs`, the sequence numbers that are already stored.
 const RETIRED_EPOCHS: SqlTable = table(
     "ha_seen",
     "failed to retire the host's agent epochs",
@@ -78,7 +85,8 @@ pub struct Forgotten {
 }
 
 /// The outcome of the `reset-identity` command, which makes a lower epoch current. This is needed when a host lost its
-/// state directory while its clock was behind.
+/// state directory while its clock was behind: its agent then starts with a lower epoch than before, and its readings
+/// look older than the stored ones.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Resetting {
     /// The identity was reset, or would be in a dry run.
@@ -175,6 +183,8 @@ impl Transaction {
             last_heard_seconds: age_seconds,
             ..Forgotten::default()
         };
+        // A collector does not store an observer's unchanged frames while it has a registration for them in
+        // `ha_steady`. Those frames may include the probe states that are deleted below, so close the registrations.
         if self.layout == Layout::Quiet {
             let observers = distinct(traces.probes.iter().map(|probe| probe.observer.as_str()));
             self.close_registrations_of(&observers).await?;
@@ -204,6 +214,8 @@ impl Transaction {
     /// Finds the states that report on a host, and when it was last seen.
     async fn find_traces(&mut self, host: &str) -> Result<HostTraces, StoreError> {
         let operation = "failed to look up the host";
+        // A sighting is an observer's name and the time of its report. Those of the host's own agent come first, and
+        // the loop below may add those of the observers that probe the host.
         let mut sightings = self.known_observers().await?;
         let mut known_names: BTreeSet<String> =
             sightings.iter().map(|(name, _)| name.clone()).collect();
@@ -220,6 +232,7 @@ impl Transaction {
             .session
             .fetch_all(operation, AssertSqlSafe(text), vec![])
             .await?;
+        // An agent describes its own host in a state of this meter, so a host that is only probed has none.
         let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
         let values = values![host, &*meters::HOST.name];
         let host_states: i64 = self.session.fetch_one(operation, text, values).await?;
@@ -237,6 +250,7 @@ impl Transaction {
             // Once an agent is removed, observers stop probing the addresses that it reported. Their probes therefore
             // count as activity only if the host has no agent.
             if !has_agent {
+                // An unchanged probe result may have updated only its poll's row in `ha_round`, so take the later time.
                 let seen_at = state_at.max(round_at.unwrap_or(state_at));
                 sightings.push((observer.clone(), seen_at));
             }
@@ -257,6 +271,10 @@ impl Transaction {
     }
 
     /// Records a host's silent period as a change, so that timelines still show it after the host's removal.
+    ///
+    /// A silent period is normally recorded when the next heartbeat arrives, which for a removed host may never happen.
+    /// This inserts such a row into `ha_change`, from the last heartbeat (`before_until`) to now (`since`). It inserts
+    /// nothing unless the heartbeat is overdue.
     async fn record_silent_period(&mut self, host: &str) -> Result<(), StoreError> {
         let last_seen = later("state.received_at", "heartbeat.received_at");
         let text = AssertSqlSafe(format!(
@@ -291,6 +309,7 @@ impl Transaction {
     /// history from then on.
     pub(crate) async fn reset_identity(&mut self, host: &str) -> Result<Resetting, StoreError> {
         let mut epochs = self.read_epochs(host).await?;
+        // Ignore the epochs that an earlier reset has retired completely.
         epochs.retain(|_, known| known.retired_seq < RETIRED);
         let last_seen = epochs
             .iter()
@@ -301,6 +320,7 @@ impl Transaction {
             let nearest = similar_names(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
+        // `epoch` is the one that reported last, and `newest` the one with the highest number.
         let (&newest, newest_known) = epochs.last_key_value().unwrap_or((&epoch, known));
         let age_seconds = self.age_in_seconds(known.seen_at);
         let age_of_newest = self.age_in_seconds(newest_known.seen_at);
@@ -313,6 +333,7 @@ impl Transaction {
                 age_seconds: age_of_newest,
             });
         }
+        // Retire nothing of the chosen epoch, and all readings of every other one.
         let up_to = |other, _| if other == epoch { 0 } else { RETIRED };
         let retired = self.retire_epochs(host, up_to).await?;
         // States of higher epochs would outrank every reading of the new current epoch.
@@ -422,6 +443,7 @@ impl Transaction {
         }
         let count = rows.len();
         self.session.put(&RETIRED_EPOCHS, rows).await?;
+        // Otherwise the watermarks would keep recording the arrival of unchanged frames for the retired readings.
         if self.layout == Layout::Quiet {
             self.delete_from("ha_steady", observer).await?;
         }
@@ -430,6 +452,7 @@ impl Transaction {
     }
 }
 
+/// The known names that resemble `host`, to suggest after a typing error.
 fn similar_names(host: &str, names: &BTreeSet<String>) -> Vec<String> {
     let nearest = all_nearest(host, names.iter().map(String::as_str));
     nearest.into_iter().map(str::to_owned).collect()

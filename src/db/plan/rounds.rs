@@ -4,6 +4,10 @@
 //! records when they were last seen, and a state's own row is written only when something else
 //! changes. Readers use whichever of the two rows is newer.
 //!
+//! A state's *offset* (`place` in the code) is its reading's sequence number minus the round's base. It stays the same
+//! from poll to poll, so the shared row needs only the new base. A *measurement* is a value such as a round-trip time,
+//! which may differ in each poll. The shared row holds the new values of those too.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -306,6 +310,9 @@ fn next_row(
 
 /// Whether an unchanged state's own row must be rewritten. The `present` query documented by release 0.1 reads
 /// `storage_connectivity` from `ha_state` and ignores rows older than 15 s.
+///
+/// The row is therefore rewritten in every period of 10 s since the value began, and on every poll if polls are more
+/// than 5 s apart.
 fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
     const PERIOD_MICROS: i64 = 10_000_000;
     let period = |run: ValueRun| (run.received_at - run.since) / PERIOD_MICROS;

@@ -155,6 +155,9 @@ impl ChangeFeed {
         let agents = fleet::agents(session).await?;
         let collectors = fleet::collectors(session).await?;
         let layout = Layout::read(session).await?;
+        // The query lists the hosts with an expiry time, `received_at + believed_for`, between the previous roster and
+        // now. It checks polling rounds and paths, and in the quiet layout also the unchanged frames, whose arrival is
+        // recorded in a watermark or in their own row of `ha_steady`.
         let paths = layout.name("ha_path");
         let mut text = format!(
             "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \

@@ -7,6 +7,7 @@ use crate::session::DbSession;
 /// The number of hosts for each cluster, verdict and reason, and the number of hosts in maintenance.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StorageTally {
+    /// The cluster, the verdict, the reason for an unknown verdict, and the number of hosts.
     groups: Vec<(Option<String>, String, Option<String>, i64)>,
     in_maintenance: i64,
 }

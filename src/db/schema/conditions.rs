@@ -3,6 +3,10 @@
 //! They use the aliases `clock` for `ha_clock`, `agent` for `ha_observer`, `heartbeat` for the heartbeat's row in
 //! `ha_round`, `liveness` for `ha_liveness` and `collector` for `ha_collector`.
 //!
+//! A host is *overdue* if none of its readings has arrived within its timeout. That alone may be the collector's fault.
+//! A *proof of silence* in `ha_liveness` says that a collector was listening for that long and still received nothing;
+//! see `plan::liveness::silence`.
+//!
 //! Pure: no I/O and no clock.
 
 use crate::plan::liveness::silence::VALID_MICROS;
@@ -70,6 +74,9 @@ pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
 
 /// The SQL expression for the reason why an overdue host's state is unknown. It evaluates to the argument `silent` if
 /// the host is silent. The last case preserves the rule of release 0.2 for hosts whose collector runs that release.
+///
+/// `collector_deaf` means that the collector is running, but has not shown that it could have received the host's
+/// readings. `clock_off` means that the host's readings arrive with wrong timestamps.
 pub(super) fn overdue_reason(silent: &str) -> String {
     let is_proven = is_proven();
     let is_collector_silent = is_collector_silent();

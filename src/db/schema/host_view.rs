@@ -1,5 +1,10 @@
 //! Defines the view `ha_host`, which alone decides whether a host is dead.
 //!
+//! The view has one row per host with an agent. A host is `silent` if nothing has arrived from it within its timeout.
+//! It is `dead` only if a collector has also proven that it was listening meanwhile, the pings from other hosts go
+//! unanswered, and no *excuse* explains the silence. The excuses are maintenance, an announced reboot, and an announced
+//! power-off without running instances.
+//!
 //! Pure: no I/O and no clock.
 
 use super::conditions::{
@@ -26,6 +31,7 @@ pub(super) fn definition(engine: Engine, states: &str) -> String {
     let is_proven = is_proven();
     let overdue_reason = overdue_reason("'silent'");
     let is_unusable = is_unusable();
+    // Without a proof, a silence is counted from the last reading, or from when the collector began to listen.
     let unproven_since = later("collector.listened_since", "agent.received_at");
     // A host counts as dead no earlier than its last ping reply, and no earlier than the end of its maintenance or
     // announced reboot.
@@ -40,18 +46,27 @@ pub(super) fn definition(engine: Engine, states: &str) -> String {
     let greatest = engine.choose("max", "GREATEST");
     let dead_since = format!("{greatest}(silent_since, {lower_bounds})");
     let integer = engine.choose("INTEGER", "SIGNED");
+    // Whether a ping result counts. It must be current, or have been voided only just now by a failed poll. A result of
+    // "no answer" must also be fit for fencing.
     let is_valid = format!(
         "(probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})
                 AND (probe.value = 1 OR probe.fit_for_fencing = 1)"
     );
+    // The number of instances that were running when the host announced its shutdown.
     let running = engine.choose(
         "json_extract(shutdown_state.metadata, '$.running_instances')",
         "(JSON_EXTRACT(shutdown_state.metadata, '$.running_instances') + 0)",
     );
-    // MariaDB cannot index a derived table by a column as wide as a name, and would compare every pair of hosts.
+    // Hosts are joined to their probe results by a checksum as well as by name. MariaDB cannot index a derived table by
+    // a column as wide as a name, and would otherwise compare every pair of hosts. SQLite needs no checksum.
     let checksum = engine.choose("", "crc32");
+    // `answers` is 1 if any valid ping was answered, 0 if none was, and null if there is no valid result. A host that
+    // nobody pings is therefore never dead. `ignores_pings` marks a host that has kept reporting while its pings
+    // failed, so that failed pings say nothing about it.
     let is_dead =
         "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
+    // The value of `shutdown_state` is what the agent announced: 1 for its own stop, 2 for a reboot and 3 for a
+    // power-off. `probes` combines the pings of each host by all other observers, under any of its names.
     format!(
         "ha_host AS
 SELECT host,

@@ -22,9 +22,10 @@ pub(super) const UNFINISHED: &str = "ha_state_spare";
 pub enum Layout {
     /// The released tables, which collectors of every release since 0.2 can write.
     Plain,
-    /// The tables are renamed, but `ha_present` may not read the watermarks yet.
+    /// A switch between the two other layouts is unfinished. The tables are renamed, but `ha_present` may not read the
+    /// watermarks, so collectors must store every frame.
     Renamed,
-    /// Unchanged frames advance watermarks.
+    /// Unchanged frames are not stored. A row of `ha_watermark` records their arrival for many hosts at once.
     Quiet,
 }
 

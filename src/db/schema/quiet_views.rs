@@ -1,5 +1,13 @@
 //! Defines how the watermarks extend the stored times, and the views that keep three released tables current.
 //!
+//! In the quiet layout, a frame that repeats stored readings is not written. A *registration* in `ha_steady` (alias
+//! `steady`) names the sequence numbers of those readings, and points to a *watermark* in `ha_watermark` (alias
+//! `mark`). The watermark records between which times, `oldest` and `newest`, the last repeats of all its registrations
+//! arrived. A registration that is late or closed has its own `received_at` instead.
+//!
+//! The *released* tables are `ha_state`, `ha_observer` and `ha_path`, which clients query by name. In this layout they
+//! have the suffix `_stored`, and views under the old names add the repeats.
+//!
 //! Pure: no I/O and no clock.
 
 use crate::plan::quiet::{BLOCK_READINGS, PATH_BLOCK};
@@ -8,7 +16,8 @@ use crate::session::Engine;
 /// The earliest and the latest time at which the last repeat of a row of `ha_steady` can have arrived.
 pub(crate) const EARLIEST: &str = "coalesce(steady.received_at, mark.oldest)";
 pub(crate) const LATEST: &str = "coalesce(steady.received_at, mark.newest)";
-/// A lower bound of the number of repeats.
+/// A lower bound of the number of repeats. The watermark's count of polls is added only while the registration follows
+/// the watermark, that is, has no time of its own.
 pub(crate) const REPEATS: &str =
     "steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END";
 
@@ -28,6 +37,9 @@ pub(crate) fn registration_rows(engine: Engine) -> String {
 }
 
 /// The maximum of `value` over the repeats of a state's stored reading, or 0 if it has none.
+///
+/// Several collectors and paths can each have a registration for the reading. A registration has a row for each block
+/// of [`BLOCK_READINGS`] sequence numbers that it touches, so the rows for one reading can be found by key.
 pub(super) fn max_over_state_repeats(engine: Engine, value: &str) -> String {
     let rows = registration_rows(engine);
     let divide = engine.choose("/", "DIV");
@@ -40,6 +52,8 @@ pub(super) fn max_over_state_repeats(engine: Engine, value: &str) -> String {
 }
 
 /// The maximum of `value` over the paths of the host and epoch in the row `alias`, or 0 if it has none.
+///
+/// It reads the registrations that cover a whole path instead of one frame, which have the block [`PATH_BLOCK`].
 pub(crate) fn max_over_host_paths(engine: Engine, value: &str, alias: &str) -> String {
     max_over_paths_where(engine, value, alias, "")
 }
@@ -70,6 +84,7 @@ pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
     );
     let on_path = max_over_paths_where(engine, EARLIEST, "route", " AND mark.path = route.path");
     let path_at = greatest(engine, "route.received_at", &on_path);
+    // A repeat's own timestamp is not stored. `observed_at` is therefore moved forward by as much as the arrival time.
     let state = format!(
         "SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
     state.since_epoch, state.since_seq, state.rounds,

@@ -2,6 +2,10 @@
 //!
 //! On SQLite the switch is one transaction. On MySQL one atomic `RENAME TABLE` exchanges the tables for prepared views,
 //! so readers never find a name missing, and the next run completes an interrupted switch.
+//!
+//! In the quiet layout, the tables `ha_state`, `ha_observer` and `ha_path` have the suffix `_stored`, and views take
+//! their *released* names, which clients query. During the exchange on MySQL, `NAME_next` is the view while it does not
+//! have the released name, and `NAME_spare` is an empty placeholder table that is about to be dropped.
 
 use super::layout::{Layout, RENAMED, UNFINISHED};
 use super::versions::run_ddl;
@@ -56,6 +60,8 @@ pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreE
         Layout::Plain if !is_migrated(session).await? => return Ok(SwitchState::Outdated),
         Layout::Plain => {}
     }
+    // List the collectors that ran within the grace period, and whose latest heartbeat did not set the mark
+    // `WRITES_QUIETLY`. A collector's own row in `ha_listener` is the one with an empty path.
     let text = "SELECT collector.collector FROM ha_collector AS collector \
          LEFT JOIN ha_listener AS own ON own.collector = collector.collector AND own.path = '' \
          AND own.listened_until >= collector.sent_at AND own.hosts >= ? \
@@ -164,7 +170,8 @@ fn create_placeholder_tables() -> String {
 
 /// The statements that lead back to the plain layout.
 fn statements_to_plain(engine: Engine) -> String {
-    // The plain views ignore the watermarks, so the marker makes collectors store every frame meanwhile.
+    // The plain views ignore the watermarks. Create the table that marks an unfinished switch first, because collectors
+    // store every frame while it exists.
     let mut text = format!("CREATE TABLE IF NOT EXISTS {UNFINISHED} (id INTEGER PRIMARY KEY);\n");
     text += &view::views(engine, Layout::Plain);
     match engine {
@@ -189,7 +196,8 @@ fn statements_to_plain(engine: Engine) -> String {
 fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
     let mut steps = Vec::new();
     match (engine, from) {
-        // The pragma keeps an operator's own views on the released names.
+        // Without the pragma, SQLite would rewrite an operator's own views to read the renamed tables, which lack the
+        // repeats of unchanged readings.
         (Engine::Sqlite, _) => {
             steps.push(for_each_renamed_table(
                 "PRAGMA legacy_alter_table = ON;\nALTER TABLE {} RENAME TO {}_stored;\n",

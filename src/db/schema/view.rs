@@ -1,5 +1,18 @@
 //! Defines the views `ha_clock` and `ha_present`. Only `ha_present` decides whether a reading is current.
 //!
+//! A *state* is the newest reading of one meter and resource from one *observer*, the host whose agent reports it. Each
+//! start of an agent begins an *epoch*, and `(epoch, seq)` orders its readings. `believed_for` is how long a reading
+//! stays valid. Stored times are in microseconds.
+//!
+//! `ha_present` has one row per state. To save writes, a reading that repeats the previous one usually leaves the
+//! state's own row alone, so the view must also look in three other places:
+//!
+//! - A *shared round* is a row of `ha_round` that records the latest poll of several states; see `plan::rounds`.
+//! - A *repeated instance poll* found the same instances as the stored one. It is recorded only in the host's
+//!   `instance.round` state; see `plan::instance_lists`.
+//! - In the quiet layout, a *watermark* records when the unchanged frames of many hosts last arrived; see
+//!   `plan::quiet`.
+//!
 //! `sql/views/` has the resulting SQL for each engine and layout.
 //!
 //! Pure: no I/O and no clock.
@@ -20,15 +33,20 @@ use crate::session::Engine;
 /// avoids the session time zone, because `now()` is off by an hour during the hour that repeats when daylight saving
 /// time ends.
 pub fn clock(engine: Engine) -> &'static str {
+    // 2440587.5 is the Julian day of the Unix epoch, and a day has 86,400,000 milliseconds.
     engine.choose(
         "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000",
         "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))",
     )
 }
 
-/// The SQL condition that a reported failure may come from a cloned agent. It holds in the first moments of an epoch
-/// that replaced a running epoch without a shutdown announcement. A clone can be detected only when the older epoch
-/// reports again.
+/// The SQL condition that a reported loss of storage may come from a second agent that uses the same host name, such as
+/// one on a cloned machine.
+///
+/// When a new epoch appears although the previous one was still reporting and announced no shutdown, the agent has
+/// either restarted or been joined by a clone. Only a further reading of the older epoch would reveal the clone, so the
+/// condition holds until that reading has had time to arrive. The alias `replaced` is the older epoch, and is joined
+/// only for a loss of storage.
 fn is_contested() -> String {
     format!(
         "state.since >= agent.began_at AND clock.now < agent.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
@@ -44,7 +62,11 @@ fn concat(engine: Engine, texts: &[&str]) -> String {
     }
 }
 
-/// The SQL expression for a column of the repeated instance poll that includes a state. It is null for other states.
+/// The SQL expression for a column of the host's `instance.round` row, if that row records repeats of the poll that
+/// reported this instance. It is null for all other states.
+///
+/// `round_place` is set only if there are repeats. The row's `volume` is the number of instances, whose readings have
+/// the sequence numbers just before the row's own.
 fn repeated_poll_column(column: &str) -> String {
     format!(
         "CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
@@ -53,7 +75,11 @@ fn repeated_poll_column(column: &str) -> String {
 }
 
 /// The SQL expression for the resource under which `pollster.failed` reports that a state's poll has failed.
+///
+/// That resource has the form `OBSERVER/POLLSTER`. The pollster is usually named after the meter. Instance states
+/// belong to `instance.round`, and each storage gateway and probed network has a name of its own.
 fn failure_resource(engine: Engine) -> String {
+    // The part of the resource `HOST/GATEWAY` from the slash onwards.
     let gateway = "substr(state.resource_id, instr(state.resource_id, '/'))";
     let of_gateway = concat(engine, &["'storage_gateway'", gateway]);
     let of_network = concat(engine, &["'host_network/'", "state.resource_id"]);
@@ -75,16 +101,24 @@ const AFTER_FAILURE_MICROS: i64 = 500_000;
 struct QuietTerms {
     /// The statements that create the views for the renamed tables.
     tables: String,
+    /// When the state's value last arrived, whether that reading was stored or only recorded by a watermark.
     received_at: String,
+    /// The time from which the state's expiry is counted. It differs from `received_at` only for an instance, where it
+    /// is the arrival of the host's newest instance poll.
     seen_at: String,
-    /// Terms that are added to the stored `observed_at` and `rounds`.
+    /// The term that is added to the stored `observed_at`: the time from the stored reading to its last repeat.
     since_stored: String,
+    /// The term that is added to the stored `rounds`: the number of repeats. It is 0 for a volatile meter, whose value
+    /// differs in every poll even if its frame counts as unchanged.
     polls: String,
-    /// A further condition for a failed poll to void a reading.
+    /// A further condition for `probe_failed`: no unchanged frame has arrived clearly later than the failed poll. Such
+    /// a frame would show that the poll works again.
     is_after_failure: String,
 }
 
 impl QuietTerms {
+    /// Builds the terms. `stored_at` and `stored_seen_at` are the SQL for `received_at` and `seen_at` without the
+    /// watermarks.
     fn of(engine: Engine, layout: Layout, stored_at: &str, stored_seen_at: &str) -> Self {
         if layout == Layout::Plain {
             return QuietTerms {
@@ -119,13 +153,11 @@ impl QuietTerms {
     }
 }
 
-/// Creates or replaces all views. Readers never find one missing: MySQL replaces a view atomically,
-/// and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
+/// Returns the SQL that creates or replaces all views. Readers never find one missing: MySQL replaces a view
+/// atomically, and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
 ///
-/// Only rows migrated from release 0.1 have no `tags`.
-///
-/// The first applicable reason for `unknown` is reported. An instance's presence and validity come from its host's
-/// newest instance round, because the row of a removed instance is never updated.
+/// A state's verdict is `unknown` if any reason applies, and the first such reason is reported. An instance's presence
+/// and validity come from its host's newest instance round, because the row of a removed instance is never updated.
 pub fn views(engine: Engine, layout: Layout) -> String {
     // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view keeps working if the user who created it
     // is dropped.
@@ -136,16 +168,22 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     );
     let joined = |texts: &[&str]| concat(engine, texts);
     let now = clock(engine);
+    // Whether two agents use the host's name. This has nothing to do with shared rounds.
     let is_shared = is_shared();
+    // A "switch" is a meter whose only valid values are 1 for up and 0 for down.
     let boolean = meter_properties::sql_list(|meter| meter.is_boolean);
     let is_switch = format!("state.meter IN ({boolean})");
+    // The meters whose resource is another host, which the observer probes.
     let host_probes = meter_properties::sql_list(|meter| meter.resource == Resource::ProbedHost);
     // If a state's shared round is newer than its own row, the round determines when it was last seen. The same holds
     // for the instances of a repeated poll; see `plan::instance_lists`.
     let repeated_at = repeated_poll_column("received_at");
     let repeat_observed_at = repeated_poll_column("observed_at");
+    // In an `instance.round` row, `round_before` holds the number of repeats, and `round_place` how far the sequence
+    // numbers have advanced since the stored poll.
     let repeats = repeated_poll_column("round_before");
     let advance = repeated_poll_column("round_place");
+    // The two arrival times without the watermarks; see `QuietTerms`.
     let stored_at = format!("coalesce(shared_round.received_at, {repeated_at}, state.received_at)");
     let stored_seen_at =
         "coalesce(instance_poll.received_at, shared_round.received_at, state.received_at)";
@@ -158,6 +196,10 @@ pub fn views(engine: Engine, layout: Layout) -> String {
         is_after_failure,
     } = QuietTerms::of(engine, layout, &stored_at, stored_seen_at);
     let states = layout.name("ha_state");
+    // A shared round keeps the measurements that changed in its JSON object `volumes`, keyed by each state's offset in
+    // the round. `place` is the JSON path, such as `$."1000002"`, and is unrelated to the view's column of that name.
+    // `measured` is the value found there, or null if the value in the state's own row still holds. Adding `0e0` makes
+    // MySQL convert JSON to a number.
     let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
     let measured = match engine {
         Engine::Sqlite => format!("json_extract(shared_round.volumes, {place})"),
@@ -168,14 +210,40 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     let is_overdue = conditions::is_overdue();
     let is_proven = conditions::is_proven();
     let is_collector_silent = conditions::is_collector_silent();
+    // Both expressions explain why a host is overdue, for example because its collector was not listening. The argument
+    // is the reason to report if the host itself is silent.
     let silent_reason = overdue_reason("'silent'");
     let stale_reason = overdue_reason("'stale'");
     let is_storage_lost = "state.meter = 'storage_connectivity' AND state.volume = 0";
     let is_contested = is_contested();
+    // A path's name as it would appear in JSON metadata.
     let quoted_path = joined(&["'\"'", "path.path", "'\"'"]);
     let hosts = host_view::definition(engine, states);
+    // Whether the collector has not listened for long enough to be sure that it missed no newer reading.
     let is_state_unmonitored = is_listening_too_briefly(&seen_at, believed_for);
     let failed = failure_resource(engine);
+    // The inner query computes each state's columns, and the outer one derives the verdict from them.
+    //
+    // The less obvious columns:
+    // - `host` is the host that the state is about: the probed host for a probe, and otherwise the observer.
+    // - `rounds` counts the consecutive polls with this value. In a shared round, that is the round's count of polls
+    //   minus `round_before`, the count before the value began. A measurement that has just changed has 1.
+    // - `place` tells whether an instance is still on its host. It is `there` if the newest instance round includes it,
+    //   `gone` if that round arrived completely without it, and `unconfirmed` if readings of that round are missing.
+    // - `fit_for_fencing` is false for a legacy agent's reading, for a row migrated from release 0.1 (only those have
+    //   no `tags`), and for a loss of storage that has a `contradiction`.
+    //
+    // The joins, besides those from `conditions`:
+    // - `shared_round` is the state's shared round, if that is newer than the state's own row.
+    // - `replaced` is the epoch before the agent's current one, and `shutdown_state` is that epoch's shutdown
+    //   announcement; see `is_contested`.
+    // - `contradiction` exists if the host reports lost storage, but its readings still arrive on a path that the
+    //   report's metadata names.
+    // - `instance_poll` is the `instance.round` state of an instance's host, and `instance_round` counts the expected
+    //   and the missing readings of that poll.
+    // - `failure` is a `pollster.failed` state that is newer than the reading and concerns its pollster.
+    //
+    // `replaced` and `contradiction` have their subquery inside a `CASE`, so that it runs only for a loss of storage.
     format!(
         "{drop}{tables}{create} ha_clock AS SELECT {now} AS now;
 {create} ha_present AS

@@ -1,4 +1,7 @@
 //! A database connection with one interface for SQLite, MySQL and MariaDB.
+//!
+//! Most methods take an `operation`, such as "failed to store samples", which becomes the message of the error if the
+//! call fails. The methods for many rows or keys combine them into few statements; see `statements`.
 
 mod checkpoints;
 mod engine;
@@ -142,6 +145,7 @@ impl DbSession {
         }
     }
 
+    /// Whether the server is a node of a Galera cluster.
     pub(crate) fn is_on_galera(&self) -> bool {
         matches!(self, DbSession::Mysql(session) if session.is_on_galera)
     }
@@ -173,6 +177,7 @@ impl DbSession {
         operation: &'static str,
     ) -> Result<OtherWriters, StoreError> {
         let begun = match self {
+            // SQLite cannot tell a collector's writes from those of other programs.
             DbSession::Sqlite(session) => session.begin_write().await.map(|others_wrote| {
                 if others_wrote {
                     OtherWriters::Unknown
@@ -185,7 +190,9 @@ impl DbSession {
         begun.map_err(during(operation))
     }
 
-    /// Lets other collectors keep their caches, because this transaction has changed only hosts that it has claimed.
+    /// Marks the open transaction as this collector's. A collector changes only hosts of which it has become the owner,
+    /// so the other collectors can keep what they have cached about their own hosts. Without the mark, they clear their
+    /// whole caches. It has no effect on SQLite.
     pub(crate) fn mark_as_collector(&mut self, collector: &str) {
         if let DbSession::Mysql(session) = self {
             session.mark_as_collector(collector);
@@ -342,6 +349,9 @@ impl DbSession {
     }
 
     /// Looks up rows of an `ha_*` table by key, many keys per statement. Returns each row with its key.
+    ///
+    /// `key` returns the names and values of the columns to match, and `columns` is the SQL list of the columns to read
+    /// as `T`. A key may match any number of rows.
     pub(crate) async fn find<'k, K, T: FromRow>(
         &mut self,
         table: &SqlTable,
@@ -380,6 +390,9 @@ impl DbSession {
     }
 
     /// Runs the same query for each key, many keys per statement. Returns each row with its key.
+    ///
+    /// `query` is the text after `SELECT`, as in `min(first_used_at) FROM ha_host_key WHERE observer = ?`, and
+    /// `key_values` returns its parameters for one key.
     pub(crate) async fn fetch_each<'k, K, T: FromRow>(
         &mut self,
         operation: &'static str,
@@ -387,8 +400,10 @@ impl DbSession {
         keys: &'k [K],
         key_values: impl Fn(&K) -> Vec<SqlValue>,
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
+        // Each key gets a copy of the query, whose first column `n` returns the key's index.
         let query = format!("SELECT CAST(? AS SIGNED) AS n, {query}");
         let text = |_: &[SqlColumn], count| vec![query.as_str(); count].join(" UNION ALL ");
+        // The column names stay empty, because `query` already has its placeholders.
         let key_columns = |key: &K| {
             key_values(key)
                 .into_iter()
@@ -442,6 +457,10 @@ impl DbSession {
     }
 
     /// Runs a query in which `(*)` stands for a list of names. The `leading` values are bound before them.
+    ///
+    /// For example, `WHERE observer IN (*)` becomes `WHERE observer IN (?,?)` for two names. The names may be split
+    /// over several statements, whose rows are concatenated, so the query must not sort or aggregate across names.
+    /// Without names, no statement runs.
     pub(crate) async fn fetch_for<T: FromRow>(
         &mut self,
         operation: &'static str,
@@ -476,7 +495,8 @@ impl DbSession {
     }
 }
 
-/// Builds the statements in which `(*)` is replaced by a part of the values.
+/// Splits the values over statements, and replaces `(*)` in each with one placeholder per value. Each value is treated
+/// as a row with one unnamed column.
 fn expand_value_lists<V: Copy + Into<SqlValue>>(
     text: &str,
     values: &[V],
@@ -501,7 +521,8 @@ impl<T: FromRow> FromRow for Numbered<T> {
     }
 }
 
-/// Pads a lookup with a key of index -1, whose result rows are discarded.
+/// Fills a lookup up to a power of two keys; see `statements`. The filler repeats the last key, but with the index -1,
+/// so that its result rows are discarded instead of being returned twice.
 const PAD_WITH_UNUSED_KEY: Padding = |row| {
     let index = ("n", SqlValue::Int(-1));
     let key_columns = row.iter().skip(1).cloned();

@@ -1,5 +1,9 @@
 //! Builds multi-row SQL statements of bounded size.
 //!
+//! Each row count needs its own SQL text, which the engine must prepare. Only powers of two are therefore used. For
+//! example, 70 rows become statements of 64, 4 and 2 rows. 60 rows are instead *padded* to one statement of 64, with
+//! filler rows that do not affect the result.
+//!
 //! Pure: no I/O and no clock.
 
 use std::iter;
@@ -23,7 +27,8 @@ const PADDING_DIVISOR: usize = 4;
 /// next statement.
 const STATEMENT_BYTES_MAX: usize = 2 << 20;
 
-/// What to do when a row's key already exists. The listed columns keep their values.
+/// What to do when a row's key already exists. A variant's list names the columns that keep their stored values,
+/// usually those of the key. All other columns of the new row overwrite the stored ones.
 #[derive(Debug, Clone, Copy)]
 pub enum OnConflict {
     /// The key is not expected to exist: a plain `INSERT`.
@@ -34,8 +39,9 @@ pub enum OnConflict {
     Update(&'static [&'static str]),
     /// Like `Update`, for a new row that has all columns. SQLite then looks the row up once instead of three times.
     Replace(&'static [&'static str]),
-    /// Like `Update`, but only if `new OPERATOR stored` holds for the (epoch, seq) pairs, where the operator is the
-    /// first field. The comparison is part of the statement, so the newer reading wins when two collectors race.
+    /// Like `Update`, but only if the new row is newer by its `epoch` and `seq` columns. The first field is the SQL
+    /// operator that compares the new pair with the stored one, such as `>`. The comparison is part of the statement,
+    /// so the newer reading wins when two collectors race.
     UpdateIf(&'static str, &'static [&'static str]),
 }
 
@@ -48,6 +54,7 @@ pub struct SqlTable {
     alias: &'static str,
     /// The error message for a failed write.
     pub operation: &'static str,
+    /// What an insert does if the row's key already exists.
     existing: OnConflict,
 }
 
@@ -70,7 +77,8 @@ pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
 const NO_PADDING: Padding = |_| None;
 
 impl SqlTable {
-    /// The same table after it was renamed. Clauses keep using its former name.
+    /// The same table under another name, such as `ha_state_stored` for `ha_state`. An `UPDATE` declares the former
+    /// name as an alias, so its clauses work with either name.
     pub(crate) fn stored_in(&self, name: &'static str) -> Self {
         SqlTable { name, ..*self }
     }
@@ -95,7 +103,8 @@ pub(super) fn statements(
     padding: Padding,
     text: impl Fn(&[SqlColumn], usize) -> String,
 ) -> Vec<(String, Vec<SqlValue>)> {
-    // Round the last statement up to a power of two if that takes little padding. Otherwise it is split.
+    // The `tail` is what remains after the full statements. Pad it to a power of two if that takes few filler rows.
+    // Otherwise the loop below splits it into smaller powers of two.
     let tail = rows.len() % rows_max;
     let padded_tail = tail.next_power_of_two();
     let missing = padded_tail - tail;
@@ -106,6 +115,8 @@ pub(super) fn statements(
         rows.extend(iter::repeat_n(filler, missing));
     }
 
+    // `rows_max`, half of it, and so on down to 1. Each statement takes the largest size for which enough rows remain,
+    // and whose parameters stay within the byte limit.
     let sizes_descending = (0..=rows_max.ilog2()).rev().map(|power| 1 << power);
     let mut statements = Vec::new();
     let mut rows = rows.into_iter();
@@ -150,7 +161,8 @@ pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count:
         "{insert} INTO {} ({columns}) VALUES {rows}{existing}",
         table.name
     );
-    // MariaDB copies the text into the binary log, where it takes as much room as the rows.
+    // Remove optional spaces, because MariaDB copies the text into its binary log, where it takes as much room as the
+    // rows.
     text.replace(", ", ",").replace(" = ", "=")
 }
 
@@ -162,6 +174,7 @@ fn placeholder_rows(columns: usize, count: usize) -> String {
 
 /// Builds the clause of an `INSERT` that handles an existing key.
 fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
+    // Builds the list after `SET`, with `change(column)` for each column that is not in `kept`.
     let assignments = |kept: &[&str], change: &dyn Fn(&str) -> String| {
         let changed = columns.iter().filter(|column| !kept.contains(column));
         let changes: Vec<String> = changed.map(|column| change(column)).collect();
@@ -181,6 +194,7 @@ fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&st
             format!("{changes} WHERE {is_newer_condition}")
         }
         (Engine::Mysql, OnConflict::Ignore) => {
+            // Assigning a column to itself leaves the row as it is. `INSERT IGNORE` would hide other errors too.
             let first = columns.first().copied().unwrap_or_default();
             format!(" ON DUPLICATE KEY UPDATE {first} = {first}")
         }
@@ -193,7 +207,8 @@ fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&st
                 let is_newer = format!("(VALUES(epoch), VALUES(seq)) {operator} (epoch, seq)");
                 format!("{column} = IF({is_newer}, VALUES({column}), {column})")
             };
-            // MySQL assigns from left to right, so the compared columns come last: `seq`, then `epoch`.
+            // MySQL has no `WHERE` here, so each assignment repeats the comparison. It assigns from left to right, and
+            // later assignments see the new values. The compared columns therefore come last: `seq`, then `epoch`.
             let changes = assignments(&[kept, &["epoch", "seq"]].concat(), &change);
             let order_assignments =
                 format!("{}, epoch = GREATEST(VALUES(epoch), epoch)", change("seq"));
@@ -204,6 +219,9 @@ fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&st
 
 /// Builds a query that looks up rows by key. The first column of each key is its index in the list of keys. The query
 /// uses a join because neither MySQL nor MariaDB does a range scan over a list of composite keys.
+///
+/// The keys form a derived table named `wanted`, whose column `n` is that index. `CROSS JOIN` and `STRAIGHT_JOIN` make
+/// the engine start from the keys, and look each one up in the table.
 pub(super) fn lookup(
     engine: Engine,
     table: &str,
@@ -275,7 +293,8 @@ fn keys_table(engine: Engine, key: &[SqlColumn], count: usize) -> String {
     }
 }
 
-/// Builds a MySQL `SELECT` with a typed placeholder for each column of a key.
+/// Builds a MySQL `SELECT` with a typed placeholder for each column of a key, such as `SELECT CAST(? AS SIGNED) n`. The
+/// column names are omitted unless `has_names` is set.
 fn select_key(key: &[SqlColumn], has_names: bool) -> String {
     let placeholder = |(column, value): &SqlColumn| {
         let sql_type = match value {

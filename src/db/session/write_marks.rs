@@ -6,6 +6,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+/// The low bits of `user_version` count the decider's commits, here called journal commits. The bits above them
+/// identify the last writer of the other tables.
 const JOURNAL_BITS: u32 = 10;
 const JOURNAL_MASK: u64 = (1 << JOURNAL_BITS) - 1;
 /// Leaves the sign bit of the 32-bit `user_version` clear.

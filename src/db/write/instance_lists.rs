@@ -1,4 +1,11 @@
 //! Records repeated instance polls. Before a host's instances change, copies the recorded repeats into their rows.
+//!
+//! An *instance poll* is one `instance.state` reading for each instance of a host, followed by an `instance.round`
+//! reading that counts them. A *repeat* is a poll that found the same as the stored one. It updates only the host's
+//! `instance.round` row, where `round_before` counts the repeats and `round_place` holds how far the sequence numbers
+//! have advanced. See [`crate::plan::instance_lists`].
+//!
+//! In the SQL fragments, `wanted` is the table of the values that are passed with each update.
 
 use ha_model::{as_count, meters};
 
@@ -13,6 +20,7 @@ use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::schema;
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, UpdateClauses, table};
 
+/// `ha_state`, with the error message for this module's updates. No rows are inserted, so `OnConflict` does not matter.
 const REPEATS: SqlTable = table(
     "ha_state",
     "failed to record unchanged instance lists",

@@ -1,6 +1,13 @@
 //! Owns the writer connection and its cache, and begins and ends transactions.
 //!
 //! A batch is one transaction unless the database rejects individual rows; then it is bisected.
+//!
+//! The cache holds rows and IDs that earlier transactions have read or written. Several collectors can share a database
+//! and write in turn, so each transaction first finds out who else has written, and drops what may be stale.
+//!
+//! In the *quiet layout* of the tables, a frame that repeats its host's stored readings is not stored again. It stays
+//! in memory, and one *watermark* row records the arrival of such frames for many hosts; see [`crate::plan::quiet`]. An
+//! *overload* is a lasting backlog while several collectors write; see [`crate::plan::ownership`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,10 +35,12 @@ use crate::schema;
 use crate::schema::layout::Layout;
 use crate::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
 
-/// A longer wait for another collector's transaction shows that an overload continues.
+/// During an overload, waiting longer than this for another collector's transaction counts as a sign that the overload
+/// continues, even if this collector has no backlog at the moment.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// How often the layout is read again until it is the quiet one.
+/// How often the layout of the tables is read again while it is not the quiet one. Another process can switch the
+/// database to the quiet layout while this one is running.
 const LAYOUT_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The writer connection and its cache.
@@ -42,15 +51,21 @@ pub(crate) struct Writer {
     pub(crate) collector: String,
     /// The downsampling and retention settings.
     pub(crate) history: Shared<HistorySettings>,
+    /// The option `[database] sparse_history`, with which some meters write fewer history samples.
     pub(crate) is_history_sparse: Shared<bool>,
     /// Whether the database was adopted from Ceilometer; None until the first transaction has read it.
     is_taken_over: Option<bool>,
+    /// The collector's record of arrivals on each path, which its heartbeats use to prove that a host is silent.
     receptions: Arc<Mutex<Receptions>>,
+    /// The unchanged frames that the collector keeps in memory. The receiver's thread adds to them.
     quiet_frames: Arc<Mutex<QuietFrames>>,
+    /// The idle time that the writer has saved up. In a large fleet, it limits how many new states may write their
+    /// first history sample, which is expensive.
     first_samples: FirstSamples,
     /// When the last transaction began and ended.
     began_at: Instant,
     ended_at: Instant,
+    /// Tracks whether the recent transactions have had a backlog for long enough to count as an overload.
     overload: Overload,
 }
 
@@ -73,6 +88,7 @@ impl Writer {
             is_taken_over: None,
             receptions,
             quiet_frames,
+            // Start with the full allowance, as if the writer had never been busy and had been idle forever.
             first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
             began_at: now,
             ended_at: now,
@@ -104,6 +120,8 @@ impl Writer {
             report = before;
             let first = part.range.start;
             let message = Chain(&error).to_string();
+            // The part is retried whole, split in half, or, if it is a single message, queued for the quarantine. It is
+            // given up only if the database has rejected that message's quarantine row too.
             let will_retry = parts.retry_refused(part, is_foreign_key_error(&error), &message);
             if !will_retry {
                 report.refused.push((first, RowRefusal::DatabaseRefused));
@@ -113,20 +131,22 @@ impl Writer {
         Ok(report)
     }
 
-    /// Accounts for the unchanged frames that are kept in memory, and returns those that must be stored after all.
+    /// Records in the watermarks that the unchanged frames in memory have arrived. The report includes the frames that
+    /// no watermark can stand for, which the caller must store in the usual way.
     pub(crate) async fn advance_watermarks(&mut self) -> Result<WatermarkReport, StoreError> {
-        // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
-        // synchronously.
+        // The commit need not wait for the disk. No sender is told that these frames were stored, and the collector's
+        // next heartbeat commits synchronously, which also puts this commit on disk.
         let transaction = self.begin_with(Durability::Deferred).await?;
         self.advance_watermarks_in(transaction).await
     }
 
-    /// Advances the watermarks in this transaction and ends it. The frames in memory are then resumed, even after a
-    /// failure.
+    /// Advances the watermarks in this transaction and ends it. Advancing pauses the frames in memory, so this function
+    /// resumes them afterwards, even after a failure.
     pub(super) async fn advance_watermarks_in(
         &mut self,
         mut transaction: Transaction,
     ) -> Result<WatermarkReport, StoreError> {
+        // Unless the quiet route is in use, every frame is stored and there are no watermarks to advance.
         let result = if transaction.is_quiet {
             transaction.advance_watermarks().await
         } else {
@@ -150,7 +170,10 @@ impl Writer {
         self.begin_with(Durability::Synchronous).await
     }
 
+    /// Like [`Self::begin`], with a choice of whether the commit waits for the disk.
     async fn begin_with(&mut self, durability: Durability) -> Result<Transaction, StoreError> {
+        // `busy` is the length of the previous transaction, and `idle` the pause since. They determine the allowance
+        // for first samples.
         let busy = self.ended_at.saturating_duration_since(self.began_at);
         self.began_at = clock::now();
         let idle = self.began_at.saturating_duration_since(self.ended_at);
@@ -164,7 +187,8 @@ impl Writer {
         } = match begin_and_read_state(&mut session, durability, cached_is_taken_over).await {
             Ok(start) => start,
             Err(error) => {
-                // SQLite reports another connection's writes only once, perhaps to the failed call.
+                // The failed call may have learned that another connection has written. SQLite would not report that
+                // again to the next transaction, so assume that the cache is stale.
                 if session.engine() == Engine::Sqlite {
                     self.cache.forget();
                 }
@@ -180,6 +204,8 @@ impl Writer {
         };
         let downsampling = Downsampling::from(self.history.get().interval(is_taken_over));
         let downsampling = downsampling.sparse(*self.is_history_sparse.get());
+        // Unchanged frames may stay in memory only if the views read the watermarks, history does not need every
+        // reading (the default `Downsampling` keeps them all), and this writer is a collector.
         let is_quiet = layout == Layout::Quiet
             && downsampling != Downsampling::default()
             && !self.collector.is_empty();
@@ -198,6 +224,8 @@ impl Writer {
             ahead: now.saturating_sub(clock::utc().unix_micros()),
             cache,
             collector: self.collector.clone(),
+            // A writer that is no collector, such as an operator's command, changes hosts without first becoming their
+            // owner. The collectors then cannot tell which of their cached rows are affected.
             invalidates_caches: self.collector.is_empty(),
             other_collector_has_written: others == OtherWriters::Collectors,
             is_contended: self.overload.is_sustained(locked_at),
@@ -217,6 +245,8 @@ impl Writer {
         }
         match others {
             OtherWriters::Nobody => {}
+            // A collector becomes a host's owner before it changes the host's rows. The cached rows of the hosts that
+            // this collector still owns are therefore valid, and only the owners must be read again.
             OtherWriters::Collectors => cache.invalidate_ownership(),
             OtherWriters::Unknown => cache.forget(),
         }
@@ -252,6 +282,8 @@ impl Writer {
         self.ended_at = clock::now();
         if transaction.is_backlogged {
             self.overload.note_backlog(self.ended_at);
+            // `now_and_then` limits the warning to one every ten seconds, and counts the suppressed ones. "overload"
+            // names that limit, and the empty subject means that it is not kept separately for each host.
             if self.overload.is_sustained(self.ended_at)
                 && let Some(suppressed) = now_and_then("overload", "", self.ended_at)
             {
@@ -315,10 +347,11 @@ async fn read_layout(
 
 /// What is read at the start of a write transaction.
 struct TransactionStart {
+    /// Who has written since this connection's last transaction.
     others: OtherWriters,
     /// The database's clock after the lock was acquired.
     now: i64,
-    /// Whether the database was adopted.
+    /// Whether the history was started by Ceilometer or by release 0.1. Such history is by default not downsampled.
     is_taken_over: bool,
 }
 

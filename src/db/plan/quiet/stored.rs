@@ -1,5 +1,9 @@
 //! Interprets the registrations that the database holds about a host, from any collector.
 //!
+//! A *registration* is a collector's record that it keeps receiving repeats of a stored frame, without storing them. It
+//! names the frame by its range of sequence numbers. A *watermark* records when the repeats of many registrations last
+//! arrived, and such a repeat is then *accounted for*. See [`crate::plan::quiet`].
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -23,12 +27,15 @@ pub(crate) type StoredReadings = BTreeMap<ReadingOrder, i64>;
 pub(crate) struct StoredRow {
     pub(crate) key: RowKey,
     pub(crate) last_seq: i64,
+    /// False once the registration was closed, for example because a newer reading has replaced one of the frame's.
     pub(crate) is_open: bool,
     pub(crate) path: String,
+    /// How long the frame's readings stay valid after an arrival, in microseconds.
     pub(crate) believed_for: i64,
     /// The earliest and the latest time at which the last repeat can have arrived.
     pub(crate) earliest: i64,
     pub(crate) latest: i64,
+    /// A lower bound of the number of repeats.
     pub(crate) polls: i64,
 }
 
@@ -146,6 +153,9 @@ impl StoredHost {
             .filter(|row| row.is_of_path() && row.key.epoch == epoch)
             .map(|row| row.latest)
             .max()?;
+        // `predicted` is when a reading with this timestamp would normally have arrived, and `until` is the host's last
+        // recorded arrival. The reading is a replay if the host has since stopped, and both its timestamp and its
+        // sequence number lie before that stop.
         let predicted = observed_at.saturating_add(self.clock_offset);
         let has_stopped = until < reading.received_at - STOPPED_MICROS;
         let is_replay = has_stopped
@@ -205,6 +215,8 @@ impl Repeated {
         // Another collector may already have accounted for frames that follow `next`.
         let received_at = self.received_at.min(next.received_at);
         let interval = next.interval.unwrap_or(next.believed_for).max(1);
+        // Count the repeats that must not be added: those after `next`, rounded to whole intervals, and `next` itself
+        // if a watermark has already counted it.
         let mut later_polls = (self.received_at - received_at + interval / 2) / interval;
         let includes_next = self.received_at > next.received_at - interval / 2;
         if includes_next {

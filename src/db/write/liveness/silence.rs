@@ -1,4 +1,8 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
+//!
+//! A host is *overdue* if none of its readings has arrived within its timeout. Its silence is *proven* if a collector
+//! was listening for that long on one of its paths, and no collector received anything; see
+//! [`crate::plan::liveness::silence`].
 
 use crate::error::StoreError;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
@@ -33,7 +37,10 @@ impl FromRow for Overdue {
         let delivered_at = row.read()?;
         let timeout = row.read()?;
 
-        // Any message counts as a sign that the host is running, even one that could not be used.
+        // Any message counts as a sign that the host is running, even one that could not be used. The five times are
+        // those of its newest stored reading, of an unchanged frame that only a watermark records, of a reading with a
+        // wrong timestamp, of a refused or delayed message, and of a reading that arrived on this path but is not
+        // stored.
         let received_at: Option<i64> = row.read()?;
         let repeated_at: Option<i64> = row.read()?;
         let clock_off_at: Option<i64> = row.read()?;

@@ -1,4 +1,9 @@
 //! Accounts for the unchanged frames that a collector keeps in memory; see [`crate::plan::quiet`].
+//!
+//! A *series* is one kind of frame that a host keeps sending on one path. Its *base* is the frame of the series that is
+//! stored as current state. A *registration* in `ha_steady` records that this collector keeps receiving the base, and a
+//! *watermark* records when the frames of many registrations last arrived. A *publication* is the transaction that
+//! writes both, about once a second. A host's *owner* is the collector that last changed its rows.
 
 mod superseded;
 mod tables;
@@ -26,7 +31,8 @@ use crate::plan::quiet::{
 use crate::plan::rows::{self, Row};
 use crate::plan::seq_set::MAX_GAPS;
 
-/// How long a history sample is left to the collector that owns its host.
+/// How long a collector waits for a host's owner to store a history sample that is due. Several collectors can receive
+/// the same frame. If the owner has not stored the sample by then, this collector takes the host over and stores it.
 const OWNER_WAIT_MICROS: i64 = 2_000_000;
 
 /// How many hosts' stored states are held in memory at once to find their bases.
@@ -111,6 +117,8 @@ impl Transaction {
             }
         }
         let samples = self.put_due_samples(&mut report).await?;
+        // The readings count as stored and as having updated their states, although only a watermark records them.
+        // Those that did not become samples count as omitted by downsampling.
         report.thinned = report.stored.saturating_sub(samples);
         report.moved = report.stored as u64;
         Ok(WatermarkReport {
@@ -141,6 +149,7 @@ impl Transaction {
             if open_rows == watermark.open_rows {
                 continue;
             }
+            // `false` selects the closed registrations.
             for key in self.registrations(watermark.id, false).await? {
                 self.quiet_frames.lock().revoke(&key);
             }
@@ -188,7 +197,8 @@ impl Transaction {
         let readings = self.read_stored_readings(&names).await?;
         let unknown_host = StoredHost::default();
         let no_readings = StoredReadings::default();
-        // An ID must be unique, but need not be unpredictable. A short one keeps the statements short.
+        // Generates a random ID of 40 bits for a new watermark, because each `RandomState` hashes differently. An ID
+        // must be unique, but need not be unpredictable. A short one keeps the statements short.
         let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
         let mut obsolete_keys = Vec::new();
         for name in names {
@@ -224,11 +234,13 @@ impl Transaction {
         let frames = || due.iter().flat_map(|(_, samples)| &samples.frames);
         let readings: Vec<Received> = frames().flat_map(|frame| frame.readings()).collect();
         let messages: Vec<&Received> = readings.iter().collect();
+        // The second argument collects refused readings, which are ignored here.
         let rows = rows::rows_of(&messages, &mut Vec::new());
         let epochs = due
             .iter()
             .map(|(host, samples)| (*host, samples.epoch))
             .collect();
+        // A window is the deduplication record of one epoch: the sequence numbers that are already stored.
         let mut windows = self.load_windows(epochs).await?;
         let samples: Vec<&Row<'_>> = rows
             .iter()
@@ -293,6 +305,7 @@ impl Transaction {
             return false;
         };
         let is_stored = window.seen.contains(reading.order.seq.unsigned_abs());
+        // `&mut 1` is a budget of one sample, so a sample that is due is never deferred.
         let is_selected = !is_stored
             && self
                 .downsampling

@@ -3,6 +3,10 @@
 //! A collector keeps unchanged frames in memory, and records their arrival only through a registration (rows of
 //! `ha_steady`) and a watermark; see [`crate::plan::quiet`]. Before a new reading updates such a state, the state must
 //! catch up with those repeats, and its registrations must be closed.
+//!
+//! For example, a host's row says that its storage was up at 10:00, and a watermark shows that this was repeated until
+//! 10:05. When a loss arrives at 10:05, the previous value must count as valid until then, or the change would seem to
+//! follow five minutes of silence.
 
 use foldhash::{HashMap, HashSet};
 use ha_model::meter_properties::{self, History};
@@ -63,6 +67,7 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         let new = registered_rows(&sorted.new, registered);
         self.read_states(observers_of(&new)).await?;
+        // `copies` has the batch indexes of the duplicates, and `moved` the states that this batch updates.
         let mut copies = HashSet::default();
         let mut moved = HashSet::default();
         for RegisteredRow { row, reading, host } in new {

@@ -1,4 +1,8 @@
 //! Reads and writes the rows of `ha_steady` and `ha_watermark`.
+//!
+//! A *watermark* records when the unchanged frames of many hosts last arrived. A *registration* in `ha_steady` ties a
+//! stored frame of one host, its *base*, to a watermark. It is *open* while its collector keeps receiving that frame,
+//! and is *closed* when a newer reading replaces one of the frame's readings. See [`crate::plan::quiet`].
 
 use foldhash::HashMap;
 use sqlx::AssertSqlSafe;
