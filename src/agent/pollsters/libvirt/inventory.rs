@@ -58,7 +58,7 @@ struct Instance {
     disks: Option<DiskReport>,
     /// Whether `disks` changed since it was last reported.
     has_new_disks: bool,
-    /// Whether the guest has started since [`Inventory::set_disks`] was last called. A guest opens its disks anew when
+    /// Whether the guest has started since [`Inventory::set_disks`] was last called. A guest opens its disks again when
     /// it starts, so they may now be on other storage.
     has_restarted: bool,
     /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running

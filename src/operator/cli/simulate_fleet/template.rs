@@ -20,7 +20,7 @@ use super::rtt_at;
 enum ValueSource {
     /// The value stays as it was in the template's round.
     Constant(Volume),
-    /// A gateway's round-trip time, which is made up anew for each poll.
+    /// A gateway's round-trip time, which is made up again for each poll.
     RoundTripTime,
     /// A heartbeat, whose value is its own sequence number.
     SequenceNumber,

@@ -183,7 +183,7 @@ impl Details {
 
 /// Returns the time of the latest decision to fence the host or not, so that the page can show the gates as they were
 /// then. The start of a failure counts too. Once fencing has begun, later entries are ignored until the host fails
-/// anew, so that the page keeps showing why it was fenced.
+/// again, so that the page keeps showing why it was fenced.
 fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
     let has_kind = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
     // The message of a phase change starts with the new phase and a colon.
