@@ -183,6 +183,7 @@ impl AuthenticationPoller {
 }
 
 fn log_legacy_hosts(hosts: &[String]) {
+    /// How many hosts the warning names, so that it stays one readable line.
     const HOSTS_LOGGED_MAX: usize = 10;
     if hosts.is_empty() {
         tracing::info!("all agents of release 0.1 have been upgraded");
