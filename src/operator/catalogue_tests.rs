@@ -10,8 +10,13 @@ use ha_status::ProblemKind;
 use ha_status::i18n::{Language, code_name};
 
 /// The files and directories whose code shows translated messages. Subdirectories are not included.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 11] = [
     "../status",
+    "../status/events",
+    "../status/fleet",
+    "../status/problems",
+    "../status/query",
+    "../status/text",
     "../standalone/demo",
     "incident_summary.rs",
     "dashboard",
