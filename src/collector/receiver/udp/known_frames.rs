@@ -145,7 +145,7 @@ impl KnownFrames {
     /// the same states.
     ///
     /// A frame that was produced after the previous frame's readings had expired does not count as a repeat. Its states
-    /// must be written again, which is expensive. If such frames got the priority that repeats have under overload, they
+    /// must be rewritten, which is expensive. If such frames got the priority that repeats have under overload, they
     /// would displace the cheap ones, and the readings of those other hosts would expire as well.
     pub(super) fn repeated_by(
         &mut self,
