@@ -460,10 +460,13 @@ impl Flavor {
             .mode(0o700)
             .create(&making)
             .expect("create a directory");
+        let temporary = tempfile::tempdir().expect("create a directory");
         run(install
             .args(["--no-defaults", "--user=root"])
             .args(options)
             .args(self.options())
+            // A server that starts deletes all temporary tables in its `tmpdir`, even those of another server.
+            .arg(format!("--tmpdir={}", temporary.path().display()))
             .arg(format!("--datadir={}", making.display())));
         fs::rename(&making, &made).expect("rename a directory");
         made
