@@ -53,7 +53,7 @@ pub use schema::options::{
 pub use schema::scope::Scope;
 pub use schema::{foreign, lookup, options, spec};
 pub use types::command::{CommandLine, PluginFormat, PluginSpec, TAKEN_NAMES};
-pub(crate) use types::connection::joined;
+pub(crate) use types::connection::join_host_port;
 pub use types::connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode, host_in,
 };

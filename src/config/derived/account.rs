@@ -1,5 +1,9 @@
 //! Selects the database account with which a program connects.
 //!
+//! By default, all programs connect with the URL in `[database] connection`. The collector and the decider may each
+//! have an account of their own instead, whose URL is in the file that their `database_connection_file` option names.
+//! The caller gets that path from `account_file`, reads the file, and passes its contents to `use_account`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::path::PathBuf;
@@ -43,9 +47,9 @@ impl Draft {
         match account {
             Account::Shared => None,
             Account::Collector => {
-                self.named_file(&CollectorAccountSettings::database_connection_file)
+                self.path_in_option(&CollectorAccountSettings::database_connection_file)
             }
-            Account::Decider => self.named_file(&DeciderSettings::database_connection_file),
+            Account::Decider => self.path_in_option(&DeciderSettings::database_connection_file),
         }
     }
 

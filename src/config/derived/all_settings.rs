@@ -46,7 +46,7 @@ impl AllSettings {
             base: Arc::new(base),
             storage_probes: StorageProbeSettings::read(values),
             unused_services: BTreeSet::new(),
-            directory: draft.base(None),
+            directory: draft.base_directory(None),
             learn_hosts: LearningSettings::read(values).learn_hosts,
             sparse_history: SparseSettings::read(values).sparse_history,
             accept_legacy_agents: LegacySettings::read(values).accept_legacy_agents,

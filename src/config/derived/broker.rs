@@ -1,5 +1,8 @@
 //! Builds the broker settings from `transport_url` and the `[oslo_messaging_rabbit]` options.
 //!
+//! As in oslo.messaging, the URL takes precedence: its hosts, virtual host and query parameters override the
+//! corresponding options. Problems are reported to `Values`, which also supplies the value of each option.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::Duration;
@@ -8,7 +11,7 @@ use crate::input::values::Values;
 use crate::schema::foreign;
 use crate::schema::options::{RabbitSettings, TransportSettings};
 use crate::schema::spec::{OptionSpec, Reader};
-use crate::types::connection::server;
+use crate::types::connection::parse_host_port;
 use crate::types::transport::{
     self, BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared, Transport,
 };
@@ -59,6 +62,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
     let heartbeat_timeout = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
     BrokerSettings {
         is_chosen: is_chosen(values),
+        // Validation clears this flag later if it tolerates an error in the broker's options.
         is_usable: true,
         members: if transport.members.is_empty() {
             read_members(&rabbit, values)
@@ -92,7 +96,7 @@ pub(crate) fn is_chosen(values: &Values<'_>) -> bool {
 /// part of a password.
 fn apply_url_parameter(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
     if let Some(option) = URL_OPTIONS.iter().find(|option| option.name == name) {
-        if let Err(expected) = values.set_by(url, option, value) {
+        if let Err(expected) = values.override_from_url(url, option, value) {
             let message = format!("invalid URL parameter {name}, expected {expected}");
             values.report(Error, url, message);
         }
@@ -112,21 +116,19 @@ fn apply_url_parameter(url: &OptionSpec, name: &str, value: &str, values: &mut V
 
 /// Returns the brokers listed in `rabbit_hosts` or `rabbit_host`.
 fn read_members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember> {
-    let hosts = &RabbitSettings::rabbit_hosts;
-    let (option, addresses): (&OptionSpec, _) = if values.draft.setting(hosts).is_empty() {
-        (
-            &RabbitSettings::rabbit_host,
-            vec![rabbit.rabbit_host.clone()],
-        )
+    let (option, addresses) = if values.draft.is_set(&RabbitSettings::rabbit_hosts) {
+        let option: &OptionSpec = &RabbitSettings::rabbit_hosts;
+        (option, rabbit.rabbit_hosts.clone())
     } else {
-        (hosts, rabbit.rabbit_hosts.clone())
+        let option: &OptionSpec = &RabbitSettings::rabbit_host;
+        (option, vec![rabbit.rabbit_host.clone()])
     };
     if addresses.is_empty() {
         values.report(Error, option, "found no broker, expected at least one");
     }
     let mut members = Vec::new();
     for text in &addresses {
-        match server(text, rabbit.rabbit_port) {
+        match parse_host_port(text, rabbit.rabbit_port) {
             Some((host, port)) => members.push(BrokerMember {
                 host,
                 port,
@@ -140,7 +142,7 @@ fn read_members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerM
             }
         }
     }
-    values.limit(option, members.len(), "brokers", BROKERS_MAX);
+    values.check_count(option, members.len(), "brokers", BROKERS_MAX);
     members
 }
 

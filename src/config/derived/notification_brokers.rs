@@ -1,5 +1,8 @@
 //! Selects the brokers that carry Nova's notifications.
 //!
+//! Nova may send them to another broker than the one that carries our samples. As in Ceilometer, the repeatable option
+//! `messaging_urls` lists such brokers.
+//!
 //! Pure: no I/O and no clock.
 
 use super::broker;
@@ -17,7 +20,7 @@ const URLS_MAX: usize = 32;
 /// Returns the brokers listed in `messaging_urls`. The main broker, which carries samples, is put first if it is
 /// configured or if the list is empty.
 pub fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
-    let (mut brokers, _) = parse_messaging_urls(draft);
+    let mut brokers = parse_messaging_urls(draft).brokers;
     if settings.broker.is_chosen || brokers.is_empty() {
         brokers.insert(0, settings.broker.clone());
     }
@@ -34,7 +37,10 @@ pub fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSet
 pub(crate) fn check(settings: &Settings, values: &mut Values<'_>) {
     let option = &NotificationSettings::messaging_urls;
     let draft = values.draft;
-    let is_unset = draft.setting(option).iter().all(|url| url.text.is_empty());
+    let is_unset = draft
+        .raw_values(option)
+        .iter()
+        .all(|url| url.text.is_empty());
     if is_unset || !draft.scope.uses(&option.title()) {
         return;
     }
@@ -43,44 +49,58 @@ pub(crate) fn check(settings: &Settings, values: &mut Values<'_>) {
         values.report(Note, option, message);
         return;
     }
-    let (_, problems) = parse_messaging_urls(draft);
-    values.problems.extend(problems);
+    values.problems.extend(parse_messaging_urls(draft).warnings);
+}
+
+/// The result of parsing `messaging_urls`.
+struct MessagingUrls {
+    /// The brokers of the valid URLs.
+    brokers: Vec<BrokerSettings>,
+    warnings: Vec<Problem>,
 }
 
 /// Parses `messaging_urls`. An unusable URL is only a warning, because the file may be shared with a Ceilometer
 /// installation that uses other messaging drivers.
-fn parse_messaging_urls(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
+fn parse_messaging_urls(draft: &Draft) -> MessagingUrls {
     let option = &NotificationSettings::messaging_urls;
     let mut brokers = Vec::new();
-    let mut problems = Vec::new();
+    let mut warnings = Vec::new();
+    // `urls` has the text of each URL after substitution, and `raw_urls` the place where it is set.
     let urls = draft.normalised(option).unwrap_or_default();
-    for (index, (url, raw)) in urls.iter().zip(draft.setting(option)).enumerate() {
-        let mut warn = |message: String| {
-            let problem = Problem::new(Warning, message);
-            problems.push(problem.set_at(Some(&raw.origin), option.title()));
+    let raw_urls = draft.raw_values(option);
+    for (index, (url, raw)) in urls.iter().zip(raw_urls).enumerate() {
+        let warning = |message: String| {
+            Problem::new(Warning, message).about_option_from(Some(&raw.origin), option.title())
         };
         if index == URLS_MAX {
-            warn(format!("only the first {URLS_MAX} URLs are used"));
+            warnings.push(warning(format!("only the first {URLS_MAX} URLs are used")));
             break;
         }
         if url.text.is_empty() {
             continue;
         }
-        // A URL's parameters override options, so each URL starts from fresh values.
-        let mut values = Values::read(draft);
-        values.problems.clear();
-        let broker = broker::read_url(&mut values, option, &url.text);
-        let is_error = |problem: &Problem| problem.severity == Severity::Error;
-        if !values.problems.iter().any(is_error) {
-            brokers.push(BrokerSettings {
-                is_chosen: true,
-                ..broker
-            });
+        let (broker, problems) = parse_url(draft, &url.text);
+        if !problems.iter().any(is_error) {
+            brokers.push(broker);
         }
-        for problem in values.problems {
+        for problem in problems {
             let effect = if is_error(&problem) { "ignored: " } else { "" };
-            warn(format!("{effect}{}", problem.message));
+            warnings.push(warning(format!("{effect}{}", problem.message)));
         }
     }
-    (brokers, problems)
+    MessagingUrls { brokers, warnings }
+}
+
+/// Parses one URL of `messaging_urls`. Returns its broker, and the problems that this URL causes.
+fn parse_url(draft: &Draft, url: &str) -> (BrokerSettings, Vec<Problem>) {
+    // A URL's parameters override options, so each URL starts from fresh values.
+    let mut values = Values::read(draft);
+    values.problems.clear();
+    let mut broker = broker::read_url(&mut values, &NotificationSettings::messaging_urls, url);
+    broker.is_chosen = true;
+    (broker, values.problems)
+}
+
+fn is_error(problem: &Problem) -> bool {
+    problem.severity == Severity::Error
 }

@@ -39,15 +39,17 @@ impl Loaded {
         let mut draft = self.texts;
         let pending = running.changed_options(&draft, Reload::Restart);
         for spec in &pending {
-            let setting = running.setting(spec).to_vec();
-            draft.merged.set(spec, setting);
+            let running_values = running.raw_values(spec).to_vec();
+            draft.merged.set(spec, running_values);
         }
         let live = running.changed_options(&draft, Reload::Live);
         running.host_name.clone_into(&mut draft.host_name);
+        // Validate again, because old and new values are now mixed. The warnings and the list of set options still
+        // describe the new files.
         let loaded = Loaded {
             warnings: self.warnings,
             options: self.options,
-            ..draft.check_texts()?
+            ..draft.validate()?
         };
         let titles = |specs: Vec<&OptionSpec>| specs.into_iter().map(OptionSpec::title).collect();
         let change = Change {

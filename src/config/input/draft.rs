@@ -1,6 +1,11 @@
 //! Merges files, credentials and environment variables by precedence, using the `config` crate.
 //!
-//! The caller then reads the files listed by [`Draft::secret_files`] and passes their contents to [`Draft::check`].
+//! The result is a [`Draft`]: the raw text of each option, and the place where it is set. Loading has three steps,
+//! because this crate cannot read files:
+//!
+//! 1. [`Draft::read`] parses and merges the sources.
+//! 2. The caller reads the files that [`Draft::secret_files`] lists. Each holds the value of one secret option.
+//! 3. [`Draft::check`] takes their contents, validates all values and returns the settings.
 //!
 //! Pure: no I/O and no clock.
 
@@ -45,11 +50,13 @@ pub struct Inputs<'a> {
 /// A merged configuration that has not been validated yet.
 #[derive(Clone, Default)]
 pub struct Draft {
+    /// The program that loads the configuration, which determines the options that matter.
     pub(crate) scope: Scope,
-
+    /// Whether unknown sections and options are errors.
     pub(crate) strict: bool,
     /// The paths of the configuration files, in reading order.
     pub(crate) files: Vec<PathBuf>,
+    /// The raw values of each option, from the source with the highest precedence.
     pub(crate) merged: Merged,
     /// The problems found while reading the sources. Values are validated later.
     pub(crate) problems: Vec<Problem>,
@@ -66,17 +73,16 @@ impl fmt::Debug for Draft {
 
 impl Draft {
     /// Whether the problem concerns an option that this program does not use.
-    pub(crate) fn ignores(&self, problem: &Problem) -> bool {
-        !self
-            .scope
-            .uses(problem.option.as_deref().unwrap_or_default())
+    pub(crate) fn is_about_unused_option(&self, problem: &Problem) -> bool {
+        let option_title = problem.option.as_deref().unwrap_or_default();
+        !self.scope.uses(option_title)
     }
 
     /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
     /// error only if its path was set explicitly.
     #[doc(hidden)]
     pub fn is_set(&self, option: &OptionSpec) -> bool {
-        !self.setting(option).is_empty()
+        !self.raw_values(option).is_empty()
     }
 
     /// Parses and merges the sources. Problems are collected here and reported by [`Draft::check`], together with
@@ -121,33 +127,34 @@ impl Draft {
     /// Returns the paths of the secret files that this program needs to read.
     pub fn secret_files(&self) -> Vec<PathBuf> {
         let used = file_backed_options().filter(|(secret, _)| self.scope.uses(&secret.title()));
-        used.filter_map(|(_, file)| self.named_file(file)).collect()
+        used.filter_map(|(_, file)| self.path_in_option(file))
+            .collect()
     }
 
     /// Returns the path in a `*_file` option, if it is set and valid.
-    pub(crate) fn named_file(&self, option: &OptionSpec) -> Option<PathBuf> {
+    pub(crate) fn path_in_option(&self, option: &OptionSpec) -> Option<PathBuf> {
         let path = self.normalised(option).ok()?.pop()?.text;
         (!path.is_empty()).then(|| path.into())
     }
 
     /// Returns an option's raw values: none if it is unset, several only if it is repeatable.
-    pub(crate) fn setting(&self, spec: &OptionSpec) -> &[RawValue] {
+    pub(crate) fn raw_values(&self, spec: &OptionSpec) -> &[RawValue] {
         self.merged.get(spec.group, spec.name)
     }
 
     /// Returns the source of an option's value.
     pub(crate) fn origin(&self, spec: &OptionSpec) -> Option<&Origin> {
-        self.setting(spec).last().map(|raw| &raw.origin)
+        self.raw_values(spec).last().map(|raw| &raw.origin)
     }
 
     /// Returns the base directory for a relative path in this option.
-    pub(crate) fn base_of(&self, spec: &OptionSpec) -> PathBuf {
-        self.base(self.origin(spec))
+    pub(crate) fn base_directory_of(&self, spec: &OptionSpec) -> PathBuf {
+        self.base_directory(self.origin(spec))
     }
 
     /// Returns the base directory for a relative path. This is the directory of the file that sets the value. If the
     /// value does not come from a file, it is the directory of the first configuration file.
-    pub(crate) fn base(&self, origin: Option<&Origin>) -> PathBuf {
+    pub(crate) fn base_directory(&self, origin: Option<&Origin>) -> PathBuf {
         let file = match origin {
             Some(Origin::File(file, _) | Origin::SecretFile(file)) => Some(file),
             Some(Origin::Credential(_) | Origin::Variable(_)) | None => self.files.first(),
@@ -157,48 +164,61 @@ impl Draft {
     }
 
     /// Sets each secret option to the contents of the file that its `*_file` option names.
-    pub(crate) fn take_secrets(&mut self, secrets: &[SecretText]) {
-        for (option, file) in file_backed_options() {
-            let Some(path) = self.named_file(file) else {
+    pub(crate) fn apply_secret_files(&mut self, secrets: &[SecretText]) {
+        for (option, file_option) in file_backed_options() {
+            let Some(path) = self.path_in_option(file_option) else {
                 continue;
             };
-            if let Some(other) = self.setting(option).last()
-                && !other.text.is_empty()
+            if let Some(direct_value) = self.raw_values(option).last()
+                && !direct_value.text.is_empty()
             {
                 let message = format!(
                     "conflicts with {} at {}; set only one of them",
                     option.title(),
-                    other.origin
+                    direct_value.origin
                 );
-                self.report(Severity::Error, file, message);
+                self.report(Severity::Error, file_option, message);
                 continue;
             }
-            let Some(secret) = secrets.iter().find(|secret| secret.path == path) else {
-                continue;
-            };
-            let shown = path.display();
-            if secret.is_public {
-                let message = format!("{shown} is world-readable; restrict it with chmod 600");
-                self.report(Severity::Warning, file, message);
-            }
-            match secret.text() {
-                Ok("") => {
-                    let message = format!("{shown} is empty, expected a secret");
-                    self.report(Severity::Error, file, message);
-                }
-                Ok(text) => {
-                    let text = text.to_owned();
-                    let origin = Origin::SecretFile(path);
-                    self.merged.set(option, vec![RawValue { text, origin }]);
-                }
-                Err(message) => self.report(Severity::Error, file, message),
+            // The caller has read only the files of options that this program uses.
+            if let Some(secret) = secrets.iter().find(|secret| secret.path == path) {
+                self.apply_secret_file(option, file_option, path, secret);
             }
         }
     }
 
+    /// Sets `option` to the contents of the file at `path`. Problems are reported against `file_option`, which names
+    /// that file.
+    fn apply_secret_file(
+        &mut self,
+        option: &OptionSpec,
+        file_option: &OptionSpec,
+        path: PathBuf,
+        secret: &SecretText,
+    ) {
+        let shown = path.display();
+        if secret.is_public {
+            let message = format!("{shown} is world-readable; restrict it with chmod 600");
+            self.report(Severity::Warning, file_option, message);
+        }
+        match secret.text() {
+            Ok("") => {
+                let message = format!("{shown} is empty, expected a secret");
+                self.report(Severity::Error, file_option, message);
+            }
+            Ok(text) => {
+                let text = text.to_owned();
+                let origin = Origin::SecretFile(path);
+                self.merged.set(option, vec![RawValue { text, origin }]);
+            }
+            Err(message) => self.report(Severity::Error, file_option, message),
+        }
+    }
+
+    /// Records a problem with an option, at the place where the option is set.
     pub(crate) fn report(&mut self, severity: Severity, option: &OptionSpec, message: String) {
         let problem = Problem::new(severity, message);
-        let problem = problem.set_at(self.origin(option), option.title());
+        let problem = problem.about_option_from(self.origin(option), option.title());
         self.problems.push(problem);
     }
 }

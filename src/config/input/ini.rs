@@ -58,9 +58,17 @@ pub(crate) struct Fault {
     pub(crate) line: usize,
     /// The kind of syntax error.
     pub(crate) kind: FaultKind,
-    /// The enclosing section and the text of the line, used to suggest a known name. Messages may show only the
-    /// suggested name, never the text.
-    pub(crate) place: Option<(String, String)>,
+    /// Set if a correction may be suggested for this kind of error.
+    pub(crate) context: Option<FaultContext>,
+}
+
+/// The text of a faulty line, from which a known name can be suggested. Messages may show only the suggested name,
+/// never the text.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct FaultContext {
+    /// The enclosing section, or empty if there is none.
+    pub(crate) section: String,
+    pub(crate) text: String,
 }
 
 impl std::fmt::Debug for Fault {
@@ -97,13 +105,13 @@ pub(crate) enum FaultKind {
 
 /// Parses an INI file.
 pub fn read(text: &str) -> Document {
-    let mut reader = Reader::default();
+    let mut parser = Parser::default();
     for (index, line) in split_lines(text).enumerate() {
         // Strip a byte order mark from every line, because concatenated files have one at the start of each part.
         let line = line.trim_start_matches('\u{feff}');
-        reader.parse_line(index + 1, line.trim_end());
+        parser.parse_line(index + 1, line.trim_end());
     }
-    reader.document
+    parser.document
 }
 
 /// Splits lines like Python's universal newlines: at LF, CRLF or a lone CR.
@@ -116,27 +124,28 @@ fn split_lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// The parser's state between two lines.
 #[derive(Default)]
-struct Reader {
+struct Parser {
     document: Document,
-    scope: Scope,
+    section: CurrentSection,
     previous: PreviousLine,
 }
 
 /// The section that the next assignment belongs to.
 #[derive(Default)]
-enum Scope {
+enum CurrentSection {
     /// Before the first section header.
     #[default]
-    Nowhere,
+    BeforeFirst,
     /// After a malformed header. The header was already reported, so its entries are skipped.
-    Unknown,
-    /// In a section.
-    Section(String),
+    Malformed,
+    /// In the section with this name.
+    Named(String),
 }
 
 /// The kind of the previous line, which determines how an indented line is handled.
 #[derive(Default, Clone, Copy)]
 enum PreviousLine {
+    /// A blank line, a comment or a header, none of which can be continued.
     #[default]
     Nothing,
     /// The value of the last entry.
@@ -145,7 +154,7 @@ enum PreviousLine {
     Skipped,
 }
 
-impl Reader {
+impl Parser {
     fn parse_line(&mut self, number: usize, line: &str) {
         match line.chars().next() {
             None | Some('#' | ';') => self.previous = PreviousLine::Nothing,
@@ -165,22 +174,22 @@ impl Reader {
             }
             (PreviousLine::Skipped, _) => {}
             (PreviousLine::Nothing | PreviousLine::Value, _) => {
-                self.report_and_skip(number, FaultKind::NothingToContinue, "");
+                self.report_and_skip(number, FaultKind::NothingToContinue, None);
             }
         }
     }
 
     fn parse_header(&mut self, number: usize, line: &str) {
-        self.scope = Scope::Unknown;
+        self.section = CurrentSection::Malformed;
         let inside = line
             .strip_prefix('[')
             .and_then(|line| line.strip_suffix(']'));
         match inside {
-            None => self.report_and_skip(number, FaultKind::OpenHeader, line),
-            Some("") => self.report_and_skip(number, FaultKind::NamelessHeader, ""),
+            None => self.report_and_skip(number, FaultKind::OpenHeader, Some(line)),
+            Some("") => self.report_and_skip(number, FaultKind::NamelessHeader, None),
             Some(name) => {
                 self.previous = PreviousLine::Nothing;
-                self.scope = Scope::Section(name.to_owned());
+                self.section = CurrentSection::Named(name.to_owned());
                 self.document.sections.push(Section {
                     name: name.to_owned(),
                     line: number,
@@ -195,12 +204,12 @@ impl Reader {
         };
         let key = key.trim();
         if key.is_empty() {
-            return self.report_and_skip(number, FaultKind::NoKey, "");
+            return self.report_and_skip(number, FaultKind::NoKey, None);
         }
-        match &self.scope {
-            Scope::Nowhere => self.report_and_skip(number, FaultKind::NoSection, ""),
-            Scope::Unknown => self.previous = PreviousLine::Skipped,
-            Scope::Section(section) => {
+        match &self.section {
+            CurrentSection::BeforeFirst => self.report_and_skip(number, FaultKind::NoSection, None),
+            CurrentSection::Malformed => self.previous = PreviousLine::Skipped,
+            CurrentSection::Named(section) => {
                 let unquoted = without_quotes(value.trim());
                 self.document.entries.push(Entry {
                     section: section.clone(),
@@ -217,26 +226,31 @@ impl Reader {
     /// Handles a line that has neither a separator nor an opening bracket. If the line looks like a header with a
     /// missing `[`, the entries after it are skipped so that they do not end up in the previous section.
     fn parse_bare_line(&mut self, number: usize, line: &str) {
-        if line.ends_with([']', '}', ')']) && !line.contains(char::is_whitespace) {
-            self.scope = Scope::Unknown;
-            self.report_and_skip(number, FaultKind::LostHeader, line);
+        let looks_like_header =
+            line.ends_with([']', '}', ')']) && !line.contains(char::is_whitespace);
+        if looks_like_header {
+            self.section = CurrentSection::Malformed;
+            self.report_and_skip(number, FaultKind::LostHeader, Some(line));
         } else {
-            self.report_and_skip(number, FaultKind::NoSeparator, line);
+            self.report_and_skip(number, FaultKind::NoSeparator, Some(line));
         }
     }
 
-    /// Records a syntax error, and skips the line with its continuation lines. `line` is the text from which a
-    /// correction may be suggested, or empty if none is wanted.
-    fn report_and_skip(&mut self, number: usize, kind: FaultKind, line: &str) {
-        let section = match &self.scope {
-            Scope::Section(name) => name.clone(),
-            Scope::Nowhere | Scope::Unknown => String::new(),
+    /// Records a syntax error, and skips the line with its continuation lines. `text` is the text from which a
+    /// correction may be suggested.
+    fn report_and_skip(&mut self, number: usize, kind: FaultKind, text: Option<&str>) {
+        let section = match &self.section {
+            CurrentSection::Named(name) => name.clone(),
+            CurrentSection::BeforeFirst | CurrentSection::Malformed => String::new(),
         };
-        let place = (!line.is_empty()).then(|| (section, line.to_owned()));
+        let context = text.map(|text| FaultContext {
+            section,
+            text: text.to_owned(),
+        });
         self.document.faults.push(Fault {
             line: number,
             kind,
-            place,
+            context,
         });
         self.previous = PreviousLine::Skipped;
     }

@@ -12,7 +12,7 @@ use crate::schema::spec::{DEFAULT, OptionSpec, group_key};
 
 /// Ceilometer and oslo.messaging options that override a more general option, regardless of which source sets them.
 /// Each entry is (section, name, overridden option). Earlier entries take precedence.
-pub(crate) const NARROWER: &[(&str, &str, OptionSpec)] = &[
+pub(crate) const OVERRIDING_OPTIONS: &[(&str, &str, OptionSpec)] = &[
     (
         "database",
         "metering_connection",
@@ -32,7 +32,7 @@ pub(crate) const NARROWER: &[(&str, &str, OptionSpec)] = &[
 
 /// The section and name of the option that holds additional query parameters, which oslo.db appends to the connection
 /// URL.
-pub(crate) const PARAMETERS: (&str, &str) = ("database", "connection_parameters");
+pub(crate) const CONNECTION_PARAMETERS: (&str, &str) = ("database", "connection_parameters");
 
 /// Returns the key under which an option is stored in the `config` crate. Option names of other services may contain
 /// dots or subscripts. The leading bracket prevents the crate from parsing such a key as a nested path.
@@ -81,8 +81,8 @@ impl Merged {
             let values = values.into_iter().map(RawValue::decode);
             merged.0.insert(key, values.collect::<Result<_, _>>()?);
         }
-        // A later `set` replaces an earlier one, so `NARROWER` is applied backwards to let its first entry win.
-        for (group, name, overridden) in NARROWER.iter().rev() {
+        // A later `set` replaces an earlier one, so the list is applied backwards to let its first entry win.
+        for (group, name, overridden) in OVERRIDING_OPTIONS.iter().rev() {
             if let Some(value) = merged.last(group, name)
                 && !value.text.is_empty()
             {

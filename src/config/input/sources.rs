@@ -20,7 +20,7 @@ use crate::ConfigText;
 use crate::schema::foreign;
 use crate::schema::lookup::find_by_any_name;
 use crate::schema::spec::{Form, OptionSpec};
-use crate::validation::names::{option_of_credential, option_of_variable, real_section};
+use crate::validation::names::{corrected_section, option_of_credential, option_of_variable};
 
 /// One configuration file in oslo.config's dialect.
 #[derive(Debug, Clone)]
@@ -54,28 +54,30 @@ impl IniFile {
     /// Splits the entries into supported options and all other entries. Supported options are sorted so that current
     /// names come before deprecated ones.
     pub(crate) fn entries(&self) -> (Vec<Assignment<'_>>, Vec<&Entry>) {
+        // A name's rank is 0 for an option's current name, and higher for its deprecated names. The lowest rank wins.
         let mut supported = Vec::new();
         let mut others = Vec::new();
         for entry in &self.document.entries {
-            match find_by_any_name(real_section(&entry.section), &entry.key) {
+            match find_by_any_name(corrected_section(&entry.section), &entry.key) {
                 Some((spec, rank)) => supported.push((rank, spec, entry)),
                 None => others.push(entry),
             }
         }
         supported.sort_by_key(|(rank, ..)| *rank);
         let mut best_ranks = HashMap::new();
-        let assignments = supported.into_iter().map(|(rank, spec, entry)| {
-            // A lower rank has precedence. The list is sorted by rank, so the first line seen for an option has that
-            // option's lowest rank.
-            let best = *best_ranks.entry(spec.key()).or_insert(rank);
-            Assignment {
+        let mut assignments = Vec::new();
+        for (rank, spec, entry) in supported {
+            // The list is sorted by rank, so the first line seen for an option has that option's best rank.
+            let best_rank = *best_ranks.entry(spec.key()).or_insert(rank);
+            let is_repeatable = spec.form == Form::Multi;
+            assignments.push(Assignment {
                 spec,
                 entry,
                 is_deprecated: rank > 0,
-                is_shadowed: rank > best && spec.form != Form::Multi,
-            }
-        });
-        (assignments.collect(), others)
+                is_shadowed: rank > best_rank && !is_repeatable,
+            });
+        }
+        (assignments, others)
     }
 
     /// Converts an entry to the `config` crate's value type, with its file and line as the origin.
@@ -107,9 +109,9 @@ impl Source for IniFile {
             }
         }
         values.extend(repeated.into_iter().map(|(key, all)| (key, all.into())));
-        // Foreign options are kept too, because a `$name` substitution may refer to them.
+        // The options of other OpenStack services are kept too, because a `$name` substitution may refer to them.
         for entry in others {
-            let group = real_section(&entry.section);
+            let group = corrected_section(&entry.section);
             if foreign::is_option(group, &entry.key) {
                 values.insert(key(group, &entry.key), self.encode_value(entry));
             }

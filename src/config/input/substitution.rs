@@ -1,5 +1,8 @@
 //! Expands `$name` references in option values, as oslo.config does with `string.Template`.
 //!
+//! For example, `stop_file = $state_path/stop` takes the value of the option `state_path`. That value is expanded in
+//! turn. A reference may also name a foreign option: one of another OpenStack service that shares the file.
+//!
 //! Pure: no I/O and no clock.
 
 use super::draft::Draft;
@@ -23,6 +26,13 @@ const SECRET_WORDS: &[&str] = &[
     "credential",
 ];
 
+/// Whether an error message may quote a part of the text that is being expanded.
+#[derive(Clone, Copy)]
+enum Sensitivity {
+    Public,
+    MayBeSecret,
+}
+
 /// Expands the references in one option's value.
 pub(super) struct Expansion<'a> {
     draft: &'a Draft,
@@ -44,7 +54,7 @@ impl<'a> Expansion<'a> {
 
     /// Expands the references in an option's text. Values from credentials and secret files are literal, so they need
     /// no escaping.
-    pub(crate) fn text(
+    pub(crate) fn expand_option(
         &mut self,
         spec: &OptionSpec,
         text: &str,
@@ -53,34 +63,42 @@ impl<'a> Expansion<'a> {
         if matches!(origin, Some(Origin::Credential(_) | Origin::SecretFile(_))) {
             return Ok(text.to_owned());
         }
-        let form = if spec.is_secret() {
-            Form::Secret
+        let sensitivity = if spec.is_secret() {
+            Sensitivity::MayBeSecret
         } else {
-            spec.form
+            Sensitivity::Public
         };
-        self.expand(spec.group, form, text)
+        self.expand(spec.group, sensitivity, text)
     }
 
     /// Replaces `$name`, `$group.name` and their braced forms in the text of an option in `group`. `$$` and `\$`
     /// produce a literal dollar sign.
-    fn expand(&mut self, group: &str, form: Form, text: &str) -> Result<String, String> {
+    fn expand(
+        &mut self,
+        group: &str,
+        sensitivity: Sensitivity,
+        text: &str,
+    ) -> Result<String, String> {
         let text = text.replace("\\$", "$$");
         let mut out = String::with_capacity(text.len());
         let mut rest = text.as_str();
-        while let Some((before, after)) = rest.split_once('$') {
-            out.push_str(before);
-            if let Some((name, after)) = split_reference(after) {
-                self.expanded_count += 1;
-                if self.expanded_count > SUBSTITUTIONS_MAX {
-                    return Err("circular '$' reference".to_owned());
-                }
-                let value = self.look_up(group, name)?;
-                out.push_str(&value.ok_or_else(|| unknown_reference_message(form, name))?);
-                rest = after;
-            } else {
+        while let Some((before_dollar, after_dollar)) = rest.split_once('$') {
+            out.push_str(before_dollar);
+            let Some((name, after_reference)) = split_reference(after_dollar) else {
+                // This is `$$` or a `$` without a name. Both stand for one dollar sign.
                 out.push('$');
-                rest = after.strip_prefix('$').unwrap_or(after);
+                rest = after_dollar.strip_prefix('$').unwrap_or(after_dollar);
+                continue;
+            };
+            self.expanded_count += 1;
+            if self.expanded_count > SUBSTITUTIONS_MAX {
+                return Err("circular '$' reference".to_owned());
             }
+            let Some(value) = self.look_up(group, name)? else {
+                return Err(unknown_reference_message(sensitivity, name));
+            };
+            out.push_str(&value);
+            rest = after_reference;
         }
         out.push_str(rest);
         Ok(out)
@@ -96,10 +114,13 @@ impl<'a> Expansion<'a> {
         if let Some(spec) = names.iter().find_map(|(group, name)| find(group, name)) {
             return self.substitute_option(spec).map(Some);
         }
+        // None of our options has this name, so try the foreign ones.
         for (group, name) in names {
             if let Some(raw) = self.draft.merged.last(group, name) {
                 self.refers_to_secret |= SECRET_WORDS.iter().any(|word| name.contains(word));
-                return self.expand(group, Form::Secret, &raw.text).map(Some);
+                return self
+                    .expand(group, Sensitivity::MayBeSecret, &raw.text)
+                    .map(Some);
             }
             if let Some(default) = foreign::default_of(group, name) {
                 return Ok(Some(default.to_owned()));
@@ -111,12 +132,14 @@ impl<'a> Expansion<'a> {
     /// Formats a value for substitution as oslo.config does, with numbers and booleans in Python notation.
     fn substitute_option(&mut self, spec: &OptionSpec) -> Result<String, String> {
         self.refers_to_secret |= spec.is_secret();
-        let raw = self.draft.setting(spec).last();
+        let raw = self.draft.raw_values(spec).last();
         let text = raw.map_or(spec.default, |raw| &raw.text);
         let origin = raw.map(|raw| &raw.origin);
-        let text = self.text(spec, text, origin)?;
-        let base = self.draft.base(origin);
-        let canonical = spec.read(&text, &base).map(|normalised| normalised.text);
+        let text = self.expand_option(spec, text, origin)?;
+        let base = self.draft.base_directory(origin);
+        let canonical = spec
+            .normalise(&text, &base)
+            .map(|normalised| normalised.text);
         Ok(match (spec.form, canonical) {
             (Form::Path, _) if !text.is_empty() => base.join(text).to_string_lossy().into_owned(),
             (Form::Bool, Ok(flag)) if flag == "true" => "True".to_owned(),
@@ -129,11 +152,10 @@ impl<'a> Expansion<'a> {
 }
 
 /// Returns the error for an unknown reference. For a secret option it omits the name, which may be part of the secret.
-fn unknown_reference_message(form: Form, name: &str) -> String {
-    let named = if form.is_secret() {
-        "a '$'".to_owned()
-    } else {
-        format!("'${name}'")
+fn unknown_reference_message(sensitivity: Sensitivity, name: &str) -> String {
+    let named = match sensitivity {
+        Sensitivity::MayBeSecret => "a '$'".to_owned(),
+        Sensitivity::Public => format!("'${name}'"),
     };
     format!(
         "{named} refers to an option that is unknown or not set; write $$ for a literal '$', or \

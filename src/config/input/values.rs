@@ -1,5 +1,9 @@
 //! Resolves every option to a typed value: substitution first, then parsing.
 //!
+//! The input is a `Draft`, which has the raw text of each option. [`Values::read`] expands the `$name` references in
+//! that text, checks it against the option's declaration (its `OptionSpec`), and stores it in normalised form. `get`
+//! later parses the stored text into the option's Rust type.
+//!
 //! An invalid value is reported and replaced by its default so that validation can continue.
 //!
 //! Pure: no I/O and no clock.
@@ -26,7 +30,7 @@ pub(crate) struct Values<'a> {
     /// Each value in canonical form. A repeatable option has one value per line.
     texts: HashMap<Key, String>,
     /// The explicitly set options, in declaration order.
-    pub(crate) set: Vec<SetOption>,
+    pub(crate) set_options: Vec<SetOption>,
     /// The problems found so far.
     pub(crate) problems: Vec<Problem>,
 }
@@ -37,7 +41,7 @@ impl<'a> Values<'a> {
         let mut values = Values {
             draft,
             texts: HashMap::new(),
-            set: Vec::new(),
+            set_options: Vec::new(),
             problems: Vec::new(),
         };
         for spec in OPTIONS {
@@ -60,9 +64,9 @@ impl<'a> Values<'a> {
 
     /// Records an option's values and their origins, if the option is set.
     fn record_if_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
-        for (value, raw) in normalised.iter().zip(self.draft.setting(spec)) {
-            let default = self.draft.read_text(spec, spec.default, None);
-            self.set.push(SetOption {
+        for (value, raw) in normalised.iter().zip(self.draft.raw_values(spec)) {
+            let default = self.draft.expand_and_normalise(spec, spec.default, None);
+            self.set_options.push(SetOption {
                 spec,
                 value: Secret::new(value.text.as_str()),
                 shown: value.shown.clone(),
@@ -72,22 +76,30 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Overrides the option `spec` with `text`, which comes from inside the value of the option `other`, for example a
-    /// URL parameter. The error describes the expected value.
-    pub(crate) fn set_by(
+    /// Overrides the option `spec` with `text`, a query parameter of the URL in `url_option`. The error describes the
+    /// expected value.
+    pub(crate) fn override_from_url(
         &mut self,
-        other: &OptionSpec,
+        url_option: &OptionSpec,
         spec: &OptionSpec,
         text: &str,
     ) -> Result<(), String> {
-        let base = self.draft.base_of(other);
-        let normalised = spec.read(text, &base).map_err(|invalid| invalid.expected)?;
+        let base = self.draft.base_directory_of(url_option);
+        let normalised = spec
+            .normalise(text, &base)
+            .map_err(|invalid| invalid.expected)?;
         self.texts.insert(spec.key(), normalised.text);
         Ok(())
     }
 
     /// Reports an error if an option has more than `maximum` items.
-    pub(crate) fn limit(&mut self, spec: &OptionSpec, count: usize, items: &str, maximum: usize) {
+    pub(crate) fn check_count(
+        &mut self,
+        spec: &OptionSpec,
+        count: usize,
+        items: &str,
+        maximum: usize,
+    ) {
         if count > maximum {
             let message = format!("found {count} {items}, expected at most {maximum}");
             self.report(Severity::Error, spec, message);
@@ -103,7 +115,8 @@ impl<'a> Values<'a> {
     ) {
         let problem = Problem::new(severity, message);
         let origin = self.draft.origin(spec);
-        self.problems.push(problem.set_at(origin, spec.title()));
+        self.problems
+            .push(problem.about_option_from(origin, spec.title()));
     }
 }
 
@@ -119,37 +132,25 @@ impl Draft {
     /// invalid, the error list is empty. A default can be invalid only because it refers to another invalid option, and
     /// that option is reported separately.
     pub(crate) fn normalised(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
-        let setting = self.setting(spec);
-        if setting.is_empty() {
-            return match self.read_text(spec, spec.default, None) {
+        let raw_values = self.raw_values(spec);
+        if raw_values.is_empty() {
+            return match self.expand_and_normalise(spec, spec.default, None) {
                 Ok(default) => Ok(vec![default]),
                 Err(_) => Err(Vec::new()),
             };
         }
-        // An option such as the plug-in declaration may be given several times, and the first word of each value is
-        // then a name that must be unique. This does not apply to options whose values are keywords or secrets.
-        let has_names = spec.words.is_empty() && !spec.is_secret();
         let mut accepted: Vec<Normalised> = Vec::new();
         let mut problems = Vec::new();
-        for raw in setting {
-            let mut report = |message: String| {
-                let problem = Problem::new(Severity::Error, message);
-                problems.push(problem.set_at(Some(&raw.origin), spec.title()));
-            };
-            match self.read_text(spec, &raw.text, Some(&raw.origin)) {
-                Ok(value) => {
-                    let name = first_word(&value.text);
-                    if has_names
-                        && accepted
-                            .iter()
-                            .any(|earlier| first_word(&earlier.text) == name)
-                    {
-                        report(format!("duplicate name {name:?}"));
-                    } else {
-                        accepted.push(value);
-                    }
+        for raw in raw_values {
+            let checked = self
+                .expand_and_normalise(spec, &raw.text, Some(&raw.origin))
+                .and_then(|value| require_unique_name(spec, value, &accepted));
+            match checked {
+                Ok(value) => accepted.push(value),
+                Err(message) => {
+                    let problem = Problem::new(Severity::Error, message);
+                    problems.push(problem.about_option_from(Some(&raw.origin), spec.title()));
                 }
-                Err(message) => report(message),
             }
         }
         if problems.is_empty() {
@@ -160,39 +161,65 @@ impl Draft {
     }
 
     /// Expands the `$name` references in one value, then validates and normalises it. The error is a complete message.
-    fn read_text(
+    fn expand_and_normalise(
         &self,
         spec: &OptionSpec,
         text: &str,
         origin: Option<&Origin>,
     ) -> Result<Normalised, String> {
         let mut expansion = Expansion::new(self);
-        let expanded = expansion.text(spec, text, origin)?;
-        let normalised = spec
-            .read(&expanded, &self.base(origin))
+        let expanded = expansion.expand_option(spec, text, origin)?;
+        let mut normalised = spec
+            .normalise(&expanded, &self.base_directory(origin))
             .map_err(|invalid| {
-                // Quote the invalid part only if it occurs literally in the text as written. Otherwise it came from a
-                // `$name` reference, which may have expanded to a secret.
-                let invalid_part = invalid.found.filter(|found| text.contains(found.as_str()));
-                let whole_value = match spec.form {
-                    // The rest of a repeatable value may be a command's arguments, which can include a password.
-                    Form::Multi => first_word(text),
-                    _ => text,
-                };
-                invalid_value_message(
-                    spec,
-                    invalid_part.as_deref().unwrap_or(whole_value),
-                    &invalid.expected,
-                )
+                let found = part_to_quote(spec, text, invalid.found.as_deref());
+                invalid_value_message(spec, found, &invalid.expected)
             })?;
-        Ok(if expansion.refers_to_secret {
-            Normalised {
-                shown: NOT_SHOWN.to_owned(),
-                ..normalised
-            }
-        } else {
-            normalised
-        })
+        if expansion.refers_to_secret {
+            NOT_SHOWN.clone_into(&mut normalised.shown);
+        }
+        Ok(normalised)
+    }
+}
+
+/// Returns `value`, unless an earlier value of the same option has its name.
+///
+/// An option such as the plug-in declaration may be given several times, and the first word of each value is then a
+/// name that must be unique. This does not apply to options whose values are keywords or secrets.
+fn require_unique_name(
+    spec: &OptionSpec,
+    value: Normalised,
+    earlier_values: &[Normalised],
+) -> Result<Normalised, String> {
+    let has_names = spec.words.is_empty() && !spec.is_secret();
+    let name = first_word(&value.text);
+    let is_taken = earlier_values
+        .iter()
+        .any(|earlier| first_word(&earlier.text) == name);
+    if has_names && is_taken {
+        return Err(format!("duplicate name {name:?}"));
+    }
+    Ok(value)
+}
+
+/// Chooses what an error message quotes from `written`, the value as the operator wrote it. `invalid_part` is the part
+/// that the parser rejected, if it named one.
+fn part_to_quote<'t>(
+    spec: &OptionSpec,
+    written: &'t str,
+    invalid_part: Option<&'t str>,
+) -> &'t str {
+    // A part that does not occur in the written text came from a `$name` reference, which may have expanded to a
+    // secret.
+    if let Some(part) = invalid_part
+        && written.contains(part)
+    {
+        return part;
+    }
+    match spec.form {
+        // The rest of a repeatable value may be a command's arguments, which can include a password.
+        Form::Multi => first_word(written),
+        _ => written,
     }
 }
 
@@ -245,8 +272,8 @@ mod tests {
             ("collector", "clock_tolerance", "0.0"),
         ] {
             let spec = find(group, name).unwrap();
-            let once = spec.read(text, Path::new("")).ok().unwrap();
-            let twice = spec.read(&once.text, Path::new("")).ok().unwrap();
+            let once = spec.normalise(text, Path::new("")).ok().unwrap();
+            let twice = spec.normalise(&once.text, Path::new("")).ok().unwrap();
             assert_eq!(once, twice);
         }
     }

@@ -1,5 +1,9 @@
 //! Parses `notifier://` publisher URLs, with the same query parameters as Ceilometer.
 //!
+//! Such a publisher sends readings to a topic of the message broker, as in
+//! `notifier://?topic=metering&policy=queue&max_queue_length=512`. The broker's address is not part of the URL. A
+//! "poll" is the batch of readings from one run of a pollster.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -47,14 +51,16 @@ pub enum DeliveryPolicy {
 }
 
 impl NotifierTarget {
-    /// Parses the text after `notifier://`. `topic` is the default topic.
+    /// Parses the text after `notifier://`. `default_topic` applies if the URL names no topic.
     pub(super) fn parse(
-        rest: &str,
-        topic: &str,
+        after_scheme: &str,
+        default_topic: &str,
     ) -> Result<(Self, Vec<UrlWarning>), PublisherError> {
-        let rest = rest.split('#').next().unwrap_or_default();
-        let (before, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, url_path) = before.split_once('/').unwrap_or((before, ""));
+        let without_fragment = after_scheme.split('#').next().unwrap_or_default();
+        let (location, query) = without_fragment
+            .split_once('?')
+            .unwrap_or((without_fragment, ""));
+        let (authority, url_path) = location.split_once('/').unwrap_or((location, ""));
         if !authority.is_empty() {
             return Err(PublisherError::OwnBroker);
         }
@@ -62,57 +68,21 @@ impl NotifierTarget {
         if !url_path.is_empty() {
             warnings.push(UrlWarning::Ignored("unexpected text".to_owned()));
         }
-        // Keep the last value of each option. An option with an empty value is treated as absent, as in Ceilometer.
-        let mut options = BTreeMap::new();
-        let given = form_urlencoded::parse(query.as_bytes());
-        for (name, value) in given.filter(|(_, value)| !value.is_empty()) {
-            match &*name {
-                "topic" if options.contains_key("topic") => return Err(PublisherError::Topics),
-                "topic" | "policy" | "max_queue_length" | "per_meter_topic" | "max_retry" => {
-                    options.insert(name.into_owned(), value.into_owned());
-                }
-                "driver" => warnings.push(UrlWarning::Driver),
-                name => warnings.push(UrlWarning::option(name)),
-            }
-        }
-        let target = NotifierTarget::new(&options, topic, &mut warnings)?;
-        Ok((target, warnings))
-    }
 
-    /// Builds the target from the URL's query parameters. `topic` applies if the URL names none.
-    fn new(
-        options: &BTreeMap<String, String>,
-        topic: &str,
-        warnings: &mut Vec<UrlWarning>,
-    ) -> Result<Self, PublisherError> {
-        let topic = options.get("topic").map_or(topic, String::as_str);
-        let is_topic_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-        if !(1..=TOPIC_CHARS_MAX).contains(&topic.len()) || !topic.chars().all(is_topic_char) {
+        let options = parse_query(query, &mut warnings)?;
+        let topic = options.get("topic").map_or(default_topic, String::as_str);
+        if !is_valid_topic(topic) {
             return Err(PublisherError::Topic);
         }
-        let expected = "an integer up to 100000";
-        let tries = parse_number_parameter(options, "max_retry", 0..=RETRIES_MAX, expected)?;
-        let expected = "an integer from 1 to 65536 (unbounded queues are not supported)";
-        let queue_length =
-            parse_number_parameter(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
-        let per_meter = parse_number_parameter(options, "per_meter_topic", 0..=1, "0 or 1")?;
-        // `max_retry` is the total number of attempts. A value of 0 is treated as 1.
-        let retry = DeliveryPolicy::Retry(tries.unwrap_or(DEFAULT_RETRIES).max(1));
-        let policy = match options.get("policy").map(String::as_str) {
-            None | Some("default") => retry,
-            Some("queue") => DeliveryPolicy::Queue(queue_length.unwrap_or(DEFAULT_QUEUE_LENGTH)),
-            Some("drop") => DeliveryPolicy::Drop,
-            Some(other) => {
-                warnings.push(UrlWarning::Policy(truncate_for_message(other)));
-                retry
-            }
-        };
-        Ok(NotifierTarget {
+        let policy = parse_policy(&options, &mut warnings)?;
+        let per_meter = parse_number_parameter(&options, "per_meter_topic", 0..=1, "0 or 1")?;
+        let target = NotifierTarget {
             path: format!("notifier://?topic={topic}"),
             topic: topic.to_owned(),
             policy,
             per_meter: per_meter == Some(1),
-        })
+        };
+        Ok((target, warnings))
     }
 
     /// Returns the canonical URL, with every option that differs from Ceilometer's default.
@@ -135,6 +105,57 @@ impl NotifierTarget {
         let per_meter = if *per_meter { "&per_meter_topic=1" } else { "" };
         format!("{path}{policy}{per_meter}")
     }
+}
+
+/// Returns the last value of each supported query parameter, and warns about the others. A parameter with an empty
+/// value is treated as absent, as in Ceilometer.
+fn parse_query(
+    query: &str,
+    warnings: &mut Vec<UrlWarning>,
+) -> Result<BTreeMap<String, String>, PublisherError> {
+    let mut options = BTreeMap::new();
+    let given = form_urlencoded::parse(query.as_bytes());
+    for (name, value) in given.filter(|(_, value)| !value.is_empty()) {
+        match &*name {
+            "topic" if options.contains_key("topic") => return Err(PublisherError::Topics),
+            "topic" | "policy" | "max_queue_length" | "per_meter_topic" | "max_retry" => {
+                options.insert(name.into_owned(), value.into_owned());
+            }
+            "driver" => warnings.push(UrlWarning::Driver),
+            name => warnings.push(UrlWarning::option(name)),
+        }
+    }
+    Ok(options)
+}
+
+fn is_valid_topic(topic: &str) -> bool {
+    let is_topic_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    (1..=TOPIC_CHARS_MAX).contains(&topic.len()) && topic.chars().all(is_topic_char)
+}
+
+/// Reads `policy`, with its limit from `max_retry` or `max_queue_length`. An unknown policy gives a warning and the
+/// default, which is to retry.
+fn parse_policy(
+    options: &BTreeMap<String, String>,
+    warnings: &mut Vec<UrlWarning>,
+) -> Result<DeliveryPolicy, PublisherError> {
+    let expected = "an integer up to 100000";
+    let tries = parse_number_parameter(options, "max_retry", 0..=RETRIES_MAX, expected)?;
+    let expected = "an integer from 1 to 65536 (unbounded queues are not supported)";
+    let queue_length =
+        parse_number_parameter(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
+    // `max_retry` is the total number of attempts. A value of 0 is treated as 1.
+    let retry = DeliveryPolicy::Retry(tries.unwrap_or(DEFAULT_RETRIES).max(1));
+    let policy = match options.get("policy").map(String::as_str) {
+        None | Some("default") => retry,
+        Some("queue") => DeliveryPolicy::Queue(queue_length.unwrap_or(DEFAULT_QUEUE_LENGTH)),
+        Some("drop") => DeliveryPolicy::Drop,
+        Some(other) => {
+            warnings.push(UrlWarning::Policy(truncate_for_message(other)));
+            retry
+        }
+    };
+    Ok(policy)
 }
 
 /// Parses an optional numeric parameter and checks its range.

@@ -1,5 +1,9 @@
 //! Turns samples into readings by adding host tags, the polling interval and sequence numbers.
 //!
+//! A sample is what a pollster has measured. A reading is a sample with an identity: the reporting host (the observer),
+//! the epoch and a sequence number. The epoch identifies one run of the agent. Receivers order readings by epoch and
+//! sequence number, never by a clock.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::Duration;
@@ -73,11 +77,10 @@ impl Emitter {
         if state.is_closed {
             return;
         }
-        let to_numbered_reading = |sample| {
-            state.last_seq += 1;
-            self.build_reading(&state, interval, sample)
-        };
-        let readings: Vec<Reading> = samples.into_iter().map(to_numbered_reading).collect();
+        let mut readings = Vec::with_capacity(samples.len());
+        for sample in samples {
+            readings.push(self.next_reading(&mut state, interval, sample));
+        }
         publish(readings);
     }
 
@@ -85,8 +88,9 @@ impl Emitter {
     #[doc(hidden)]
     pub fn take_numbers(&self, count: u64) -> u64 {
         let mut state = self.state.lock();
+        let first = state.last_seq + 1;
         state.last_seq += count;
-        state.last_seq - count + 1
+        first
     }
 
     /// Turns the agent's final sample into a numbered reading. Samples passed to [`Self::emit`] afterwards are
@@ -95,13 +99,13 @@ impl Emitter {
     pub fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state.last_seq += 1;
-        self.build_reading(&state, interval, sample)
+        self.next_reading(&mut state, interval, sample)
     }
 
-    /// Adds the interval and the tags to a sample, and gives it the number `state.last_seq`, which the caller has
-    /// already advanced. A heartbeat also gets that number as its value.
-    fn build_reading(&self, state: &State, interval: Duration, mut sample: Sample) -> Reading {
+    /// Gives a sample the next sequence number, the interval and the tags. A heartbeat also gets that number as its
+    /// value.
+    fn next_reading(&self, state: &mut State, interval: Duration, mut sample: Sample) -> Reading {
+        state.last_seq += 1;
         let seq = state.last_seq;
         let declared = Value::from(interval.as_secs_f64());
         sample.metadata.insert(INTERVAL.to_owned(), declared);

@@ -6,6 +6,17 @@
 //! A pipeline file has two lists. Each source selects meters and gives their polling interval. Each sink lists the
 //! publishers, which are the URLs that readings are sent to. A source names the sinks that receive its readings.
 //!
+//! ```yaml
+//! sources:
+//!   - name: storage
+//!     interval: 10
+//!     meters: [storage_connectivity]
+//!     sinks: [collector]
+//! sinks:
+//!   - name: collector
+//!     publishers: ["udp://controller:4953"]
+//! ```
+//!
 //! Pure: no I/O and no clock.
 
 use std::path::Path;
@@ -146,10 +157,28 @@ impl<'a> Reader<'a> {
 
     /// Reads the whole tree.
     pub(super) fn read_pipeline(&mut self, root: &Node) -> Pipeline {
-        let mut pipeline = Pipeline::default();
         let Some(fields) = self.read_fields(root, "pipeline", &KEYS) else {
-            return pipeline;
+            return Pipeline::default();
         };
+        self.check_top_level_keys(&fields);
+        // The sinks are read first, because the sources refer to them.
+        let (sinks, sink_locations) = self.read_sinks(&fields);
+        let mut pipeline = Pipeline {
+            sources: Vec::new(),
+            sinks,
+        };
+        for node in self.read_bounded_list(&fields, "sources") {
+            if let Some(source_fields) = self.read_fields(node, "source", &SOURCE_KEYS) {
+                let source = self.read_source(&source_fields, &pipeline);
+                pipeline.sources.push(source);
+            }
+        }
+        self.warn_about_unused_sinks(&pipeline, sink_locations);
+        pipeline
+    }
+
+    /// Reports an error if `sources` or `sinks` is missing.
+    fn check_top_level_keys(&mut self, fields: &Fields<'_>) {
         for name in KEYS.into_iter().filter(|name| fields.get(name).is_none()) {
             let location = Location {
                 line: fields.locate_field(name).line,
@@ -159,31 +188,40 @@ impl<'a> Reader<'a> {
             let message = format!("Both sources & sinks are required, found no {name}{hint}");
             self.error(location, message);
         }
-        // The sinks are read first, because the sources refer to them.
-        let mut sink_locations = Vec::new();
-        for node in self.read_bounded_list(&fields, "sinks") {
-            if let Some(fields) = self.read_fields(node, "sink", &SINK_KEYS) {
-                self.check_transformers(&fields);
-                let others = pipeline.sinks.iter().map(|sink| &sink.name);
-                let name = self.read_name(&fields, "sink", others);
-                let publishers = self.read_publishers(&fields);
-                pipeline.sinks.push(Sink { name, publishers });
-                sink_locations.push(fields.map_location);
-            }
+    }
+
+    /// Returns the sinks, and their locations in the same order.
+    fn read_sinks(&mut self, top_level: &Fields<'_>) -> (Vec<Sink>, Vec<Location>) {
+        let mut sinks: Vec<Sink> = Vec::new();
+        let mut locations = Vec::new();
+        for node in self.read_bounded_list(top_level, "sinks") {
+            let Some(fields) = self.read_fields(node, "sink", &SINK_KEYS) else {
+                continue;
+            };
+            self.check_transformers(&fields);
+            let earlier_names = sinks.iter().map(|sink| &sink.name);
+            let name = self.read_name(&fields, "sink", earlier_names);
+            let publishers = self.read_publishers(&fields);
+            sinks.push(Sink { name, publishers });
+            locations.push(fields.map_location);
         }
-        for node in self.read_bounded_list(&fields, "sources") {
-            if let Some(fields) = self.read_fields(node, "source", &SOURCE_KEYS) {
-                let source = self.read_source(&fields, &pipeline);
-                pipeline.sources.push(source);
+        (sinks, locations)
+    }
+
+    fn warn_about_unused_sinks(&mut self, pipeline: &Pipeline, sink_locations: Vec<Location>) {
+        for (sink, location) in pipeline.sinks.iter().zip(sink_locations) {
+            // A sink without a name has already been reported.
+            if sink.name.is_empty() {
+                continue;
             }
-        }
-        for (location, Sink { name, .. }) in sink_locations.into_iter().zip(&pipeline.sinks) {
-            let mut used = pipeline.sources.iter().flat_map(|source| &source.sinks);
-            if !name.is_empty() && !used.any(|sink| sink == name) {
+            let is_used = pipeline
+                .sources
+                .iter()
+                .any(|source| source.sinks.contains(&sink.name));
+            if !is_used {
                 self.warn(location, "not used by any source");
             }
         }
-        pipeline
     }
 
     /// Reads one source. `pipeline` holds all sinks and the sources that precede this one.
@@ -211,23 +249,23 @@ impl<'a> Reader<'a> {
             self.report_missing(fields, "interval");
             return Duration::ZERO;
         };
-        let number = match &node.value {
-            Kind::Number(number) => Some(*number),
-            Kind::Text(text) => text.trim().parse().ok(),
-            Kind::Null | Kind::Bool | Kind::List(_) | Kind::Map(_) => None,
-        };
-        let Some(number) = number.filter(|number| !number.is_nan()) else {
+        let Some(seconds) = number_in(node) else {
             let found = describe_node(node);
             let expected = "expected seconds, fractions allowed";
             let message = format!("Invalid interval value: found {found}, {expected}");
             self.error(location, message);
             return Duration::ZERO;
         };
+        self.check_interval_range(location, seconds)
+    }
+
+    /// Converts `seconds` to an interval, and reports one that is too short or too long.
+    fn check_interval_range(&mut self, location: Location, seconds: f64) -> Duration {
         // The conversion fails for a negative or huge number. Both are rejected below.
-        let interval = Duration::try_from_secs_f64(number).unwrap_or(INTERVAL_MAX * 2);
-        let found = number_text(number);
+        let interval = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        let found = number_text(seconds);
         // A value that rounds to a zero `Duration` is rejected like zero.
-        if number <= 0.0 || interval.is_zero() {
+        if seconds <= 0.0 || interval.is_zero() {
             self.error(
                 location,
                 format!("Interval value should > 0, found {found}"),
@@ -256,16 +294,20 @@ impl<'a> Reader<'a> {
                 meters.push(meter.to_owned());
             }
         }
-        // If some item was not a string, or the value was not a list at all, an error has already been reported. The
-        // filter's own error would only be a consequence of that one, so it is left out.
-        let is_reported = meters.len() < nodes.len()
-            || (nodes.is_empty() && !fields.is_missing_or_empty("meters"));
-        MeterFilter::new(&meters).unwrap_or_else(|error| {
-            if !is_reported {
-                self.error(fields.locate_field("meters"), error.to_string());
-            }
-            MeterFilter::everything()
-        })
+        let error = match MeterFilter::new(&meters) {
+            Ok(filter) => return filter,
+            Err(error) => error,
+        };
+        // A wrong type has already been reported, and the filter's error would only be a consequence of it.
+        let has_non_string_item = meters.len() < nodes.len();
+        let is_not_a_list = fields
+            .get("meters")
+            .is_some_and(|node| !matches!(node.value, Kind::List(_)));
+        let has_wrong_type = has_non_string_item || is_not_a_list;
+        if !has_wrong_type {
+            self.error(fields.locate_field("meters"), error.to_string());
+        }
+        MeterFilter::everything()
     }
 
     /// Reports a meter name that no pollster provides. Pollsters of all namespaces are considered, because the same
@@ -305,7 +347,8 @@ impl<'a> Reader<'a> {
                 self.warn(location, message);
                 continue;
             }
-            if defined.iter().all(|known| known.name != sink) {
+            let is_defined = defined.iter().any(|known| known.name == sink);
+            if !is_defined {
                 let hint = undefined_sink_hint(sink, defined);
                 let sink = quote_if_needed(sink);
                 self.error(
@@ -323,11 +366,8 @@ impl<'a> Reader<'a> {
         let Some(first) = self.read_list(fields, "transformers").first() else {
             return;
         };
-        let named = match &first.value {
-            Kind::Map(entries) => entries.iter().find(|(key, _)| key.value == "name"),
-            _ => None,
-        };
-        let named = describe_node(named.map_or(first, |(_, name)| name));
+        // A transformer is given either as a map with a `name`, or directly by its name.
+        let named = describe_node(name_field(first).unwrap_or(first));
         let message = format!(
             "No transformer named {named} loaded: transformers are not supported; leave \
              `transformers:` empty and compute derived values from the stored samples"
@@ -367,35 +407,43 @@ impl<'a> Reader<'a> {
 
     /// Parses one publisher URL and reports its warnings. Reports an error and returns `None` if it is invalid.
     fn parse_publisher(&mut self, location: &Location, url: &str) -> Option<Publisher> {
-        let ParsedUrl {
-            publisher,
-            warnings,
-        } = match Publisher::parse(url, &self.against.topic) {
-            Ok(parsed) => parsed,
+        match Publisher::parse(url, &self.against.topic) {
+            Ok(ParsedUrl {
+                publisher,
+                warnings,
+            }) => {
+                for warning in warnings {
+                    self.report_url_warning(location.clone(), publisher.path(), warning);
+                }
+                Some(publisher)
+            }
             Err(error) => {
                 self.error(location.clone(), error.to_string());
-                return None;
+                None
             }
-        };
-        let path = publisher.path();
-        for warning in warnings {
-            let (severity, found, effect) = match warning {
-                UrlWarning::Ignored(found) => (self.severity_of_unknown(), found, " is ignored"),
-                UrlWarning::Driver => (
-                    Severity::Note,
-                    "driver".to_owned(),
-                    " is ignored: only RabbitMQ is supported",
-                ),
-                UrlWarning::Policy(policy) => (
-                    Severity::Warning,
-                    format!("unknown policy {}", quote_if_needed(&policy)),
-                    ", expected default, queue or drop; using default",
-                ),
-            };
-            let message = format!("{found} in publisher {path}{effect}");
-            self.report(severity, location.clone(), message);
         }
-        Some(publisher)
+    }
+
+    /// Reports a part of the publisher URL `path` that has no effect.
+    fn report_url_warning(&mut self, location: Location, path: &str, warning: UrlWarning) {
+        match warning {
+            UrlWarning::Ignored(found) => {
+                let message = format!("{found} in publisher {path} is ignored");
+                self.report(self.severity_of_unknown(), location, message);
+            }
+            UrlWarning::Driver => {
+                let message =
+                    format!("driver in publisher {path} is ignored: only RabbitMQ is supported");
+                self.report(Severity::Note, location, message);
+            }
+            UrlWarning::Policy(policy) => {
+                let policy = quote_if_needed(&policy);
+                let message = format!(
+                    "unknown policy {policy} in publisher {path}, expected default, queue or drop; using default"
+                );
+                self.warn(location, message);
+            }
+        }
     }
 
     /// Returns the fields of a YAML map. If the map has a `name` field, that name is used in the title of its problems.
@@ -419,7 +467,7 @@ impl<'a> Reader<'a> {
             self.error(map_location, message);
             return None;
         };
-        if let Some((_, name)) = entries.iter().find(|(key, _)| key.value == "name")
+        if let Some(name) = name_field(node)
             && let Kind::Text(name) = &name.value
             && !name.is_empty()
         {
@@ -566,6 +614,25 @@ impl<'a> Reader<'a> {
         let problem = Problem::new(severity, message.into()).in_file(self.path, location.line);
         self.problems.push(problem.about(location.title));
     }
+}
+
+/// Returns the value of the `name` key, if `node` is a map that has one.
+fn name_field(node: &Node) -> Option<&Node> {
+    let Kind::Map(entries) = &node.value else {
+        return None;
+    };
+    let (_, name) = entries.iter().find(|(key, _)| key.value == "name")?;
+    Some(name)
+}
+
+/// Returns the number in a node, which may also be written as a string. NaN does not count as a number.
+fn number_in(node: &Node) -> Option<f64> {
+    let number: f64 = match &node.value {
+        Kind::Number(number) => *number,
+        Kind::Text(text) => text.trim().parse().ok()?,
+        Kind::Null | Kind::Bool | Kind::List(_) | Kind::Map(_) => return None,
+    };
+    (!number.is_nan()).then_some(number)
 }
 
 fn undefined_sink_hint(name: &str, defined: &[Sink]) -> String {

@@ -1,17 +1,30 @@
-//! Parses publisher URLs.
+//! Parses publisher URLs, which tell an agent where to send its readings.
+//!
+//! There are two kinds: `udp://host:port` for datagrams, and `notifier://?topic=TOPIC` for the message broker. A UDP
+//! publisher sends Ceilometer's messages, or with `?format=compact` this project's smaller frames. A publisher's "path"
+//! is its URL without such options, and identifies it in readings and metrics.
 //!
 //! Pure: no I/O and no clock.
 
 use super::amqp_target::NotifierTarget;
 use super::url_problem::{PublisherError, UrlWarning};
 use crate::validation::nearest::nearest;
-use crate::{host_in, joined};
+use crate::{host_in, join_host_port};
 
 /// The default UDP port, which is that of Ceilometer's own collector.
 pub const DEFAULT_UDP_PORT: u16 = 4952;
 
 /// The URL suffix that selects compact frames.
 pub const COMPACT: &str = "?format=compact";
+
+/// Maximum number of characters of an invalid port that an error quotes.
+const QUOTED_PORT_CHARS_MAX: usize = 8;
+
+/// Maximum number of characters of an invalid format name that an error quotes.
+const QUOTED_FORMAT_CHARS_MAX: usize = 16;
+
+/// Maximum length of a text that is taken for a URL scheme.
+const SCHEME_CHARS_MAX: usize = 16;
 
 /// A destination of a sink's readings.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -76,34 +89,19 @@ impl Publisher {
 
     /// Parses a publisher URL. `topic` is the default topic.
     pub(super) fn parse(url: &str, topic: &str) -> Result<ParsedUrl, PublisherError> {
-        let (scheme, rest) = match url.split_once("://") {
-            Some(parts) => parts,
-            // Ceilometer's oldest files give only the scheme name.
-            None => (url, ""),
-        };
+        // Ceilometer's oldest files give only the scheme name, without `://`.
+        let (scheme, after_scheme) = url.split_once("://").unwrap_or((url, ""));
         match scheme.to_ascii_lowercase().as_str() {
-            "udp" => {}
+            "udp" => parse_udp_url(after_scheme),
             "notifier" => {
-                let (target, warnings) = NotifierTarget::parse(rest, topic)?;
-                let publisher = Publisher::Notifier(target);
-                return Ok(ParsedUrl {
-                    publisher,
+                let (target, warnings) = NotifierTarget::parse(after_scheme, topic)?;
+                Ok(ParsedUrl {
+                    publisher: Publisher::Notifier(target),
                     warnings,
-                });
+                })
             }
-            _ => return Err(unsupported_scheme_error(scheme)),
+            _ => Err(unsupported_scheme_error(scheme)),
         }
-        let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-        let (authority, after_authority) = rest.split_at_checked(end).unwrap_or((rest, ""));
-        let mut target = UdpTarget::parse(authority)?;
-        let (is_compact, warning) = parse_udp_options(after_authority)?;
-        if is_compact {
-            target.path += COMPACT;
-        }
-        Ok(ParsedUrl {
-            publisher: Publisher::Udp(target),
-            warnings: warning.into_iter().collect(),
-        })
     }
 
     /// Returns the delivery path that readings record.
@@ -152,9 +150,26 @@ impl UdpTarget {
         let host = host_in(host)
             .ok_or(PublisherError::Host)?
             .to_ascii_lowercase();
-        let path = format!("udp://{}", joined(&host, port));
+        let path = format!("udp://{}", join_host_port(&host, port));
         Ok(UdpTarget { host, port, path })
     }
+}
+
+/// Parses the text after `udp://`.
+fn parse_udp_url(after_scheme: &str) -> Result<ParsedUrl, PublisherError> {
+    let authority_length = after_scheme
+        .find(['/', '?', '#'])
+        .unwrap_or(after_scheme.len());
+    let (authority, after_authority) = after_scheme.split_at(authority_length);
+    let mut target = UdpTarget::parse(authority)?;
+    let options = parse_udp_options(after_authority)?;
+    if options.is_compact {
+        target.path += COMPACT;
+    }
+    Ok(ParsedUrl {
+        publisher: Publisher::Udp(target),
+        warnings: options.warning.into_iter().collect(),
+    })
 }
 
 fn parse_port(text: &str) -> Result<u16, PublisherError> {
@@ -162,7 +177,9 @@ fn parse_port(text: &str) -> Result<u16, PublisherError> {
     let is_all_digits = text.chars().all(|c| c.is_ascii_digit());
     match text.parse() {
         Ok(port) if is_all_digits && port > 0 => Ok(port),
-        _ => Err(PublisherError::Port(text.chars().take(8).collect())),
+        _ => Err(PublisherError::Port(
+            text.chars().take(QUOTED_PORT_CHARS_MAX).collect(),
+        )),
     }
 }
 
@@ -173,8 +190,10 @@ fn unsupported_scheme_error(scheme: &str) -> PublisherError {
     if let Some((name, alternative)) = FOREIGN_SCHEMES.iter().find(|(name, _)| *name == lower) {
         return PublisherError::Foreign(name, alternative);
     }
-    let is_scheme = |c: char| c.is_ascii_lowercase() || c == '+';
-    if !(1..=16).contains(&lower.len()) || !lower.chars().all(is_scheme) {
+    let is_scheme_char = |c: char| c.is_ascii_lowercase() || c == '+';
+    let looks_like_scheme =
+        (1..=SCHEME_CHARS_MAX).contains(&lower.len()) && lower.chars().all(is_scheme_char);
+    if !looks_like_scheme {
         return PublisherError::NoUrl;
     }
     let hint = match nearest(&lower, ["udp", "notifier"]) {
@@ -185,9 +204,14 @@ fn unsupported_scheme_error(scheme: &str) -> PublisherError {
     PublisherError::Unknown(scheme.to_owned(), hint)
 }
 
-/// Parses the text after the host and port. Returns whether the format is compact, and a warning for the first ignored
-/// part.
-fn parse_udp_options(after_authority: &str) -> Result<(bool, Option<UrlWarning>), PublisherError> {
+/// What follows the host and port in a `udp://` URL.
+struct UdpOptions {
+    is_compact: bool,
+    /// The warning about the first part that is ignored.
+    warning: Option<UrlWarning>,
+}
+
+fn parse_udp_options(after_authority: &str) -> Result<UdpOptions, PublisherError> {
     let before_fragment = after_authority.split('#').next().unwrap_or(after_authority);
     let (path, query) = before_fragment
         .split_once('?')
@@ -198,7 +222,10 @@ fn parse_udp_options(after_authority: &str) -> Result<(bool, Option<UrlWarning>)
         match (&*name, value.to_ascii_lowercase().as_str()) {
             ("format", "compact") => is_compact = true,
             ("format", "ceilometer") => is_compact = false,
-            ("format", _) => return Err(PublisherError::Format(value.chars().take(16).collect())),
+            ("format", _) => {
+                let quoted = value.chars().take(QUOTED_FORMAT_CHARS_MAX).collect();
+                return Err(PublisherError::Format(quoted));
+            }
             _ => warning = warning.or(Some(UrlWarning::option(&name))),
         }
     }
@@ -206,7 +233,10 @@ fn parse_udp_options(after_authority: &str) -> Result<(bool, Option<UrlWarning>)
     if warning.is_none() && has_other_text {
         warning = Some(UrlWarning::Ignored("unexpected text".to_owned()));
     }
-    Ok((is_compact, warning))
+    Ok(UdpOptions {
+        is_compact,
+        warning,
+    })
 }
 
 /// A `udp://` URL without a host stands for all configured collectors. Returns the query string of such a URL, or

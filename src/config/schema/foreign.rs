@@ -100,29 +100,37 @@ pub static EXPECTED: &[Expected] = &[
     },
 ];
 
-/// Other services' options by section, with their defaults where known. An empty map means that the whole section is
-/// foreign.
-static OPTIONS_BY_SECTION: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| {
-    let mut known: BTreeMap<&str, BTreeMap<&str, &str>> = BTreeMap::new();
-    let mut group = "";
+/// The foreign options of one section, each with its default. The default is empty if it is unknown.
+type DefaultsByOption = BTreeMap<&'static str, &'static str>;
+
+/// The foreign options by section. A section without any listed option is foreign as a whole.
+static OPTIONS_BY_SECTION: LazyLock<BTreeMap<&str, DefaultsByOption>> = LazyLock::new(parse_names);
+
+/// Parses [`NAMES`], in which each word is a `[section]` header, an option's `name`, or `name=default`.
+fn parse_names() -> BTreeMap<&'static str, DefaultsByOption> {
+    let mut sections: BTreeMap<&str, DefaultsByOption> = BTreeMap::new();
+    let mut current_section = "";
     let lines = NAMES.lines().filter(|line| !line.starts_with('#'));
     for word in lines.flat_map(str::split_whitespace) {
         let header = word
             .strip_prefix('[')
             .and_then(|word| word.strip_suffix(']'));
         if let Some(name) = header {
-            group = name;
-            known.entry(group).or_default();
+            current_section = name;
+            sections.entry(current_section).or_default();
         } else {
             let (name, default) = word.split_once('=').unwrap_or((word, ""));
-            known.entry(group).or_default().insert(name, default);
+            sections
+                .entry(current_section)
+                .or_default()
+                .insert(name, default);
         }
     }
-    known
-});
+    sections
+}
 
 /// Returns a section's foreign options with their defaults, or `None` if `foreign.txt` does not list the section.
-fn section_options(group: &str) -> Option<&'static BTreeMap<&'static str, &'static str>> {
+fn section_options(group: &str) -> Option<&'static DefaultsByOption> {
     OPTIONS_BY_SECTION.get(group_key(group).as_str())
 }
 
@@ -143,14 +151,19 @@ pub(crate) fn default_of(group: &str, name: &str) -> Option<&'static str> {
 }
 
 /// Returns the warning for an unsupported option whose value an operator would expect to have an effect.
-pub(crate) fn instead_of(group: &str, name: &str, value: &str) -> Option<&'static str> {
+pub(crate) fn advice_for_unsupported(group: &str, name: &str, value: &str) -> Option<&'static str> {
     let group = group_key(group);
     let expected = EXPECTED
         .iter()
         .find(|expected| expected.group == group && expected.name == name)?;
-    let mut harmless = expected.harmless.iter();
-    let has_effect = !value.is_empty() && !harmless.any(|end| value.ends_with(end));
-    has_effect.then_some(expected.instead)
+    let has_harmless_suffix = expected
+        .harmless
+        .iter()
+        .any(|suffix| value.ends_with(suffix));
+    if value.is_empty() || has_harmless_suffix {
+        return None;
+    }
+    Some(expected.instead)
 }
 
 /// Returns the sections that belong entirely to other services.

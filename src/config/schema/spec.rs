@@ -1,5 +1,11 @@
 //! Defines option metadata, the trait for option types and the `options!` macro.
 //!
+//! Each option is declared once, in an `options!` block. That yields an [`OptionSpec`], which has its name, default,
+//! help and limits, and a field in the settings struct of its section. The field's type implements `OptionType`, which
+//! converts between text and value. A `Reader` supplies the values with which the struct is filled.
+//!
+//! A "group" is oslo.config's word for a section of the INI file.
+//!
 //! Pure: no I/O and no clock.
 
 use std::marker::PhantomData;
@@ -40,7 +46,7 @@ pub struct OptionSpec {
     /// Validates constraints beyond those of the type, and returns the normalised text.
     pub(super) rule: fn(&str, &Path) -> Result<String, InvalidValue>,
     /// Parses text as the option's type and formats it in canonical form.
-    pub(crate) write: fn(&str, &OptionSpec, &Path) -> Result<Normalised, InvalidValue>,
+    pub(crate) parse_and_format: fn(&str, &OptionSpec, &Path) -> Result<Normalised, InvalidValue>,
 }
 
 /// An option declaration together with the Rust type of its value.
@@ -116,6 +122,7 @@ pub(crate) struct InvalidValue {
     pub(crate) expected: String,
 }
 
+/// Creates the error for a value that is invalid as a whole.
 pub(crate) fn invalid(expected: impl Into<String>) -> InvalidValue {
     let expected = expected.into();
     InvalidValue {
@@ -124,6 +131,7 @@ pub(crate) fn invalid(expected: impl Into<String>) -> InvalidValue {
     }
 }
 
+/// Creates the error for a value of which the part `found` is invalid.
 pub(crate) fn invalid_part(found: &str, expected: impl Into<String>) -> InvalidValue {
     InvalidValue {
         found: Some(found.to_owned()),
@@ -209,7 +217,9 @@ impl OptionSpec {
             reload: Reload::Live,
             since: "0.1.0",
             rule: |text, _| Ok(text.to_owned()),
-            write: |text, spec, base| T::parse(text, spec, base).map(|value| value.normalised()),
+            parse_and_format: |text, spec, base| {
+                T::parse(text, spec, base).map(|value| value.normalised())
+            },
         }
     }
 
@@ -236,14 +246,14 @@ impl OptionSpec {
     }
 
     /// Validates and normalises a value whose `$` references are already expanded.
-    pub(crate) fn read(&self, text: &str, base: &Path) -> Result<Normalised, InvalidValue> {
+    pub(crate) fn normalise(&self, text: &str, base: &Path) -> Result<Normalised, InvalidValue> {
         // A value that starts on the line after its name still counts as a single line.
         let text = text.strip_prefix('\n').unwrap_or(text);
         if self.form != Form::List && text.contains('\n') {
             return Err(invalid("one line; indented lines continue the value"));
         }
         let checked = (self.rule)(text, base)?;
-        (self.write)(&checked, self, base)
+        (self.parse_and_format)(&checked, self, base)
     }
 
     /// Whether a value may contain a secret.
@@ -274,23 +284,40 @@ impl OptionSpec {
 ///     }
 /// }
 /// ```
+///
+/// This example generates:
+///
+/// ```text
+/// pub struct ExampleSettings { pub retries: u16 }
+///
+/// impl ExampleSettings {
+///     pub const retries: TypedOption<u16> = /* group "example", name "retries", default "3", … */;
+///     pub(crate) fn read(values: &impl Reader) -> Self { /* gets each field from `values` */ }
+/// }
+///
+/// impl Default for ExampleSettings { /* parses each declared default */ }
+///
+/// pub static OPTIONS: &[OptionSpec] = &[ExampleSettings::retries.spec];
+/// ```
 macro_rules! options {
     ($(
-        $(#[$about:meta])*
+        $(#[$section_attribute:meta])*
         $section:ident in $group:literal {
             $(
                 $(#[doc = $help:literal])+
-                $name:ident: $type:ty $(= $default:literal)? $(, $column:ident: $value:expr)*;
+                $name:ident: $type:ty $(= $default:literal)? $(, $spec_field:ident: $spec_value:expr)*;
             )+
-            $(and { $($(#[$more_about:meta])+ $more:ident: $more_type:ty = $make:expr;)+ })?
+            $(and {
+                $($(#[$derived_attribute:meta])+ $derived:ident: $derived_type:ty = $compute:expr;)+
+            })?
         }
     )+) => {
         $(
-            $(#[$about])*
+            $(#[$section_attribute])*
             #[derive(Debug, Clone, PartialEq)]
             pub struct $section {
                 $($(#[doc = $help])+ pub $name: $type,)+
-                $($($(#[$more_about])+ pub $more: $more_type,)+)?
+                $($($(#[$derived_attribute])+ pub $derived: $derived_type,)+)?
             }
 
             #[allow(non_upper_case_globals, missing_docs)]
@@ -300,14 +327,14 @@ macro_rules! options {
                     name: stringify!($name),
                     $(default: $default,)?
                     help: concat!($($help),+).trim_ascii_start(),
-                    $($column: $value,)*
+                    $($spec_field: $spec_value,)*
                     ..OptionSpec::of::<$type>()
                 });)+
 
                 pub(crate) fn read(values: &impl Reader) -> Self {
                     $section {
                         $($name: values.get(&Self::$name),)+
-                        $($($more: $make(values),)+)?
+                        $($($derived: $compute(values),)+)?
                     }
                 }
             }

@@ -1,5 +1,13 @@
 //! Parses SQLAlchemy database URLs, including PyMySQL and mysqlclient parameters.
 //!
+//! ```text
+//! sqlite:////var/lib/ceilometer/ha.db
+//! mysql+pymysql://USER:PASSWORD@HOST1,HOST2:3307/DATABASE?ssl_ca=/etc/ssl/ca.pem
+//! ```
+//!
+//! [`Connection::parse`] is the entry point. The parsers of other options share the helpers for hosts, ports and
+//! percent-encoding.
+//!
 //! Pure: no I/O and no clock.
 
 use std::fmt;
@@ -157,22 +165,14 @@ impl Connection {
     }
 
     /// Returns warnings for URL parameters that are ignored although an operator would expect them to have an effect.
-    pub(crate) fn without_effect(url: &str) -> Vec<&'static str> {
+    pub(crate) fn ignored_parameter_warnings(url: &str) -> Vec<&'static str> {
         let rest = url.split_once("://").map_or("", |(_, rest)| rest);
         // The login is split off first, because a password may contain `?`.
-        let (_, _, location) = split_login(rest);
+        let (_, location) = split_login(rest);
         let query = location.split_once('?').map_or("", |(_, query)| query);
+        let names = query.split('&').filter_map(|pair| pair.split('=').next());
         let mut warnings = Vec::new();
-        for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
-            let warning = if name.starts_with("read_default_") {
-                "read_default_file and read_default_group are ignored; put the host, user and TLS \
-                 settings (ssl_ca) in the URL"
-            } else if name.is_empty() || name.starts_with("ssl") || KNOWN_PARAMETERS.contains(&name)
-            {
-                continue;
-            } else {
-                "an unsupported URL parameter is ignored"
-            };
+        for warning in names.filter_map(parameter_warning) {
             if !warnings.contains(&warning) {
                 warnings.push(warning);
             }
@@ -181,7 +181,7 @@ impl Connection {
     }
 
     /// Resolves a relative SQLite path against `base`. The rest of the URL is unchanged.
-    pub(crate) fn based(url: &str, base: &Path) -> Result<String, ConnectionError> {
+    pub(crate) fn resolve_sqlite_path(url: &str, base: &Path) -> Result<String, ConnectionError> {
         let Connection::Sqlite(file) = Connection::parse(url)? else {
             return Ok(url.to_owned());
         };
@@ -215,7 +215,7 @@ impl fmt::Display for Connection {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Endpoint::Tcp(host, port) => f.write_str(&joined(host, *port)),
+            Endpoint::Tcp(host, port) => f.write_str(&join_host_port(host, *port)),
             Endpoint::Unix(path) => write!(f, "{}", path.display()),
         }
     }
@@ -223,6 +223,21 @@ impl fmt::Display for Endpoint {
 
 fn invalid(expected: impl Into<String>) -> ConnectionError {
     ConnectionError(expected.into())
+}
+
+/// Returns the warning for a query parameter that is ignored, or `None` if the parameter needs no warning.
+fn parameter_warning(name: &str) -> Option<&'static str> {
+    if name.starts_with("read_default_") {
+        return Some(
+            "read_default_file and read_default_group are ignored; put the host, user and TLS \
+             settings (ssl_ca) in the URL",
+        );
+    }
+    // An unknown TLS parameter is not ignored: it makes the URL invalid.
+    if name.is_empty() || name.starts_with("ssl") || KNOWN_PARAMETERS.contains(&name) {
+        return None;
+    }
+    Some("an unsupported URL parameter is ignored")
 }
 
 /// Parses the text after `sqlite://`. The path follows one more slash, so an absolute path makes four in all.
@@ -241,11 +256,13 @@ fn parse_sqlite_path(rest: &str) -> Result<PathBuf, ConnectionError> {
 
 /// Parses the text after `mysql://`: `USER:PASSWORD@HOSTS/DATABASE?QUERY`.
 fn parse_mysql_url(rest: &str) -> Result<MysqlConnection, ConnectionError> {
-    let (user, password, rest) = split_login(rest);
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
+    let (login, location) = split_login(rest);
+    let (hosts_and_database, query) = location.split_once('?').unwrap_or((location, ""));
+    let (hosts, database) = hosts_and_database
+        .split_once('/')
+        .unwrap_or((hosts_and_database, ""));
     let options = parse_query(query)?;
-    if user.is_empty() {
+    if login.user.is_empty() {
         let expected = "a user before @: mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
         return Err(invalid(expected));
     }
@@ -258,47 +275,56 @@ fn parse_mysql_url(rest: &str) -> Result<MysqlConnection, ConnectionError> {
         Some(path) => vec![Endpoint::Unix(path)],
         None => parse_endpoints(hosts, &options)?,
     };
-    let plus_is_space = false;
+    let user = percent_decode(login.user, "the user").map_err(invalid)?;
+    let password = match login.password {
+        Some(encoded) => {
+            let password = percent_decode(encoded, "the password").map_err(invalid)?;
+            Some(Secret::new(password))
+        }
+        None => None,
+    };
     Ok(MysqlConnection {
-        user: decoded(user, plus_is_space, "the user")?,
-        password: password
-            .map(|password| decoded(password, plus_is_space, "the password"))
-            .transpose()?
-            .map(Secret::new),
+        user,
+        password,
         endpoints,
         database: database.to_owned(),
         tls: parse_tls(&options)?,
     })
 }
 
-/// Splits off the user and password, and returns them with the text after `@`. Without credentials, returns an empty
-/// user and the whole input.
-fn split_login(rest: &str) -> (&str, Option<&str>, &str) {
-    let no_login = ("", None, rest);
+/// The credentials in a URL, still percent-encoded. The default stands for a URL without any.
+#[derive(Default)]
+struct Login<'a> {
+    user: &'a str,
+    password: Option<&'a str>,
+}
+
+/// Splits `USER:PASSWORD@LOCATION` into the login and the location. Without a login, the whole text is the location.
+fn split_login(text: &str) -> (Login<'_>, &str) {
     // The first delimiter shows whether there is a login. An `@` ends a user without a password, and a `:` may start a
     // password. Any other delimiter belongs to the host, database or query, so there is no login.
-    let Some(at) = rest.find([':', '/', '@', '?', '[']) else {
-        return no_login;
-    };
-    let (user, after) = rest.split_at(at);
-    if let Some(place) = after.strip_prefix('@') {
-        return (user, None, place);
+    let user_length = text.find([':', '/', '@', '?', '[']).unwrap_or(text.len());
+    let (user, after_user) = text.split_at(user_length);
+    if let Some(location) = after_user.strip_prefix('@') {
+        let password = None;
+        return (Login { user, password }, location);
     }
-    let Some(after) = after.strip_prefix(':') else {
-        return no_login;
-    };
-    // The password may itself contain `@`, so it ends at the last `@` before the first `?`. If there is no `@` before
-    // that `?`, the `?` is part of the password, which then ends at the last `@` of the whole text. Without any `@`,
-    // the `:` was that of `HOST:PORT`.
-    let before_query = after.split('?').next().unwrap_or(after);
-    let end = before_query.rfind('@').or_else(|| after.rfind('@'));
-    if let Some(end) = end
-        && let Some(password) = after.get(..end)
-        && let Some(place) = after.get(end + 1..)
+    if let Some(after_colon) = after_user.strip_prefix(':')
+        && let Some((password, location)) = split_password(after_colon)
     {
-        return (user, Some(password), place);
+        let password = Some(password);
+        return (Login { user, password }, location);
     }
-    no_login
+    (Login::default(), text)
+}
+
+/// Splits `PASSWORD@LOCATION`. Returns `None` without any `@`, in which case the preceding `:` was that of `HOST:PORT`.
+fn split_password(text: &str) -> Option<(&str, &str)> {
+    // The password may itself contain `@`, so it ends at the last `@` before the first `?`. If there is no `@` before
+    // that `?`, the `?` is part of the password, which then ends at the last `@` of the whole text.
+    let before_query = text.split('?').next().unwrap_or(text);
+    let end = before_query.rfind('@').or_else(|| text.rfind('@'))?;
+    Some((text.get(..end)?, text.get(end + 1..)?))
 }
 
 /// Parses comma-separated hosts (MariaDB connector syntax) and repeated `host` parameters (SQLAlchemy syntax).
@@ -323,7 +349,7 @@ fn parse_endpoints(
 }
 
 fn parse_tcp_endpoint(text: &str) -> Result<Endpoint, ConnectionError> {
-    server(text, MYSQL_PORT)
+    parse_host_port(text, MYSQL_PORT)
         .map(|(host, port)| Endpoint::Tcp(host, port))
         .ok_or_else(|| {
             invalid("hosts as host, host:port or [IPv6 address]:port, separated by commas")
@@ -331,7 +357,7 @@ fn parse_tcp_endpoint(text: &str) -> Result<Endpoint, ConnectionError> {
 }
 
 /// Parses a host name or IP address with an optional port. An IPv6 address needs brackets only if a port follows.
-pub(crate) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
+pub(crate) fn parse_host_port(text: &str, default_port: u16) -> Option<(String, u16)> {
     let (host, port) = match text.rsplit_once(':') {
         // The last colon starts a port in `host:3306` and `[fd00::1]:3306`, but not in a bare IPv6 address such as
         // `fd00::1`.
@@ -355,8 +381,8 @@ pub fn host_in(text: &str) -> Option<String> {
     }
 }
 
-/// Formats a host and port in the form that [`server`] parses.
-pub(crate) fn joined(host: &str, port: u16) -> String {
+/// Formats a host and port in the form that [`parse_host_port`] parses.
+pub(crate) fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
@@ -380,8 +406,7 @@ fn parse_query(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
             let known = value::one_of(TLS_PARAMETERS);
             return Err(invalid(format!("a supported TLS parameter: {known}")));
         }
-        let plus_is_space = true;
-        options.push((name, decoded(value, plus_is_space, "the query string")?));
+        options.push((name, percent_decode_query(value).map_err(invalid)?));
     }
     Ok(options)
 }
@@ -476,20 +501,17 @@ fn parse_ssl_mode(word: &str) -> Result<TlsMode, ConnectionError> {
     }
 }
 
-/// Percent-decodes `text`. With `plus_is_space`, as in query strings, `+` decodes to a space.
-pub(super) fn decoded(
-    text: &str,
-    plus_is_space: bool,
-    what: &str,
-) -> Result<String, ConnectionError> {
-    let text = if plus_is_space {
-        text.replace('+', " ")
-    } else {
-        text.to_owned()
-    };
-    let decoded = percent_decode_str(&text).decode_utf8();
-    let decoded = decoded.map_err(|_| invalid(format!("valid percent-encoded UTF-8 in {what}")))?;
-    Ok(decoded.into_owned())
+/// Percent-decodes a part of a URL. The error describes the expected text, and calls that part `what`.
+pub(super) fn percent_decode(text: &str, what: &str) -> Result<String, String> {
+    match percent_decode_str(text).decode_utf8() {
+        Ok(decoded) => Ok(decoded.into_owned()),
+        Err(_) => Err(format!("valid percent-encoded UTF-8 in {what}")),
+    }
+}
+
+/// Percent-decodes a name or value of a query string, where `+` also stands for a space.
+pub(super) fn percent_decode_query(text: &str) -> Result<String, String> {
+    percent_decode(&text.replace('+', " "), "the query string")
 }
 
 #[cfg(test)]

@@ -2,6 +2,14 @@
 //!
 //! Pure: no I/O and no clock.
 //!
+//! `storage_server_address` is a comma-separated list with three kinds of entries:
+//!
+//! | Entry | Example | Probe name |
+//! |-|-|-|
+//! | a gateway, which is pinged | `10.0.0.1` | `10.0.0.1` |
+//! | a service, which is connected to | `nfs://filer` | `nfs://filer:2049` |
+//! | Ceph monitors, as in Ceph's `mon_host` | `ceph://10.0.0.2` | `ceph://10.0.0.2:3300` |
+//!
 //! Ceph's `mon_host` value itself contains commas, so `ceph://` applies to all following addresses up to the next
 //! scheme. The `mon_host` syntax is the one that Ceph's `parse_ip_port_vec` and `entity_addrvec_t::parse` accept.
 
@@ -10,13 +18,16 @@ use std::path::{Component, Path};
 
 use ha_model::storage_probe::{CEPH_V1_PORT, CEPH_V2_PORT, ProbeKind, is_ping};
 
-use super::connection::{host_in, joined, server};
+use super::connection::{host_in, join_host_port, parse_host_port};
 use super::value::items;
 use crate::schema::spec::{InvalidValue, invalid, invalid_part};
 
-/// The supported schemes and their default ports. `tcp://` has no default, which is expressed as the invalid port 0.
+/// The default port of a scheme that has none. It is invalid, so an entry without a port is rejected.
+const NO_DEFAULT_PORT: u16 = 0;
+
+/// The supported schemes and their default ports.
 const SCHEMES: [(ProbeKind, u16); 4] = [
-    (ProbeKind::Tcp, 0),
+    (ProbeKind::Tcp, NO_DEFAULT_PORT),
     (ProbeKind::Ceph, CEPH_V2_PORT),
     (ProbeKind::Nfs, 2049),
     (ProbeKind::Iscsi, 3260),
@@ -44,8 +55,9 @@ pub(crate) fn normalise_servers(text: &str, _: &Path) -> Result<String, InvalidV
             names.push(parse_gateway(item)?);
         }
     }
-    names.sort_by_key(|name| !is_ping(name));
-    Ok(names.join(", "))
+    let (gateways, services): (Vec<String>, Vec<String>) =
+        names.into_iter().partition(|name| is_ping(name));
+    Ok([gateways, services].concat().join(", "))
 }
 
 /// Returns the probe names of the servers of one kind, given as a `HOST[:PORT]` or as a `mon_host` value. An invalid
@@ -62,11 +74,7 @@ pub(crate) fn normalise_paths(text: &str, _: &Path) -> Result<String, InvalidVal
     let mut paths: Vec<&str> = Vec::new();
     for item in items(text) {
         let path = Path::new(item);
-        let is_well_formed = !item.ends_with('/')
-            && !item.contains(char::is_control)
-            && !path.components().any(|part| part == Component::ParentDir);
-        let lacks_comma = item.contains(" /");
-        if !path.is_absolute() || !is_well_formed || lacks_comma {
+        if !is_plain_absolute_path(item) {
             let expected = "absolute paths of files or block devices, separated by commas";
             return Err(invalid_part(item, expected));
         }
@@ -81,6 +89,19 @@ pub(crate) fn normalise_paths(text: &str, _: &Path) -> Result<String, InvalidVal
     Ok(paths.join(", "))
 }
 
+/// Whether `text` is one absolute path, without `..`, control characters or a trailing slash.
+fn is_plain_absolute_path(text: &str) -> bool {
+    let path = Path::new(text);
+    // `/a /b` is probably two paths without the comma between them.
+    let lacks_comma = text.contains(" /");
+    let has_parent_component = path.components().any(|part| part == Component::ParentDir);
+    let is_malformed = lacks_comma
+        || has_parent_component
+        || text.ends_with('/')
+        || text.contains(char::is_control);
+    path.is_absolute() && !is_malformed
+}
+
 /// Whether an address identifies a single host: it is neither unspecified nor multicast.
 pub(crate) fn is_one_host(address: &IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast()
@@ -88,7 +109,10 @@ pub(crate) fn is_one_host(address: &IpAddr) -> bool {
 
 /// Whether `host` can be probed: it is either not an IP address, or the address of a single host.
 fn is_name_or_single_host(host: &str) -> bool {
-    host.parse().map_or(true, |address| is_one_host(&address))
+    match host.parse::<IpAddr>() {
+        Ok(address) => is_one_host(&address),
+        Err(_) => true,
+    }
 }
 
 /// Splits at separators outside brackets, trims each part and drops empty ones.
@@ -140,18 +164,23 @@ fn parse_gateway(item: &str) -> Result<String, InvalidValue> {
 
 /// Parses an entry with a scheme into its probe name. For example, `nfs://filer` becomes `nfs://filer:2049`.
 fn parse_service(item: &str) -> Result<String, InvalidValue> {
-    let scheme = SCHEMES
-        .into_iter()
-        .find_map(|(kind, port)| Some((kind, port, without_prefix(item, kind.prefix())?)));
     // Strip any credentials, so that the error message cannot reveal a password.
     let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
     refuse_zone(shown)?;
-    let Some((kind, port, rest)) = scheme else {
+    let scheme = SCHEMES.into_iter().find_map(|(kind, default_port)| {
+        let address = without_prefix(item, kind.prefix())?;
+        Some((kind, default_port, address))
+    });
+    let Some((kind, default_port, address)) = scheme else {
         let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
         return Err(invalid_part(shown, expected));
     };
-    probe_name(kind, rest.trim_end_matches('/'), port).ok_or_else(|| {
-        let port = if port == 0 { ":PORT" } else { "[:PORT]" };
+    probe_name(kind, address.trim_end_matches('/'), default_port).ok_or_else(|| {
+        let port = if default_port == NO_DEFAULT_PORT {
+            ":PORT"
+        } else {
+            "[:PORT]"
+        };
         let expected = format!(
             "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
             kind.prefix()
@@ -163,8 +192,8 @@ fn parse_service(item: &str) -> Result<String, InvalidValue> {
 /// Builds `SCHEME://HOST:PORT` from `HOST[:PORT]`. Returns `None` if the address is invalid or not a single host's.
 fn probe_name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
     let (host, port) =
-        server(address, default_port).filter(|(host, _)| is_name_or_single_host(host))?;
-    Some(format!("{}{}", kind.prefix(), joined(&host, port)))
+        parse_host_port(address, default_port).filter(|(host, _)| is_name_or_single_host(host))?;
+    Some(format!("{}{}", kind.prefix(), join_host_port(&host, port)))
 }
 
 /// Whether an item starts a Ceph `mon_host` list. Addresses with a `v1:` or `v2:` prefix are recognised without the
@@ -192,18 +221,25 @@ fn parse_monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
     }
 }
 
-/// Parses a monitor given as one address or as a bracketed address vector. The msgr2 address is preferred.
+/// Parses a monitor given as one address or as a bracketed list, such as `[v2:HOST:3300,v1:HOST:6789]`. The address
+/// for msgr2, the newer of Ceph's two protocols, is preferred.
 fn parse_monitor(word: &str) -> Option<String> {
     if let Some(name) = parse_monitor_address(word) {
         return Some(name);
     }
     let vector = word.strip_prefix('[')?.strip_suffix(']')?;
-    let mut addresses: Vec<&str> = split_outside_brackets(vector, |c| c == ',').collect();
-    // `false` sorts first, so a msgr2 (`v2:`) address comes first. Only the first address is returned, but all must be
-    // valid.
-    addresses.sort_by_key(|address| without_prefix(address, "v2:").is_none());
-    let names: Option<Vec<String>> = addresses.into_iter().map(parse_monitor_address).collect();
-    names?.into_iter().next()
+    let addresses: Vec<&str> = split_outside_brackets(vector, |c| c == ',').collect();
+    // Only one of the addresses is probed, but all must be valid.
+    let are_all_valid = addresses
+        .iter()
+        .all(|address| parse_monitor_address(address).is_some());
+    if !are_all_valid {
+        return None;
+    }
+    let msgr2_address = addresses
+        .iter()
+        .find(|address| without_prefix(address, "v2:").is_some());
+    parse_monitor_address(msgr2_address.or(addresses.first())?)
 }
 
 /// Parses one monitor address of the form `[TYPE:]HOST[:PORT][/NONCE]`.

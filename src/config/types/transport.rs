@@ -1,5 +1,11 @@
 //! Defines the broker settings and parses oslo.messaging's `transport_url`.
 //!
+//! The URL lists the members of one RabbitMQ cluster, each with its own credentials:
+//!
+//! ```text
+//! rabbit://USER:PASSWORD@HOST1:5672,USER:PASSWORD@HOST2:5672/VIRTUAL_HOST?ssl=true
+//! ```
+//!
 //! Pure: no I/O and no clock.
 
 use std::fmt;
@@ -8,7 +14,7 @@ use std::time::Duration;
 
 use ha_model::Secret;
 
-use super::connection::{decoded, joined, server};
+use super::connection::{join_host_port, parse_host_port, percent_decode, percent_decode_query};
 
 /// Maximum number of brokers in one configuration. Clusters have three or five.
 pub const BROKERS_MAX: usize = 16;
@@ -18,10 +24,6 @@ pub(super) const AMQP_PORT: u16 = 5672;
 
 /// RabbitMQ's default user name and password.
 const GUEST: &str = "guest";
-
-/// The values of [`percent_decode`]'s argument `plus_is_space`. Only a query string encodes a space as `+`.
-const PLUS_IS_SPACE: bool = true;
-const PLUS_IS_LITERAL: bool = false;
 
 /// Maximum number of query parameters in a URL; more are rejected. The driver has about 50 options.
 const OPTIONS_MAX: usize = 64;
@@ -93,7 +95,7 @@ pub struct BrokerMember {
 impl fmt::Display for BrokerMember {
     /// Formats the host and port, without credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&joined(&self.host, self.port))
+        f.write_str(&join_host_port(&self.host, self.port))
     }
 }
 
@@ -131,21 +133,28 @@ pub(crate) fn parse(url: &str) -> Result<Transport, String> {
     let (hosts, virtual_host) = match rest.split_once('/') {
         // An empty path selects the virtual host `/`.
         Some((hosts, "")) => (hosts, Some("/".to_owned())),
-        Some((hosts, path)) => (
-            hosts,
-            Some(percent_decode(path, PLUS_IS_LITERAL, "the virtual host")?),
-        ),
+        Some((hosts, path)) => (hosts, Some(percent_decode(path, "the virtual host")?)),
         None => (rest, None),
     };
-    let listed = hosts.split(',').filter(|member| !member.is_empty());
-    let members = listed.map(parse_member).collect::<Result<Vec<_>, _>>()?;
+    let member_texts: Vec<&str> = hosts
+        .split(',')
+        .filter(|member| !member.is_empty())
+        .collect();
+    let members = member_texts
+        .iter()
+        .copied()
+        .map(parse_member)
+        .collect::<Result<Vec<_>, _>>()?;
     if members.len() > BROKERS_MAX {
         return Err(format!("at most {BROKERS_MAX} brokers"));
     }
-    let logins = members.iter().filter(|(_, has_login)| *has_login).count();
+    let login_count = member_texts
+        .iter()
+        .filter(|member| has_full_login(member))
+        .count();
     Ok(Transport {
-        has_mixed_logins: logins > 0 && logins < members.len(),
-        members: members.into_iter().map(|(member, _)| member).collect(),
+        has_mixed_logins: login_count > 0 && login_count < members.len(),
+        members,
         virtual_host,
         options: parse_query(query)?,
         has_fragment: !fragment.is_empty(),
@@ -158,9 +167,16 @@ pub(crate) fn is_foreign(url: &str) -> bool {
     FOREIGN_DRIVERS.contains(&driver.to_ascii_lowercase().as_str())
 }
 
-/// Parses one broker, and returns whether it has both a user and a password. Missing parts get RabbitMQ's defaults;
-/// credentials are not inherited from the previous broker.
-fn parse_member(text: &str) -> Result<(BrokerMember, bool), String> {
+/// Whether a broker's part of the URL starts with both a user and a password.
+fn has_full_login(member: &str) -> bool {
+    member
+        .rsplit_once('@')
+        .is_some_and(|(login, _)| login.contains(':'))
+}
+
+/// Parses one `USER:PASSWORD@HOST:PORT`. Missing parts get RabbitMQ's defaults; credentials are not inherited from the
+/// previous broker.
+fn parse_member(text: &str) -> Result<BrokerMember, String> {
     let (login, address) = text.rsplit_once('@').unwrap_or(("", text));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let address = if address.is_empty() || address.starts_with(':') {
@@ -168,21 +184,20 @@ fn parse_member(text: &str) -> Result<(BrokerMember, bool), String> {
     } else {
         address.to_owned()
     };
-    let (host, port) = server(&address, AMQP_PORT).ok_or(EXPECTED)?;
-    let member = BrokerMember {
+    let (host, port) = parse_host_port(&address, AMQP_PORT).ok_or(EXPECTED)?;
+    Ok(BrokerMember {
         host,
         port,
         user: decode_or_guest(user, "the user")?,
         password: Secret::new(decode_or_guest(password, "the password")?),
-    };
-    Ok((member, login.contains(':')))
+    })
 }
 
 /// Decodes a user name or password. An empty one becomes `guest`.
 fn decode_or_guest(text: &str, what: &str) -> Result<String, String> {
     match text {
         "" => Ok(GUEST.to_owned()),
-        text => percent_decode(text, PLUS_IS_LITERAL, what),
+        text => percent_decode(text, what),
     }
 }
 
@@ -194,8 +209,8 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, String> {
         if value.is_empty() {
             continue;
         }
-        let name = percent_decode(name, PLUS_IS_SPACE, "the query string")?;
-        let value = percent_decode(value, PLUS_IS_SPACE, "the query string")?;
+        let name = percent_decode_query(name)?;
+        let value = percent_decode_query(value)?;
         match options.iter_mut().find(|(known, _)| *known == name) {
             Some((_, values)) => {
                 values.push(',');
@@ -208,11 +223,6 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, String> {
         }
     }
     Ok(options)
-}
-
-/// Percent-decodes `text`. `what` names this part of the URL in the error.
-fn percent_decode(text: &str, plus_is_space: bool, what: &str) -> Result<String, String> {
-    decoded(text, plus_is_space, what).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

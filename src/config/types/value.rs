@@ -381,7 +381,7 @@ mod tests {
 
     fn ok<T: OptionType>(option: &TypedOption<T>, text: &str) -> T {
         let value = option
-            .read(text, Path::new(BASE))
+            .normalise(text, Path::new(BASE))
             .and_then(|normalised| T::parse(&normalised.text, option, Path::new("")));
         match value {
             Ok(value) => value,
@@ -390,7 +390,7 @@ mod tests {
     }
 
     fn is_rejected<T>(option: &TypedOption<T>, text: &str) -> bool {
-        option.read(text, Path::new(BASE)).is_err()
+        option.normalise(text, Path::new(BASE)).is_err()
     }
 
     #[test]

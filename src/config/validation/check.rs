@@ -1,5 +1,9 @@
 //! Validates a merged configuration and returns its settings or all of its problems.
 //!
+//! Several programs share one configuration file, and each uses only some of its options. The draft's `scope` names the
+//! program that is loading the file. Unless `--strict` is given, an error that cannot affect this program becomes a
+//! warning.
+//!
 //! Pure: no I/O and no clock.
 
 use std::path::{Path, PathBuf};
@@ -16,38 +20,31 @@ use crate::{Loaded, Scope};
 impl Draft {
     /// Validates the whole configuration. `host_name` is the default for the `host` option.
     pub fn check(mut self, host_name: &str, secrets: &[SecretText]) -> Result<Loaded, Problems> {
-        self.take_secrets(secrets);
+        self.apply_secret_files(secrets);
         host_name.clone_into(&mut self.host_name);
-        self.check_texts()
+        self.validate()
     }
 
     /// Validates the merged values, once the secret files and the host name have been applied.
-    pub(crate) fn check_texts(mut self) -> Result<Loaded, Problems> {
+    pub(crate) fn validate(mut self) -> Result<Loaded, Problems> {
         let mut values = Values::read(&self);
         let mut settings = settings::build(&mut values, &self.host_name);
         let Values {
-            set: options,
+            set_options: options,
             problems: value_problems,
             ..
         } = values;
         let mut problems = std::mem::take(&mut self.problems);
         problems.extend(value_problems);
-        // Operator commands run often, so their output is kept short: drop all notes, and drop warnings about options
-        // that the command does not use. The same applies to the decider.
+        // Operator commands run often, so their output is kept short. The same applies to the decider.
         if matches!(self.scope, Scope::Operator | Scope::Decider) {
-            problems.retain(|problem| match problem.severity {
-                Severity::Error => true,
-                Severity::Warning => !self.ignores(problem),
-                Severity::Note => false,
-            });
+            problems.retain(|problem| self.is_essential(problem));
         }
-        let is_error = |problem: &&mut Problem| problem.severity == Severity::Error;
-        for problem in problems.iter_mut().filter(is_error) {
-            if !self.strict && self.tolerates(problem, &mut settings) {
-                problem.severity = Severity::Warning;
-            }
+        if !self.strict {
+            self.downgrade_tolerable_errors(&mut problems, &mut settings);
         }
         problems.sort_by_cached_key(|problem| sort_key(problem, &self.files));
+        // This fails if any error remains.
         let (settings, warnings) = settle(settings, problems)?;
         Ok(Loaded {
             settings,
@@ -57,32 +54,52 @@ impl Draft {
         })
     }
 
-    /// Whether this program can start despite the error. Errors in the broker settings are fatal only if the program
-    /// consumes from the broker. The agent and one-shot commands fail later instead, and only if they need the broker.
-    /// For that purpose, tolerating such an error also clears `settings.broker.is_usable`.
-    fn tolerates(&self, problem: &Problem, settings: &mut Settings) -> bool {
-        let consumes_from_broker = match self.scope {
+    /// Whether the problem is an error, or a warning about an option that this program uses.
+    fn is_essential(&self, problem: &Problem) -> bool {
+        match problem.severity {
+            Severity::Error => true,
+            Severity::Warning => !self.is_about_unused_option(problem),
+            Severity::Note => false,
+        }
+    }
+
+    /// Turns the errors despite which this program can start into warnings.
+    ///
+    /// An error in the broker's options is fatal only if the program consumes from the broker. For other programs, the
+    /// broker is marked as unusable, so that they fail later and only if they need it.
+    fn downgrade_tolerable_errors(&self, problems: &mut [Problem], settings: &mut Settings) {
+        let can_start_without_broker = !self.consumes_from_broker(settings);
+        for problem in problems {
+            if problem.severity != Severity::Error {
+                continue;
+            }
+            if can_start_without_broker && problem.is_about(BROKER_OPTIONS) {
+                settings.broker.is_usable = false;
+                problem.severity = Severity::Warning;
+            } else if self.is_about_unused_option(problem) {
+                problem.severity = Severity::Warning;
+            }
+        }
+    }
+
+    fn consumes_from_broker(&self, settings: &Settings) -> bool {
+        match self.scope {
             Scope::Agent | Scope::Operator | Scope::Decider | Scope::Wire => false,
             Scope::Collector | Scope::Everything => {
                 let collector = &settings.collector;
                 !collector.topics.is_empty() || !collector.notification_topics.is_empty()
             }
-        };
-        if !consumes_from_broker && problem.is_about(BROKER_OPTIONS) {
-            settings.broker.is_usable = false;
-            return true;
         }
-        self.ignores(problem)
     }
 }
 
-/// Sort key that orders problems by file and line. Problems without a file come last.
+/// Sort key that orders problems by file, in the order of `files`, and then by line. Problems without a file come last.
 fn sort_key(problem: &Problem, files: &[PathBuf]) -> (usize, usize) {
     let is_same_file =
         |known: &PathBuf, file: &Path| known.to_string_lossy() == file.to_string_lossy();
-    let file = problem
+    let file_index = problem
         .file
         .as_ref()
         .and_then(|file| files.iter().position(|known| is_same_file(known, file)));
-    (file.unwrap_or(usize::MAX), problem.line.unwrap_or(0))
+    (file_index.unwrap_or(usize::MAX), problem.line.unwrap_or(0))
 }

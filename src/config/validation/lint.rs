@@ -8,10 +8,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::names::{self, Hints, MISSPELT_DEFAULT, is_own_section, name_for_message, real_section};
+use super::names::{
+    self, Hints, MISSPELT_DEFAULT, corrected_section, is_own_section, name_for_message,
+};
 use super::problem::{Problem, Severity};
-use crate::input::ini::{Document, Entry, Fault, FaultKind};
-use crate::input::layers::{NARROWER, PARAMETERS};
+use crate::input::ini::{Document, Entry, Fault, FaultContext, FaultKind};
+use crate::input::layers::{CONNECTION_PARAMETERS, OVERRIDING_OPTIONS};
 use crate::input::origin::Origin;
 use crate::input::secret_text::SecretText;
 use crate::input::sources::{Assignment, IniFile};
@@ -48,9 +50,14 @@ impl Linter {
         self.check_sections(file, &source.document);
         let (assignments, others) = source.entries();
         for entry in others {
-            self.check_unsupported_option(file, real_section(&entry.section), entry);
+            self.check_unsupported_option(file, corrected_section(&entry.section), entry);
         }
         self.check_values(file, &assignments);
+        self.check_deprecated_names(file, &assignments);
+    }
+
+    /// Warns about each option that is set under a deprecated name.
+    fn check_deprecated_names(&mut self, file: &str, assignments: &[Assignment<'_>]) {
         for line in assignments.iter().filter(|line| line.is_deprecated) {
             let mut message = format!("deprecated, use {}", line.spec.title());
             if line.is_shadowed {
@@ -69,7 +76,8 @@ impl Linter {
                 (Some(_), Ok(_)) => {}
                 (Some(spec), Err(message)) => {
                     let problem = Problem::new(Severity::Error, message);
-                    let problem = problem.set_at(Some(&Origin::Credential(name)), spec.title());
+                    let problem =
+                        problem.about_option_from(Some(&Origin::Credential(name)), spec.title());
                     self.problems.push(problem);
                 }
                 (None, _) => {
@@ -144,14 +152,20 @@ impl Linter {
 
     /// Reports syntax errors, each with a suggested correction if one is found.
     fn check_faults(&mut self, file: &str, document: &Document) {
-        for Fault { line, kind, place } in &document.faults {
-            let hint = match (kind, place) {
-                (FaultKind::OpenHeader | FaultKind::LostHeader, Some((_, text))) => {
-                    self.hints.suggest_for_header(text)
-                }
-                (FaultKind::NoSeparator, Some((section, text))) => {
-                    self.hints.suggest_for_line(real_section(section), text)
-                }
+        for Fault {
+            line,
+            kind,
+            context,
+        } in &document.faults
+        {
+            let hint = match (kind, context) {
+                (
+                    FaultKind::OpenHeader | FaultKind::LostHeader,
+                    Some(FaultContext { text, .. }),
+                ) => self.hints.suggest_for_header(text),
+                (FaultKind::NoSeparator, Some(FaultContext { section, text })) => self
+                    .hints
+                    .suggest_for_line(corrected_section(section), text),
                 _ => String::new(),
             };
             let message = format!("{kind}{hint}");
@@ -168,9 +182,13 @@ impl Linter {
             .entries
             .iter()
             .filter(|entry| entry.key == "auth_section");
-        let mut seen: BTreeSet<&str> = auth_sections.map(|entry| entry.value.as_str()).collect();
+        let auth_sections: BTreeSet<&str> =
+            auth_sections.map(|entry| entry.value.as_str()).collect();
+        let mut seen = BTreeSet::new();
         for section in &document.sections {
-            if !seen.insert(section.name.as_str()) || names::is_known_section(&section.name) {
+            let name = section.name.as_str();
+            let is_repeated = !seen.insert(name);
+            if is_repeated || auth_sections.contains(name) || names::is_known_section(name) {
                 continue;
             }
             let (severity, message) = if section.name == MISSPELT_DEFAULT {
@@ -193,9 +211,9 @@ impl Linter {
             if let Some((severity, message)) = suspicious_content(spec, entry) {
                 self.report(severity, message, file, entry.line, spec.title());
             }
-            if let Some(line) = line_by_option.insert(spec.key(), entry.line)
-                && spec.form != Form::Multi
-            {
+            let earlier_line = line_by_option.insert(spec.key(), entry.line);
+            let is_repeatable = spec.form == Form::Multi;
+            if !is_repeatable && let Some(line) = earlier_line {
                 let message = format!("duplicate option; overrides the value on line {line}");
                 self.report(Severity::Warning, message, file, entry.line, spec.title());
             }
@@ -205,18 +223,23 @@ impl Linter {
     /// Handles an entry that sets none of this project's options. It is reported if an operator would expect an effect,
     /// or if it is an unknown name in one of this project's sections.
     fn check_unsupported_option(&mut self, file: &str, group: &str, entry: &Entry) {
-        let is_foreign = foreign::is_option(group, &entry.key);
-        let (severity, message) = match foreign::instead_of(group, &entry.key, &entry.value) {
-            Some(instead) => (Severity::Warning, format!("ignored: {instead}")),
-            None if is_foreign => return self.note_foreign(group, &entry.key),
-            None if is_own_section(group) => {
-                let hint = self.hints.suggest_option(group, &entry.key);
-                (self.severity_of_unknown(), format!("unknown option{hint}"))
-            }
-            None => return,
-        };
-        let title = format!("[{group}] {}", name_for_message(&entry.key));
-        self.report(severity, message, file, entry.line, title);
+        let title = || format!("[{group}] {}", name_for_message(&entry.key));
+        if let Some(advice) = foreign::advice_for_unsupported(group, &entry.key, &entry.value) {
+            let message = format!("ignored: {advice}");
+            self.report(Severity::Warning, message, file, entry.line, title());
+        } else if foreign::is_option(group, &entry.key) {
+            self.note_foreign(group, &entry.key);
+        } else if is_own_section(group) {
+            let hint = self.hints.suggest_option(group, &entry.key);
+            let message = format!("unknown option{hint}");
+            self.report(
+                self.severity_of_unknown(),
+                message,
+                file,
+                entry.line,
+                title(),
+            );
+        }
     }
 
     /// Remembers another service's option for the note that lists everything ignored.
@@ -224,10 +247,10 @@ impl Linter {
         let key = group_key(group);
         let option = (key.as_str(), name);
         // Some foreign options do have an effect, so they are not listed as ignored. `connection_parameters` is
-        // appended to the database URL, and each option in `NARROWER` overrides one of ours, as `metering_connection`
-        // overrides `connection`.
-        let has_effect = option == PARAMETERS
-            || NARROWER
+        // appended to the database URL, and others override one of our options, as `metering_connection` overrides
+        // `connection`.
+        let has_effect = option == CONNECTION_PARAMETERS
+            || OVERRIDING_OPTIONS
                 .iter()
                 .any(|(group, name, _)| option == (*group, *name));
         if has_effect {

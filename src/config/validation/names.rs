@@ -1,5 +1,9 @@
 //! Resolves section, variable and credential names, and suggests corrections for unknown ones.
 //!
+//! A suggestion, or hint, is a suffix for an error message, such as `; did you mean ping_count`. It is empty if no
+//! known name is similar. A "group" is oslo.config's word for a section, and a foreign name is one that belongs to
+//! another OpenStack service.
+//!
 //! Pure: no I/O and no clock.
 
 use super::nearest::{all_nearest, nearest};
@@ -64,16 +68,15 @@ impl Hints {
 
     /// Suggests a correction for an unknown option in a supported section.
     pub(crate) fn suggest_option(&mut self, group: &str, name: &str) -> String {
-        let mut letters = name.chars();
-        let hint = if letters.all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
-            ""
+        let suggestion = self.within_budget(|| option_suggestion(group, name));
+        let is_well_formed = name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+        if is_well_formed {
+            suggestion
         } else {
-            ", expected a name of letters, digits and '_' before the separator"
-        };
-        format!(
-            "{hint}{}",
-            self.within_budget(|| option_suggestion(group, name))
-        )
+            format!(", expected a name of letters, digits and '_' before the separator{suggestion}")
+        }
     }
 
     /// Suggests a section for a malformed header line.
@@ -106,24 +109,27 @@ impl Hints {
 /// Suggests, in order of preference: the same name in another section, similar names in this section, or similar names
 /// in other sections.
 fn option_suggestion(group: &str, name: &str) -> String {
-    let suggest_in_any_section = |names: &[&str]| {
-        let of_name = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
-        let titles: Vec<String> = of_name.map(|spec| spec.title()).collect();
-        if titles.is_empty() {
-            String::new()
-        } else {
-            format!(" here; did you mean {}", titles.join(" or "))
-        }
-    };
-    let same_name_hint = suggest_in_any_section(&[name]);
-    if !same_name_hint.is_empty() {
-        return same_name_hint;
+    if let Some(hint) = suggest_in_other_sections(&[name]) {
+        return hint;
     }
     match similar_names(group, name).as_slice() {
-        [] => suggest_in_any_section(&all_nearest(name, OPTIONS.iter().map(|spec| spec.name))),
         [suggestion] => format!("; did you mean {suggestion}"),
+        [] => {
+            let similar_anywhere = all_nearest(name, OPTIONS.iter().map(|spec| spec.name));
+            suggest_in_other_sections(&similar_anywhere).unwrap_or_default()
+        }
         several => format!("; did you mean one of {}", several.join(", ")),
     }
+}
+
+/// Suggests every option that has one of these names, with its section. The hint continues the words "unknown option".
+fn suggest_in_other_sections(names: &[&str]) -> Option<String> {
+    let matching = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
+    let titles: Vec<String> = matching.map(OptionSpec::title).collect();
+    if titles.is_empty() {
+        return None;
+    }
+    Some(format!(" here; did you mean {}", titles.join(" or ")))
 }
 
 /// Returns the most similar names in a section, among current, deprecated and foreign options.
@@ -174,7 +180,7 @@ pub(crate) fn option_of_credential(credential: &str) -> Option<&'static OptionSp
 }
 
 /// Maps the legacy misspelling of `DEFAULT` to the correct name. Other names are unchanged.
-pub(crate) fn real_section(name: &str) -> &str {
+pub(crate) fn corrected_section(name: &str) -> &str {
     match name {
         MISSPELT_DEFAULT => DEFAULT,
         name => name,

@@ -14,20 +14,24 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 
 /// Like [`nearest`], but returns all distinct candidates that tie for the smallest distance.
 pub fn all_nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let count = name.chars().take(NAME_CHARS_MAX + 1).count();
-    if count > NAME_CHARS_MAX {
+    let name_length = name.chars().take(NAME_CHARS_MAX + 1).count();
+    if name_length > NAME_CHARS_MAX {
         return Vec::new();
     }
     let normalised_name = name.replace('-', "_").to_ascii_lowercase();
-    let mut best_distance = (count / 3).max(2);
+    let mut best_distance = (name_length / 3).max(2);
     let mut best_candidates: Vec<&str> = Vec::new();
     for candidate in candidates {
         // The difference in length is a cheap lower bound of the distance.
-        if candidate.len().abs_diff(count) > best_distance || best_candidates.contains(&candidate) {
+        if candidate.len().abs_diff(name_length) > best_distance
+            || best_candidates.contains(&candidate)
+        {
             continue;
         }
         let distance = strsim::osa_distance(&normalised_name, &candidate.to_ascii_lowercase());
-        if distance > best_distance || distance >= candidate.len() {
+        // Without this test, a short candidate would be suggested although it has nothing in common with the name.
+        let is_unrelated = distance >= candidate.len();
+        if distance > best_distance || is_unrelated {
             continue;
         }
         if distance < best_distance {

@@ -72,7 +72,7 @@ impl Problem {
     /// Sets the option that the problem concerns. The location is taken from `origin`, the source of the option's
     /// value.
     #[must_use]
-    pub(crate) fn set_at(self, origin: Option<&Origin>, title: String) -> Self {
+    pub(crate) fn about_option_from(self, origin: Option<&Origin>, title: String) -> Self {
         match origin {
             None => self.about(title),
             Some(Origin::File(path, line)) => self.in_file(path, Some(*line)).about(title),

@@ -1,5 +1,9 @@
 //! Validates and normalises options that have constraints beyond their type.
 //!
+//! An option's declaration may name one of these functions as its `rule`. Each takes the option's text and the
+//! directory against which relative paths are resolved. It returns the text to store, or a description of what was
+//! expected.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
@@ -26,23 +30,26 @@ pub(crate) fn check_interface(text: &str, _: &Path) -> Result<String, InvalidVal
 
 /// Validates source addresses: at most one IPv4 and one IPv6 address.
 pub(crate) fn check_source_addresses(text: &str, _: &Path) -> Result<String, InvalidValue> {
+    let expected = "at most one IPv4 and one IPv6 address, separated by a comma";
     let mut sources: Vec<IpAddr> = Vec::new();
     for item in items(text) {
-        let is_acceptable = |address: &IpAddr| {
-            let mut others = sources.iter().map(IpAddr::is_ipv4);
-            let repeats_family = others.any(|is_ipv4| is_ipv4 == address.is_ipv4());
-            !repeats_family && is_one_host(address)
+        let Ok(address) = without_brackets(item).parse::<IpAddr>() else {
+            return Err(invalid_part(item, expected));
         };
-        let address = without_brackets(item).parse().ok().filter(is_acceptable);
-        let expected = "at most one IPv4 and one IPv6 address, separated by a comma";
-        sources.push(address.ok_or_else(|| invalid_part(item, expected))?);
+        let repeats_family = sources
+            .iter()
+            .any(|earlier| earlier.is_ipv4() == address.is_ipv4());
+        if repeats_family || !is_one_host(&address) {
+            return Err(invalid_part(item, expected));
+        }
+        sources.push(address);
     }
     Ok(text.to_owned())
 }
 
 /// Validates a database URL and resolves a relative path in it against `base`.
 pub(crate) fn check_database_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
-    Connection::based(text, base).map_err(|error| invalid(error.to_string()))
+    Connection::resolve_sqlite_path(text, base).map_err(|error| invalid(error.to_string()))
 }
 
 /// Validates an OpenStack service URL, which may be empty, and removes trailing slashes.
@@ -65,20 +72,24 @@ pub(crate) fn check_http_url(text: &str, _: &Path) -> Result<String, InvalidValu
 pub(crate) fn check_keystone_url(text: &str, base: &Path) -> Result<String, InvalidValue> {
     let url = check_http_url(text, base)
         .map_err(|_| invalid("a URL such as http://controller:5000/v3"))?;
-    let is_version = |segment: &str| {
-        let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
-        number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')
-    };
     // The token path is `/auth/tokens` in version 3, and `/tokens` in version 2.
-    let root = url
+    let without_token_path = url
         .strip_suffix("/auth/tokens")
         .or_else(|| url.strip_suffix("/tokens"))
         .unwrap_or(&url);
-    Ok(match root.rsplit_once('/') {
-        // In `http://v3`, the last segment is a host name and not an API version.
-        Some((root, last)) if is_version(last) && !root.ends_with(":/") => {
-            format!("{}/v3", root.trim_end_matches('/'))
-        }
-        _ => url,
-    })
+    let Some((root, last_segment)) = without_token_path.rsplit_once('/') else {
+        return Ok(url);
+    };
+    // In `http://v3`, the last segment is a host name and not an API version.
+    let is_host_name = root.ends_with(":/");
+    if is_api_version(last_segment) && !is_host_name {
+        return Ok(format!("{}/v3", root.trim_end_matches('/')));
+    }
+    Ok(url)
+}
+
+/// Whether a path segment names version 2 or 3 of Keystone's API, as `v2.0` does.
+fn is_api_version(segment: &str) -> bool {
+    let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
+    number.starts_with(['2', '3']) && number.chars().all(|c| c.is_ascii_digit() || c == '.')
 }

@@ -1,5 +1,11 @@
 //! Checks options against each other and computes derived settings.
 //!
+//! Each option has already been parsed on its own. [`build`] fills the settings from those values, and then runs one
+//! function per topic. A `check_*` function only reports problems. The others also change the settings, as their names
+//! say. All problems go to `Values`, so that the operator sees them together.
+//!
+//! The file also has the methods that derive a value from several options of one section.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -14,7 +20,7 @@ use super::problem::Severity::{Error, Warning};
 use super::weak_secret::{Weakness, weakness};
 use crate::derived::broker;
 use crate::derived::notification_brokers;
-use crate::input::layers::PARAMETERS;
+use crate::input::layers::CONNECTION_PARAMETERS;
 use crate::input::values::Values;
 use crate::schema::options::{
     CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
@@ -23,7 +29,7 @@ use crate::schema::options::{
     StorageProbeSettings, TrustSettings,
 };
 use crate::schema::spec::{OptionSpec, Reader, TypedOption};
-use crate::types::connection::{Connection, joined, server};
+use crate::types::connection::{Connection, join_host_port, parse_host_port};
 use crate::types::decider::DeciderMode;
 use crate::types::quorum::Quorum;
 
@@ -146,18 +152,19 @@ impl LibvirtSettings {
 impl DeciderSettings {
     /// Whether any cluster is in `approve` or `auto` mode.
     pub fn may_act(&self) -> bool {
-        let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
-        let mut modes = clusters.chain([self.mode]);
-        modes.any(|mode| mode != DeciderMode::Observe)
+        self.all_modes().any(|mode| mode != DeciderMode::Observe)
     }
 
     /// Whether any cluster is in `auto` mode.
     #[doc(hidden)]
     pub fn has_auto(&self) -> bool {
-        let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
-        clusters
-            .chain([self.mode])
-            .any(|mode| mode == DeciderMode::Auto)
+        self.all_modes().any(|mode| mode == DeciderMode::Auto)
+    }
+
+    /// Returns the mode of each listed cluster, and the mode of all other clusters.
+    fn all_modes(&self) -> impl Iterator<Item = DeciderMode> {
+        let cluster_modes = self.cluster_modes.iter().map(|entry| entry.mode);
+        cluster_modes.chain([self.mode])
     }
 }
 
@@ -247,17 +254,20 @@ pub(crate) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     settings.log.file = resolve_log_file(&settings.log, values);
     settings.log.syslog_facility = resolve_syslog_facility(&settings.log, values);
     settings.broker = broker::read(values);
-    check_gateways(&mut settings.compute, values);
+    dedup_and_limit_gateways(&mut settings.compute, values);
     check_storage_probes(&StorageProbeSettings::read(values), values);
     check_quorum(&settings.compute, values);
-    check_ratio(&settings.compute, values);
+    check_ping_loss_ratio(&settings.compute, values);
     check_host_tags(&settings.compute, values);
     check_plugins(&settings.plugins, values);
-    check_collector(&mut settings.collector, values);
-    check_database(&mut settings.database, values);
+    check_collector(&settings.collector, values);
+    select_consumed_topics(&mut settings.collector, values);
+    check_history(settings.database.history(), values);
+    append_connection_parameters(&mut settings.database, values);
+    check_ignored_url_parameters(&settings.database, values);
     check_secrets(&settings.publisher, values);
     notification_brokers::check(&settings, values);
-    check_collectors(&mut settings.publisher, values);
+    normalise_collector_addresses(&mut settings.publisher, values);
     check_gnocchi(&settings, values);
     check_dashboard(&settings.dashboard, values);
     check_decider(&DeciderSettings::read(values), values);
@@ -269,9 +279,11 @@ fn resolve_log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
     let draft = values.draft;
     let file = log.log_file.as_deref();
     let Some(directory) = &log.log_dir else {
-        return file.map(|file| draft.base_of(&LogSettings::log_file).join(file));
+        return file.map(|file| draft.base_directory_of(&LogSettings::log_file).join(file));
     };
-    let directory = draft.base_of(&LogSettings::log_dir).join(directory);
+    let directory = draft
+        .base_directory_of(&LogSettings::log_dir)
+        .join(directory);
     Some(match file {
         Some(file) => directory.join(file),
         None => directory.join(format!("{}.log", draft.scope.program())),
@@ -296,7 +308,7 @@ fn resolve_syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option
 }
 
 /// Removes duplicates from `storage_server_address`, and limits the numbers of gateways and services.
-fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
+fn dedup_and_limit_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     let option = &ComputeSettings::storage_server_address;
     let mut gateways: Vec<String> = Vec::new();
     for gateway in std::mem::take(&mut compute.storage_server_address) {
@@ -311,14 +323,14 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
         }
     }
     let pinged = gateways.iter().filter(|name| is_ping(name)).count();
-    values.limit(option, pinged, "gateways", GATEWAYS_MAX);
-    values.limit(option, gateways.len() - pinged, "services", SERVICES_MAX);
+    values.check_count(option, pinged, "gateways", GATEWAYS_MAX);
+    values.check_count(option, gateways.len() - pinged, "services", SERVICES_MAX);
     compute.storage_server_address = gateways;
 }
 
 fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) {
     let option = &StorageProbeSettings::storage_paths;
-    values.limit(option, probes.storage_paths.len(), "paths", PATHS_MAX);
+    values.check_count(option, probes.storage_paths.len(), "paths", PATHS_MAX);
     if probes.storage_probe_interval > SAFE_PROBE_INTERVAL {
         let message = "above 10 s, hosts notice a hung server so far apart that the first may be fenced; \
             keep it well below [decider] grace_period";
@@ -358,7 +370,7 @@ fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
 }
 
 /// Warns if legacy agents would read `ping_loss_ratio` differently and `ping_ratio_meaning` is not set.
-fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
+fn check_ping_loss_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
     let ratio = compute.ping_loss_ratio;
     let is_unambiguous = (ratio - UNAMBIGUOUS_RATIO).abs() <= f64::EPSILON;
     if compute.ping_ratio_meaning.is_none() && !is_unambiguous {
@@ -374,7 +386,7 @@ fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
 fn check_host_tags(compute: &ComputeSettings, values: &mut Values<'_>) {
     let tags = &compute.host_tags;
     let option = &ComputeSettings::host_tags;
-    values.limit(option, tags.len(), "tags", HOST_TAGS_MAX);
+    values.check_count(option, tags.len(), "tags", HOST_TAGS_MAX);
     for (index, (key, value)) in tags.iter().enumerate() {
         if tags.iter().take(index).any(|(other, _)| other == key) {
             let message = format!("duplicate tag key in \"{key}:{value}\"");
@@ -393,7 +405,7 @@ fn check_host_tags(compute: &ComputeSettings, values: &mut Values<'_>) {
 
 fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
     let declared = plugins.pollster.len();
-    values.limit(&PluginSettings::pollster, declared, "plug-ins", PLUGINS_MAX);
+    values.check_count(&PluginSettings::pollster, declared, "plug-ins", PLUGINS_MAX);
     let user = &plugins.user;
     if matches!(user.as_str(), "" | "root" | "0") {
         let message = format!("found {user:?}, expected an unprivileged user");
@@ -401,8 +413,7 @@ fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
     }
 }
 
-/// Checks the collector's options. Clears `topics` if the collector does not consume samples from the broker.
-fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
+fn check_collector(collector: &CollectorSettings, values: &mut Values<'_>) {
     let timeout = collector.batch_timeout;
     if timeout > BATCH_TIMEOUT_ADVISED {
         let advice = "or less: buffered samples are lost if the collector crashes";
@@ -413,6 +424,10 @@ fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
         let message = "requires host keys; set [collector] host_keys_file";
         values.report(Error, &TrustSettings::require_proof, message);
     }
+}
+
+/// Clears `topics` if the collector does not consume samples from the broker. Otherwise removes adjacent duplicates.
+fn select_consumed_topics(collector: &mut CollectorSettings, values: &Values<'_>) {
     let consumes_from_broker = match collector.notifier {
         ConsumeNotifier::Yes => true,
         ConsumeNotifier::No => false,
@@ -439,9 +454,8 @@ fn warn_duration(
     values.report(Warning, option, message);
 }
 
-/// Checks the history options, and appends `connection_parameters` to the connection URL.
-fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
-    let history = database.history();
+/// Warns if the stored history is too sparse or too short for an external fencing tool that counts samples.
+fn check_history(history: HistorySettings, values: &mut Values<'_>) {
     if let Some(interval) = history.interval
         && interval > HISTORY_INTERVAL
     {
@@ -459,23 +473,30 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
         let option = &DatabaseSettings::metering_time_to_live;
         warn_duration(values, option, kept, RETENTION_CALM, advice);
     }
-    let option = &DatabaseSettings::connection;
-    // oslo.db appends `connection_parameters` to the URL.
-    let (group, name) = PARAMETERS;
-    if let Some(parameters) = values.draft.merged.last(group, name)
-        && !parameters.text.is_empty()
-    {
-        let url = database.connection.expose();
-        let separator = if url.contains('?') { '&' } else { '?' };
-        database.connection = Secret::new(format!("{url}{separator}{}", parameters.text));
-        if let Err(expected) = Connection::parse(database.connection.expose()) {
-            let message =
-                format!("invalid once connection_parameters is appended, expected {expected}");
-            values.report(Error, option, message);
-        }
+}
+
+/// Appends `connection_parameters` to the database URL, as oslo.db does, and reports a URL that this makes invalid.
+fn append_connection_parameters(database: &mut DatabaseSettings, values: &mut Values<'_>) {
+    let (group, name) = CONNECTION_PARAMETERS;
+    let Some(parameters) = values.draft.merged.last(group, name) else {
+        return;
+    };
+    if parameters.text.is_empty() {
+        return;
     }
-    for advice in Connection::without_effect(database.connection.expose()) {
-        values.report(Warning, option, advice);
+    let url = database.connection.expose();
+    let separator = if url.contains('?') { '&' } else { '?' };
+    database.connection = Secret::new(format!("{url}{separator}{}", parameters.text));
+    if let Err(expected) = Connection::parse(database.connection.expose()) {
+        let message =
+            format!("invalid once connection_parameters is appended, expected {expected}");
+        values.report(Error, &DatabaseSettings::connection, message);
+    }
+}
+
+fn check_ignored_url_parameters(database: &DatabaseSettings, values: &mut Values<'_>) {
+    for warning in Connection::ignored_parameter_warnings(database.connection.expose()) {
+        values.report(Warning, &DatabaseSettings::connection, warning);
     }
 }
 
@@ -510,7 +531,10 @@ fn check_secret(
     values: &mut Values<'_>,
 ) {
     let count = secret.chars().count();
-    let is_set = values.set.iter().any(|set| set.spec.key() == option.key());
+    let is_set = values
+        .set_options
+        .iter()
+        .any(|set| set.spec.key() == option.key());
     if is_set && let Some(weakness) = weakness(secret) {
         // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
         // start after an upgrade.
@@ -610,15 +634,15 @@ fn is_keystone_id(text: &str) -> bool {
 }
 
 /// Validates and normalises the collector addresses, with IPv6 addresses in brackets.
-fn check_collectors(publisher: &mut PublisherSettings, values: &mut Values<'_>) {
+fn normalise_collector_addresses(publisher: &mut PublisherSettings, values: &mut Values<'_>) {
     let option = &PublisherSettings::collectors;
     let texts = std::mem::take(&mut publisher.collectors);
     if texts.is_empty() {
         values.report(Error, option, "found no collector, expected at least one");
     }
     for text in texts {
-        match server(&text, COLLECTOR_PORT) {
-            Some((host, port)) => publisher.collectors.push(joined(&host, port)),
+        match parse_host_port(&text, COLLECTOR_PORT) {
+            Some((host, port)) => publisher.collectors.push(join_host_port(&host, port)),
             None => {
                 let message = "invalid collector address, expected ADDRESS or ADDRESS:PORT (IPv6 \
                     in brackets, port 1 to 65535)";

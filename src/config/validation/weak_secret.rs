@@ -2,6 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeSet;
+
 use sha2::{Digest, Sha256};
 
 /// Hex SHA-256 digests of lower-cased secrets that appear in public configurations, deployment tools and guides.
@@ -75,28 +77,27 @@ fn is_placeholder(text: &str) -> bool {
     if text.len() > PLACEHOLDER_CHARS_MAX || !text.contains(char::is_alphabetic) {
         return false;
     }
-    // The offsets at which a token can start, explored from left to right.
-    let mut starts = vec![0];
-    let mut explored = 0;
-    while let Some(&start) = starts.get(explored) {
-        explored += 1;
+    // There may be several ways to split the text into tokens: `password` starts with both `pass` and `password`. So
+    // keep every offset at which a token can start, and explore them from left to right.
+    let mut token_starts = BTreeSet::from([0_usize]);
+    while let Some(start) = token_starts.pop_first() {
         let rest = text.get(start..).unwrap_or_default();
-        let Some(first) = rest.chars().next() else {
+        if rest.is_empty() {
             return true;
-        };
-        // A token is one of the words, or a single character other than a letter.
-        let word_lengths = WORDS
-            .split_whitespace()
-            .filter(|word| rest.starts_with(word))
-            .map(str::len);
-        let symbol_length = (!first.is_alphabetic()).then_some(first.len_utf8());
-        for length in word_lengths.chain(symbol_length) {
-            if !starts.contains(&(start + length)) {
-                starts.push(start + length);
-            }
         }
+        token_starts.extend(token_lengths(rest).map(|length| start + length));
     }
     false
+}
+
+/// Returns the length of each token with which `text` starts. A token is one of `WORDS`, or a single character other
+/// than a letter.
+fn token_lengths(text: &str) -> impl Iterator<Item = usize> {
+    let words = WORDS
+        .split_whitespace()
+        .filter(move |word| text.starts_with(word));
+    let symbol = text.chars().next().filter(|first| !first.is_alphabetic());
+    words.map(str::len).chain(symbol.map(char::len_utf8))
 }
 
 #[cfg(test)]
