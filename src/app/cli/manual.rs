@@ -25,18 +25,21 @@ pub fn arguments<Arguments: Parser>() -> Arguments {
     if let [flag, directory] = &args[..]
         && flag == GENERATE
     {
-        if let Err(error) =
-            write_manuals_and_completions(Arguments::command(), Path::new(directory))
-        {
-            let directory = directory.display();
-            output::print_to_stderr(format_args!(
-                "error: failed to write manual pages and completions to {directory}: {error}"
-            ));
-            std::process::exit(1);
-        }
-        std::process::exit(0);
+        generate_and_exit(Arguments::command(), Path::new(directory));
     }
     Arguments::parse()
+}
+
+/// Handles the [`GENERATE`] flag.
+fn generate_and_exit(program: Command, directory: &Path) -> ! {
+    if let Err(error) = write_manuals_and_completions(program, directory) {
+        let directory = directory.display();
+        output::print_to_stderr(format_args!(
+            "error: failed to write manual pages and completions to {directory}: {error}"
+        ));
+        std::process::exit(1);
+    }
+    std::process::exit(0);
 }
 
 fn write_manuals_and_completions(program: Command, directory: &Path) -> io::Result<()> {

@@ -1,4 +1,8 @@
 //! Publishes readings for one-shot commands and reports how many were delivered.
+//!
+//! A command such as `send-sample` starts [`CommandPublishers`], sends polls, and calls `finish` for the totals. A poll
+//! is one batch of readings, as a pollster would produce it. A UDP publisher sends it at once. A broker publisher has a
+//! queue and a thread, which adds to the totals as the broker confirms each delivery.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -28,8 +32,11 @@ const FINISH_LIMIT: Duration = Duration::from_secs(10);
 
 /// A set of running publishers, each of which receives every reading.
 pub struct CommandPublishers {
+    /// The publishers' URLs, for messages.
     path: String,
+    /// The keys with which all publishers sign.
     signing: Shared<Signing>,
+    /// The totals so far, shared with the threads of the broker publishers.
     sent: Arc<Mutex<Sent>>,
     transports: Vec<Transport>,
 }
@@ -37,7 +44,7 @@ pub struct CommandPublishers {
 /// One running publisher. A broker publisher consists of its queue and the thread that empties the queue.
 enum Transport {
     Udp(UdpPublisher),
-    Notifier(Arc<Queue>, Workers),
+    Notifier { queue: Arc<Queue>, workers: Workers },
 }
 
 /// Delivery statistics. Each reading counts once per publisher.
@@ -107,13 +114,8 @@ impl CommandPublishers {
                     let outcome = publisher.publish_polls(polls);
                     self.sent.lock().add(outcome);
                 }
-                Transport::Notifier(queue, _) => {
-                    while queue.len() >= WAITING_MAX {
-                        let is_stopping = stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL);
-                        if is_stopping {
-                            break;
-                        }
-                    }
+                Transport::Notifier { queue, .. } => {
+                    wait_for_room(queue, stop);
                     for poll in polls {
                         queue.push(poll.clone());
                     }
@@ -122,11 +124,12 @@ impl CommandPublishers {
         }
     }
 
-    /// Encodes the polls for each publisher. Returns `None` unless all of them send compact frames.
+    /// Encodes the polls without sending them, and returns one list of datagrams per publisher. Returns `None` unless
+    /// all publishers use the compact UDP format, whose datagrams are called frames.
     pub fn frames(&self, polls: &[Batch]) -> Option<Vec<Vec<Datagram>>> {
         let frames = |transport: &Transport| match transport {
             Transport::Udp(publisher) => publisher.frames(polls),
-            Transport::Notifier(..) => None,
+            Transport::Notifier { .. } => None,
         };
         self.transports.iter().map(frames).collect()
     }
@@ -147,12 +150,22 @@ impl CommandPublishers {
     /// Flushes the broker queues, for at most `FINISH_LIMIT` each, and returns the statistics.
     pub fn finish(self) -> Sent {
         for transport in self.transports {
-            if let Transport::Notifier(queue, workers) = transport {
+            if let Transport::Notifier { queue, workers } = transport {
                 queue.close();
                 workers.join(FINISH_LIMIT);
             }
         }
         self.sent.lock().clone()
+    }
+}
+
+/// Blocks until the queue has room for another poll, or shutdown is requested.
+fn wait_for_room(queue: &Queue, stop: &Stop) {
+    while queue.len() >= WAITING_MAX {
+        let is_stopping = stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL);
+        if is_stopping {
+            return;
+        }
     }
 }
 
@@ -180,7 +193,7 @@ impl Transport {
                 );
                 let mut workers = Workers::default();
                 workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
-                Ok(Transport::Notifier(queue, workers))
+                Ok(Transport::Notifier { queue, workers })
             }
         }
     }

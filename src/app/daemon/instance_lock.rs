@@ -5,7 +5,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ha_model::closed_list;
@@ -45,24 +45,13 @@ enum LockError {
 /// succeeds, because monitoring must continue.
 pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
     let path = state_path.join(format!("{role}.lock"));
-    let file = path.clone();
-    let deadline = clock::now() + PREDECESSOR_LIMIT;
-    let claimed = within("instance", DISK_LIMIT, move || {
-        // Leak the guard, so that the lock is held until the process exits.
-        std::mem::forget(lock_until(&file, deadline)?);
-        if let Err(error) = fs::write(&file, format!("{}\n", std::process::id())) {
-            tracing::debug!(file = %file.display(), %error, "failed to write the PID to the lock file");
-        }
-        Ok(())
-    });
-    // The outer error means that the thread timed out or could not start, and the inner error comes from the lock.
-    // Success and a running daemon both return here. Any other outcome only causes a warning.
-    let cause = match claimed {
-        Ok(Ok(())) => return Ok(()),
-        Ok(Err(LockError::HeldBy(pid))) if is_exiting(&pid) => io::Error::other(format!(
+    // Only a running daemon prevents the start. Any other failure is a warning.
+    let cause = match lock_for_process_lifetime(path.clone()) {
+        Ok(()) => return Ok(()),
+        Err(LockError::HeldBy(pid)) if is_exiting(&pid) => io::Error::other(format!(
             "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
         )),
-        Ok(Err(LockError::HeldBy(pid))) => {
+        Err(LockError::HeldBy(pid)) => {
             let what = format!(
                 "starting the {role} with state_path {}",
                 state_path.display()
@@ -70,10 +59,30 @@ pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
             let why = format!("already running as process {pid}");
             return Err(DaemonError::failed(what, why));
         }
-        Ok(Err(LockError::Unknown(error))) | Err(error) => error,
+        Err(LockError::Unknown(error)) => error,
     };
     tracing::warn!(file = %path.display(), error = %cause, "cannot determine whether another {role} is using this state_path");
     Ok(())
+}
+
+/// Takes the lock and writes this process's PID to its file. The work is done in another thread, because the disk may
+/// hang.
+fn lock_for_process_lifetime(file: PathBuf) -> Result<(), LockError> {
+    let deadline = clock::now() + PREDECESSOR_LIMIT;
+    let finished = within("instance", DISK_LIMIT, move || {
+        let guard = lock_until(&file, deadline)?;
+        // Leak the guard, so that the lock is held until the process exits.
+        std::mem::forget(guard);
+        if let Err(error) = fs::write(&file, format!("{}\n", std::process::id())) {
+            tracing::debug!(file = %file.display(), %error, "failed to write the PID to the lock file");
+        }
+        Ok(())
+    });
+    match finished {
+        Ok(outcome) => outcome,
+        // The thread timed out or could not start.
+        Err(error) => Err(LockError::Unknown(error)),
+    }
 }
 
 /// Returns the PID of the process that holds this role's lock, if any. Does not take the lock, which could make a

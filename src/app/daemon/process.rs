@@ -46,12 +46,13 @@ pub fn keep_files_private() {
 /// Unless `is_allowed` is set, disables core dumps and prevents other processes of the same user from inspecting this
 /// process. The reason is that its memory holds secrets. A failure is only a warning, so that monitoring continues.
 fn configure_core_dumps(is_allowed: bool) {
-    let limited = if is_allowed {
+    let core_limit_result = if is_allowed {
         Ok(())
     } else {
         setrlimit(Resource::RLIMIT_CORE, 0, 0)
     };
-    if let Err(error) = prctl::set_dumpable(is_allowed).and(limited) {
+    let dumpable_result = prctl::set_dumpable(is_allowed);
+    if let Err(error) = dumpable_result.and(core_limit_result) {
         output::print_to_stderr(format_args!(
             "warning: failed to apply [DEFAULT] core_dumps: {error}"
         ));

@@ -1,12 +1,12 @@
 //! Reloads the configuration on SIGHUP or when the pipeline file changes, and applies it to the running daemons.
 //!
-//! Files are read in a separate thread, so a hung disk cannot delay polling, signals or shutdown.
+//! One thread, the `Reloader`, performs all reloads in turn:
 //!
-//! ```text
-//! SIGHUP (coalesced) ─┐                                  ┌─ rejected: log, metric, /readyz
-//!                     ├─► reload ─► config-load ─► check ┤
-//! pipeline changed ───┘   one at a time, 10 s            └─ applied: daemons, secret, log level
-//! ```
+//! 1. It waits for SIGHUP, and meanwhile checks the pipeline file for changes, if that is enabled.
+//! 2. It reads and validates the files in a further thread with a timeout, so a hung disk cannot block it.
+//! 3. It passes the new configuration to each [`Part`] of the process, such as the agent or the collector.
+//! 4. It reports the outcome to the log, the metrics and systemd. After a failure, `/readyz` reports "not ready" until
+//!    a reload succeeds.
 
 use std::error::Error;
 use std::future::Future;
@@ -94,7 +94,8 @@ impl Reloads {
         service: &Arc<Service>,
         parts: Vec<Arc<dyn Part>>,
     ) -> Result<Self, DaemonError> {
-        record_successful_load(0);
+        let pending_restarts = 0;
+        record_successful_load(pending_restarts);
         let failure = Arc::default();
         // With a capacity of one, all requests that arrive during a reload are coalesced into one additional reload.
         let (requests, queue) = sync_channel(1);
@@ -137,10 +138,12 @@ impl Reloads {
 /// The state of the reload thread.
 struct Reloader {
     queue: Receiver<Request>,
+    /// The sending end of `queue`, with which a slow file-reading thread requests another reload.
     requests: SyncSender<Request>,
     /// Counts the file-reading threads. Each thread holds a clone, so the reference count is their number plus one.
     loader_token: Arc<()>,
     reader: Reader,
+    /// The configuration in effect.
     configuration: Configuration,
     /// The digest of the pipeline file at the last load.
     digest: PipelineDigest,
@@ -163,8 +166,10 @@ impl Reloader {
     fn run(mut self) {
         while let Some(because) = self.wait_for_trigger() {
             self.announce_start(because);
-            let outcome = self.load().and_then(|loaded| self.apply(loaded));
-            self.report_outcome(outcome);
+            match self.load().and_then(|loaded| self.apply(loaded)) {
+                Ok(change) => self.report_success(&change),
+                Err(error) => self.report_failure(&error),
+            }
         }
     }
 
@@ -194,38 +199,35 @@ impl Reloader {
         tracing::info!(because, "reloading the configuration");
     }
 
-    /// Reports the outcome of a reload to the log, the metrics, `/readyz` and systemd.
-    fn report_outcome(&self, outcome: Result<Change, DaemonError>) {
-        match outcome {
-            // `live` lists the changes that have taken effect, and `pending` those that need a restart.
-            Ok(Change { live, pending }) => {
-                *self.failure.lock() = None;
-                self.service.reloaded("running");
-                report_success(&live, &pending);
-            }
-            Err(error) => {
-                let problems = problems_of(&error);
-                IS_SUCCESSFUL.set(&[], false);
-                let failure = FailedReload {
-                    since: clock::now(),
-                    problems: problems.len(),
-                    first: problems.first().cloned().unwrap_or_default(),
-                };
-                let message = failure.message();
-                // Record the failure before announcing it, because a client that waits for the reload then queries
-                // /readyz for the outcome.
-                *self.failure.lock() = Some(failure);
-                RELOADS.inc(&["refused"]);
-                for problem in problems.iter().take(PROBLEMS_LOGGED_MAX) {
-                    tracing::error!("configuration rejected: {problem}");
-                }
-                tracing::error!(
-                    problems = problems.len(),
-                    "reload failed; keeping the previous configuration"
-                );
-                self.service.reloaded(&message);
-            }
+    /// Reports a successful reload to `/readyz`, systemd, the metrics and the log.
+    fn report_success(&self, change: &Change) {
+        *self.failure.lock() = None;
+        self.service.reloaded("running");
+        count_and_log_changes(&change.live, &change.pending);
+    }
+
+    /// Reports a failed reload to the metrics, `/readyz`, the log and systemd.
+    fn report_failure(&self, error: &DaemonError) {
+        let problems = problems_of(error);
+        IS_SUCCESSFUL.set(&[], false);
+        let failure = FailedReload {
+            since: clock::now(),
+            problems: problems.len(),
+            first: problems.first().cloned().unwrap_or_default(),
+        };
+        let message = failure.message();
+        // Record the failure before announcing it, because a client that waits for the reload then queries /readyz for
+        // the outcome.
+        *self.failure.lock() = Some(failure);
+        RELOADS.inc(&["refused"]);
+        for problem in problems.iter().take(PROBLEMS_LOGGED_MAX) {
+            tracing::error!("configuration rejected: {problem}");
         }
+        tracing::error!(
+            problems = problems.len(),
+            "reload failed; keeping the previous configuration"
+        );
+        self.service.reloaded(&message);
     }
 
     /// Reads the configuration files with a timeout, and remembers the pipeline file's digest.
@@ -274,7 +276,8 @@ impl Reloader {
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
         let digest = self.run_with_timeout(move || pipeline_digest(&running.settings));
-        digest.ok().flatten() != self.digest
+        let current_digest = digest.unwrap_or(None);
+        current_digest != self.digest
     }
 
     /// Runs `work` in a thread and waits at most `LOAD_LIMIT` for the result. If `work` finishes after that timeout,
@@ -283,9 +286,9 @@ impl Reloader {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DaemonError> {
-        // A thread that hangs on a dead disk cannot be stopped, so limit how many can pile up. The count includes this
-        // struct's own reference, hence `>` and not `>=`.
-        if Arc::strong_count(&self.loader_token) > LOADERS_MAX {
+        // A thread that hangs on a dead disk cannot be stopped, so limit how many can pile up.
+        let blocked_loaders = Arc::strong_count(&self.loader_token) - 1;
+        if blocked_loaders >= LOADERS_MAX {
             return Err(unreadable_error(format!(
                 "{LOADERS_MAX} earlier attempts are still blocked"
             )));
@@ -318,7 +321,7 @@ fn read_files(reader: &Reader, running: &Configuration) -> Result<Loaded, Daemon
 
 /// Logs and counts a successful reload. `changes` lists the applied changes to options and the pipeline, and `pending`
 /// the options that need a restart.
-fn report_success(changes: &[String], pending: &[String]) {
+fn count_and_log_changes(changes: &[String], pending: &[String]) {
     let result = if changes.is_empty() {
         "unchanged"
     } else {

@@ -29,7 +29,9 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A service that has reported readiness to systemd.
 pub struct Service {
-    notifier: Arc<Option<Notifier>>,
+    /// `None` if the process has no usable `$NOTIFY_SOCKET`, as when it runs outside systemd.
+    notifier: Option<Arc<Notifier>>,
+    /// Ends the watchdog thread.
     stop: Stop,
 }
 
@@ -38,23 +40,25 @@ impl Service {
     /// unconditional timer would not detect a hang.
     pub fn ready(health: Vec<Arc<dyn Health>>) -> Self {
         let service = Service {
-            notifier: Arc::new(Notifier::from_environment()),
+            notifier: Notifier::from_environment().map(Arc::new),
             stop: Stop::default(),
         };
         service.notify("READY=1\nSTATUS=running");
-        if service.notifier.is_some() {
-            let notifier = Arc::clone(&service.notifier);
-            let stop = service.stop.clone();
-            let spawned = Workers::default().spawn("watchdog".into(), move || {
-                if let Some(notifier) = notifier.as_ref() {
-                    run_watchdog(notifier, &health, watchdog_interval(), &stop);
-                }
-            });
-            if let Err(error) = spawned {
-                tracing::error!(%error, "failed to start the systemd watchdog thread");
-            }
-        }
+        service.start_watchdog(health);
         service
+    }
+
+    fn start_watchdog(&self, health: Vec<Arc<dyn Health>>) {
+        let Some(notifier) = self.notifier.clone() else {
+            return;
+        };
+        let stop = self.stop.clone();
+        let spawned = Workers::default().spawn("watchdog".into(), move || {
+            run_watchdog(&notifier, &health, watchdog_interval(), &stop);
+        });
+        if let Err(error) = spawned {
+            tracing::error!(%error, "failed to start the systemd watchdog thread");
+        }
     }
 
     /// Notifies systemd that a reload has started.
@@ -75,7 +79,7 @@ impl Service {
     }
 
     fn notify(&self, message: &str) {
-        if let Some(notifier) = self.notifier.as_ref() {
+        if let Some(notifier) = &self.notifier {
             notifier.notify(message);
         }
     }
@@ -95,25 +99,29 @@ pub fn keep(socket: &UdpSocket) {
     }
 }
 
-/// Pings the watchdog at the given interval while no component is stuck, and updates the status line.
+/// Pings the watchdog while no component is stuck, and updates the status line. `ping_interval` is `None` if the
+/// watchdog is disabled, and then only the status line is updated.
 fn run_watchdog(
     notifier: &Notifier,
     health: &[Arc<dyn Health>],
-    interval: Option<Duration>,
+    ping_interval: Option<Duration>,
     stop: &Stop,
 ) {
+    let has_watchdog = ping_interval.is_some();
+    let check_interval = ping_interval.unwrap_or(HEALTH_CHECK_INTERVAL);
     let mut was_stuck = false;
     loop {
         let stuck: Vec<String> = health.iter().flat_map(|part| part.stuck()).collect();
         let is_stuck = !stuck.is_empty();
-        if !is_stuck && interval.is_some() {
+        if has_watchdog && !is_stuck {
             notifier.notify("WATCHDOG=1");
         }
         if is_stuck != was_stuck {
             notifier.notify(&format!("STATUS={}", status_line(&stuck)));
         }
         was_stuck = is_stuck;
-        if stop.wait_until(clock::now() + interval.unwrap_or(HEALTH_CHECK_INTERVAL)) {
+        let is_stopping = stop.wait_until(clock::now() + check_interval);
+        if is_stopping {
             return;
         }
     }

@@ -1,7 +1,11 @@
 //! Loads the settings, the host keys and any component-specific files together, at startup and on each reload.
 //!
 //! Each program gives its [`Reader`] the functions that load its own files, so this module depends on none of the
-//! programs.
+//! programs. [`Reader::read`] loads the [`Configuration`] at startup, and `read_again` on a reload, where it also lists
+//! what has changed.
+//!
+//! The pipeline is the YAML file that tells an agent which meters to poll and where to publish them. Host keys
+//! authenticate the readings of individual hosts.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -131,11 +135,11 @@ impl Reader {
     /// Loads the configuration at startup. Prints warnings to stderr, because logging has not started yet.
     pub fn read(&self) -> Result<Configuration, DaemonError> {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
-        files::print(&loaded.warnings);
+        files::print_warnings(&loaded.warnings);
         // Loading the other files appends further warnings, which are printed if that succeeds.
         let printed_count = loaded.warnings.len();
         let configuration = self.load_referenced_files(loaded)?;
-        files::print(configuration.warnings.iter().skip(printed_count));
+        files::print_warnings(configuration.warnings.iter().skip(printed_count));
         Ok(configuration)
     }
 
@@ -197,8 +201,10 @@ impl Reader {
 
 /// Returns the current digest of the pipeline file, if it is watched for changes.
 pub(crate) fn pipeline_digest(settings: &Settings) -> PipelineDigest {
-    // There is no refresh period if the file is not watched, and then there is no digest either.
-    settings.pipeline_refresh()?;
+    let is_watched = settings.pipeline_refresh().is_some();
+    if !is_watched {
+        return None;
+    }
     let text = std::fs::read(&settings.pipeline_cfg_file).ok()?;
     Some(Sha256::digest(text).into())
 }

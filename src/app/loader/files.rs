@@ -1,4 +1,8 @@
 //! Reads configuration files, secret files and the environment for the parsers in `config`, which do no I/O.
+//!
+//! Loading has two rounds of reading. The first gathers the configuration files, systemd's credentials and the
+//! environment, which are merged into a `Draft`. The second reads the files that this draft names: the database URL of
+//! the program's own account, if it has one, and the secrets of `*_file` options. The draft is then validated.
 
 use std::fs;
 use std::io;
@@ -31,7 +35,7 @@ pub(super) enum Environment {
 /// Loads the configuration from files, credentials and the environment, and prints its warnings to stderr.
 pub fn load_settings(args: &ConfigArgs, scope: impl Into<Scope>) -> Result<Loaded, DaemonError> {
     let loaded = load(args, scope.into(), Environment::Read)?;
-    print(&loaded.warnings);
+    print_warnings(&loaded.warnings);
     Ok(loaded)
 }
 
@@ -59,16 +63,10 @@ fn load_for_account(
     account: Account,
 ) -> Result<Loaded, DaemonError> {
     let files = texts(args)?;
-    let mut variables = Vec::new();
-    let mut credentials = Vec::new();
-    if environment == Environment::Read {
-        variables = unicode_variables();
-        if let Some(directory) = std::env::var_os(CREDENTIALS) {
-            for path in sorted_entries(Path::new(&directory))? {
-                credentials.push(read_secret(&path));
-            }
-        }
-    }
+    let (variables, credentials) = match environment {
+        Environment::Read => (unicode_variables(), read_credentials()?),
+        Environment::Ignored => (Vec::new(), Vec::new()),
+    };
     let inputs = Inputs {
         files: &files,
         credentials: &credentials,
@@ -79,9 +77,10 @@ fn load_for_account(
     let mut draft = Draft::read(scope, &inputs);
     if let Some(path) = draft.account_file(account) {
         let file = read_secret(&path);
-        // The account has a file of its own with its database URL. Operator tools, such as the dashboard or the CLI of
-        // an unprivileged user, may be unable to read the decider's file, and then keep the shared account.
-        if file.found.is_ok() || scope != Scope::Operator {
+        // Operator tools, such as the dashboard or the CLI of an unprivileged user, may be unable to read the decider's
+        // file, and then keep the shared account. For other programs, `use_account` reports an unreadable file.
+        let keeps_shared_account = scope == Scope::Operator && file.found.is_err();
+        if !keeps_shared_account {
             draft.use_account(&file);
         }
     }
@@ -93,6 +92,15 @@ fn load_for_account(
     draft
         .check(&host_name(), &secrets)
         .map_err(DaemonError::Config)
+}
+
+/// Reads the credentials that systemd has passed to this process, in name order.
+fn read_credentials() -> Result<Vec<SecretText>, DaemonError> {
+    let Some(directory) = std::env::var_os(CREDENTIALS) else {
+        return Ok(Vec::new());
+    };
+    let paths = sorted_entries(Path::new(&directory))?;
+    Ok(paths.iter().map(|path| read_secret(path)).collect())
 }
 
 /// The environment variables whose names and values are valid Unicode. `std::env::vars` would panic on the others.
@@ -182,7 +190,7 @@ fn read_secret(path: &Path) -> SecretText {
 }
 
 /// Prints configuration warnings and notes to stderr.
-pub(super) fn print<'p>(problems: impl IntoIterator<Item = &'p Problem>) {
+pub(super) fn print_warnings<'p>(problems: impl IntoIterator<Item = &'p Problem>) {
     for problem in problems {
         output::print_to_stderr(format_args!("{}: {problem}", problem.severity));
     }

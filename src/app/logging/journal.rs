@@ -17,6 +17,13 @@ const SHORT_BYTES: usize = 1024;
 /// Journal fields that the writer sets itself and that an event may not override.
 const RESERVED: &[&str] = &["MESSAGE", "PRIORITY", "SYSLOG_IDENTIFIER", "SYSLOG_PID"];
 
+/// Whether a journal entry has the record's structured fields in addition to its message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fields {
+    Included,
+    Omitted,
+}
+
 /// Whether journald's socket exists.
 pub(super) fn is_available() -> bool {
     Path::new(SOCKET).exists()
@@ -25,27 +32,24 @@ pub(super) fn is_available() -> bool {
 /// Sends a record to the journal. If it is too large for the socket, sends a truncated message without fields.
 pub(super) fn write(record: &Record) -> io::Result<()> {
     let program = program();
-    let has_fields = true;
-    let whole = encode_entry(record, &program, MESSAGE_BYTES_MAX, has_fields);
+    let whole = encode_entry(record, &program, MESSAGE_BYTES_MAX, Fields::Included);
     match socket::send(&whole, SOCKET) {
         Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => {
-            let has_fields = false;
-            let short = encode_entry(record, &program, SHORT_BYTES, has_fields);
+            let short = encode_entry(record, &program, SHORT_BYTES, Fields::Omitted);
             socket::send(&short, SOCKET)
         }
         other => other,
     }
 }
 
-/// Encodes a record as a journal entry, with a message of at most `bytes` bytes. The record's structured fields are
-/// included only if `has_fields` is true.
-fn encode_entry(record: &Record, program: &str, bytes: usize, has_fields: bool) -> Vec<u8> {
+/// Encodes a record as a journal entry, with a message of at most `bytes_max` bytes.
+fn encode_entry(record: &Record, program: &str, bytes_max: usize, fields: Fields) -> Vec<u8> {
     let mut entry = Vec::new();
-    append_field(&mut entry, "MESSAGE", &cut(record.text(), bytes));
+    append_field(&mut entry, "MESSAGE", &cut(record.text(), bytes_max));
     append_field(&mut entry, "PRIORITY", &record.severity().to_string());
     append_field(&mut entry, "SYSLOG_IDENTIFIER", program);
     append_field(&mut entry, "SYSLOG_PID", &std::process::id().to_string());
-    if has_fields {
+    if fields == Fields::Included {
         for (name, value) in &record.fields {
             if let Some(name) = journal_field_name(name) {
                 append_field(&mut entry, &name, &value.raw());
@@ -106,7 +110,7 @@ mod tests {
             ("priority", FieldValue::Text("0".into())),
             ("_pid", FieldValue::Text("1".into())),
         ];
-        let text = encode_entry(&record, "p", 100, true);
+        let text = encode_entry(&record, "p", 100, Fields::Included);
         let expected = [
             b"MESSAGE=m a.b=\"x\\nPRIORITY=0\" priority=\"0\" _pid=\"1\"\n".as_slice(),
             b"PRIORITY=4\nSYSLOG_IDENTIFIER=p\nSYSLOG_PID=",
@@ -115,6 +119,6 @@ mod tests {
         ]
         .concat();
         assert_eq!(text, expected, "{}", String::from_utf8_lossy(&text));
-        assert!(encode_entry(&record, "p", 4, false).starts_with(b"MESSAGE=m a."));
+        assert!(encode_entry(&record, "p", 4, Fields::Omitted).starts_with(b"MESSAGE=m a."));
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Each destination has its own bounded queue and thread. A stalled destination drops and counts lines instead of
 //! blocking the caller.
+//!
+//! `start` starts those threads and installs a `tracing` subscriber, whose `Recorder` pushes each event to every queue.
 
 mod capture;
 mod file;
@@ -44,9 +46,9 @@ const OPEN_LIMIT: Duration = Duration::from_secs(1);
 const DRAIN_LIMIT: Duration = Duration::from_secs(1);
 
 /// A handle to the running log. Dropping it flushes queued lines, for at most a second.
-// A one-shot command never changes its log level, but a daemon does on reload.
 pub struct LogGuard {
     queues: Vec<Arc<Queue>>,
+    /// Changes the log level, which a daemon does on reload.
     level: reload::Handle<LevelFilter, Registry>,
 }
 
@@ -56,28 +58,31 @@ pub(super) fn start(
     settings: &LogSettings,
     instead_of_stderr: Option<&Path>,
 ) -> Result<LogGuard, DaemonError> {
-    let mut queues = Vec::new();
     let file = settings.file.as_deref().or(instead_of_stderr);
-    let may_use_stderr = instead_of_stderr.is_none();
-    let mut to_stderr = false;
-    if may_use_stderr {
-        to_stderr = add_syslog_and_journal(&mut queues, settings, file.is_some())?;
-    }
     let form = if settings.use_json {
         Form::Json
     } else {
         Form::Text
     };
-    let open_error = file.and_then(check_log_file);
+    // A program that needs the terminal for other output logs only to the file.
+    let is_file_only = instead_of_stderr.is_some();
+
+    let mut queues = Vec::new();
+    let has_journal = if is_file_only {
+        false
+    } else {
+        add_syslog(&mut queues, settings)?;
+        try_add_journal(&mut queues, settings)?
+    };
+    let open_error = file.and_then(log_file_open_error);
     if let Some(path) = file {
         let mut file = LogFile::new(path, form);
         add_destination(&mut queues, "file", move |record| file.write(record))?;
     }
-    // Fall back to stderr if the log file cannot be opened.
-    if open_error.is_some() && may_use_stderr {
-        to_stderr = true;
-    }
-    if to_stderr {
+    // Stderr is also the fallback for a log file that cannot be opened.
+    let wants_stderr = open_error.is_some() || is_stderr_selected(settings, has_journal);
+    let has_stderr = wants_stderr && !is_file_only;
+    if has_stderr {
         let mut stderr = Stderr::new(form);
         add_destination(&mut queues, "stderr", move |record| stderr.write(record))?;
     }
@@ -93,9 +98,9 @@ pub(super) fn start(
     if let Some(path) = file
         && let Some(why) = open_error
     {
-        report_open_failure(path, &why, to_stderr);
+        report_open_failure(path, &why, has_stderr);
     }
-    abort_on_panic(queues.clone(), to_stderr);
+    abort_on_panic(queues.clone(), has_stderr);
     Ok(LogGuard { queues, level })
 }
 
@@ -130,30 +135,43 @@ impl Drop for LogGuard {
     }
 }
 
-/// Starts the syslog and journal destinations, and returns whether to log to stderr as well. Stderr is the fallback if
-/// there is no other destination.
-fn add_syslog_and_journal(
+/// Starts the syslog destination, if it is configured.
+fn add_syslog(queues: &mut Vec<Arc<Queue>>, settings: &LogSettings) -> Result<(), DaemonError> {
+    let Some(facility) = &settings.syslog_facility else {
+        return Ok(());
+    };
+    let syslog = Syslog::new(facility);
+    add_destination(queues, "syslog", move |record| syslog.write(record))
+}
+
+/// Starts the journal destination, if it is configured and journald is listening. Returns whether it was started.
+fn try_add_journal(
     queues: &mut Vec<Arc<Queue>>,
     settings: &LogSettings,
-    has_file: bool,
 ) -> Result<bool, DaemonError> {
-    if let Some(facility) = &settings.syslog_facility {
-        let syslog = Syslog::new(facility);
-        add_destination(queues, "syslog", move |record| syslog.write(record))?;
+    if !settings.use_journal {
+        return Ok(false);
     }
-    if settings.use_journal {
-        if journal::is_available() {
-            add_destination(queues, "journal", journal::write)?;
-            return Ok(false);
-        }
+    if !journal::is_available() {
         output::print_to_stderr(format_args!(
             "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
             journal::SOCKET
         ));
+        return Ok(false);
     }
-    let has_other = has_file || settings.syslog_facility.is_some();
-    let is_requested = settings.use_stderr || settings.use_journal;
-    Ok(is_requested || !has_other)
+    add_destination(queues, "journal", journal::write)?;
+    Ok(true)
+}
+
+/// Whether the settings select stderr: on request, in place of an unavailable journal, or for lack of any other
+/// destination. A working journal always replaces stderr.
+fn is_stderr_selected(settings: &LogSettings, has_journal: bool) -> bool {
+    if has_journal {
+        return false;
+    }
+    let is_journal_unavailable = settings.use_journal;
+    let has_other_destination = settings.file.is_some() || settings.syslog_facility.is_some();
+    settings.use_stderr || is_journal_unavailable || !has_other_destination
 }
 
 /// Starts the writer thread of a destination, and adds its queue to `queues`.
@@ -203,7 +221,7 @@ fn level_of(settings: &LogSettings) -> LevelFilter {
 
 /// Tries to open the log file, and returns the error if that fails. A failure is not fatal: the writer thread keeps
 /// retrying, and lines are queued while there is room.
-fn check_log_file(path: &Path) -> Option<String> {
+fn log_file_open_error(path: &Path) -> Option<String> {
     let path = path.to_owned();
     let opened = within("log file", OPEN_LIMIT, move || file::open(&path));
     opened.flatten().err().map(|error| error.to_string())

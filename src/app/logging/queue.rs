@@ -1,4 +1,7 @@
 //! The bounded queue of one log destination. When it is full, new lines are dropped and replaced by their count.
+//!
+//! Any thread may `push` a line. The destination's writer thread takes one entry at a time with `next`, and calls
+//! `mark_failing` if it cannot write it. At exit, `flush` waits for that thread to catch up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -84,6 +87,7 @@ impl Queue {
             inner.is_writing = false;
             inner.is_failing = false;
         }
+        // Wake any thread that waits in `flush`.
         self.changed.notify_all();
         self.wait_while(&mut inner, until, |inner| inner.entries.is_empty());
         let entry = inner.entries.pop_front();
@@ -101,7 +105,8 @@ impl Queue {
     /// Waits until all lines are written, the destination fails, or `deadline` passes.
     pub(super) fn flush(&self, deadline: Instant) {
         self.wait_while(&mut self.inner.lock(), deadline, |inner| {
-            !inner.is_failing && (inner.is_writing || !inner.entries.is_empty())
+            let has_unwritten_lines = inner.is_writing || !inner.entries.is_empty();
+            has_unwritten_lines && !inner.is_failing
         });
     }
 

@@ -14,8 +14,10 @@ const MESSAGE_BYTES_MAX: usize = 8192;
 /// `LOG_USER`, the default facility of syslog(3).
 const FACILITY_DEFAULT: u8 = 1;
 
-/// The syslog destination, with its facility number.
-pub(super) struct Syslog(u8);
+/// The syslog destination.
+pub(super) struct Syslog {
+    facility_number: u8,
+}
 
 impl Syslog {
     /// Creates the destination for a facility name such as `LOG_DAEMON`.
@@ -25,7 +27,8 @@ impl Syslog {
         let numbered_facility = (0..)
             .zip(FACILITIES)
             .find(|(_, name)| wanted == Some(*name));
-        Syslog(numbered_facility.map_or(FACILITY_DEFAULT, |(number, _)| number))
+        let facility_number = numbered_facility.map_or(FACILITY_DEFAULT, |(number, _)| number);
+        Syslog { facility_number }
     }
 
     pub(super) fn write(&self, record: &Record) -> io::Result<()> {
@@ -34,7 +37,7 @@ impl Syslog {
 
     fn format_message(&self, record: &Record) -> String {
         // RFC 3164 packs the facility and the severity (0 to 7) into one number.
-        let priority = self.0 * 8 + record.severity();
+        let priority = self.facility_number * 8 + record.severity();
         let program = program();
         let pid = std::process::id();
         let text = record.text();

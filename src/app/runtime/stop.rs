@@ -1,4 +1,7 @@
 //! The shutdown flag that all threads share, and sleep functions that return early on shutdown.
+//!
+//! A thread that should also wake for another event sleeps in [`Stop::wait_until_or`] with a flag of its own. Another
+//! thread then "rings" that flag with [`Stop::ring`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,6 +21,7 @@ struct Inner {
     flag: Arc<AtomicBool>,
     /// When shutdown was first requested.
     since: OnceLock<Instant>,
+    /// Guards no data. It is held while a flag is set or checked, so that no wake-up is missed.
     lock: Mutex<()>,
     changed: Condvar,
 }
@@ -60,7 +64,8 @@ impl Stop {
 
     /// Sleeps until `when`. Returns true as soon as shutdown is requested.
     pub fn wait_until(&self, when: Instant) -> bool {
-        self.wait_until_or(when, &AtomicBool::new(false)) == Woken::Stop
+        let never_rung = AtomicBool::new(false);
+        self.wait_until_or(when, &never_rung) == Woken::Stop
     }
 
     /// Sets `wake_flag` and wakes any thread that waits on it in [`Stop::wait_until_or`].

@@ -33,9 +33,22 @@ pub fn begin<T: Send + 'static>(
     Ok(done)
 }
 
-/// A set of threads that stop on request. Holds each thread's name and a receiver that signals its exit.
+/// A set of threads that can be waited for together. The owner must ask them to stop by other means.
 #[derive(Debug, Default)]
-pub struct Workers(Vec<(String, Receiver<()>)>);
+pub struct Workers(Vec<Worker>);
+
+#[derive(Debug)]
+struct Worker {
+    name: String,
+    /// Receives one message when the thread has finished its work.
+    exit_signal: Receiver<()>,
+}
+
+impl Worker {
+    fn is_running(&self) -> bool {
+        self.exit_signal.try_recv() == Err(TryRecvError::Empty)
+    }
+}
 
 impl Workers {
     /// Starts a thread.
@@ -45,12 +58,10 @@ impl Workers {
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), DaemonError> {
         // Reloads start and stop threads, so remove those that have exited.
-        let is_running =
-            |exit_signal: &Receiver<()>| exit_signal.try_recv() == Err(TryRecvError::Empty);
-        self.0.retain(|(_, exit_signal)| is_running(exit_signal));
+        self.0.retain(Worker::is_running);
         let exit_signal = begin(&name, work)
             .map_err(|error| DaemonError::failed(format!("starting thread {name}"), error))?;
-        self.0.push((name, exit_signal));
+        self.0.push(Worker { name, exit_signal });
         Ok(())
     }
 
@@ -58,7 +69,7 @@ impl Workers {
     pub fn join(self, limit: Duration) -> Vec<String> {
         let deadline = clock::now() + limit;
         let mut still_running = Vec::new();
-        for (name, exit_signal) in self.0 {
+        for Worker { name, exit_signal } in self.0 {
             let left = deadline.saturating_duration_since(clock::now());
             if exit_signal.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
                 still_running.push(name);
