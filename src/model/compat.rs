@@ -1,6 +1,11 @@
 //! Public `model` types from earlier releases, and their conversions to and from the internal types. Adding a field or
 //! variant to these types would break the API.
 //!
+//! The internal types have since gained variants, which the old types encode in their existing fields:
+//!
+//! - `Authentication::Legacy` becomes a `Proof::HostKey` with a reserved key number.
+//! - A `NovaChangeKind` without a `NovaEvent` of its own becomes the closest event, with a marker in `reason`.
+//!
 //! Pure: no I/O and no clock.
 
 use super::nova::{NovaChange, NovaChangeKind};
@@ -92,7 +97,7 @@ pub struct NovaNotification {
 /// those, also returns the marker that is stored in `reason` to tell them apart.
 fn event_and_marker(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
     use NovaChangeKind as Kind;
-    let name = Some(kind.as_str());
+    let own_name = Some(kind.as_str());
     match kind {
         Kind::Created => (NovaEvent::Created, None),
         Kind::LiveMigrated => (NovaEvent::LiveMigrated, None),
@@ -109,13 +114,20 @@ fn event_and_marker(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
         Kind::Enabled => (NovaEvent::Enabled, None),
         Kind::ForcedDown => (NovaEvent::ForcedDown, None),
         Kind::ResizeConfirmed | Kind::ResizeReverted | Kind::Offloaded | Kind::Unshelved => {
-            (NovaEvent::Migrated, name)
+            (NovaEvent::Migrated, own_name)
         }
-        Kind::ResizeFailed => (NovaEvent::MigrateRefused, name),
-        Kind::LiveMigrationAborted => (NovaEvent::LiveMigrationFailed, name),
-        Kind::ServiceDeleted => (NovaEvent::Disabled, name),
+        Kind::ResizeFailed => (NovaEvent::MigrateRefused, own_name),
+        Kind::LiveMigrationAborted => (NovaEvent::LiveMigrationFailed, own_name),
+        Kind::ServiceDeleted => (NovaEvent::Disabled, own_name),
         Kind::ForcedDownAndDisabled => (NovaEvent::ForcedDown, Some(Kind::Disabled.as_str())),
     }
+}
+
+/// The inverse of [`event_and_marker`].
+fn kind_stored_as(event: NovaEvent, marker: Option<&str>) -> Option<NovaChangeKind> {
+    NovaChangeKind::ALL
+        .into_iter()
+        .find(|kind| event_and_marker(*kind) == (event, marker))
 }
 
 impl From<NovaChange> for NovaNotification {
@@ -139,16 +151,15 @@ impl NovaNotification {
     /// always succeeds.
     #[doc(hidden)]
     pub fn into_change(self) -> Option<NovaChange> {
-        let kind_with_marker = |marker| {
-            NovaChangeKind::ALL
-                .into_iter()
-                .find(|kind| event_and_marker(*kind) == (self.event, marker))
+        // `reason` holds either the marker of a kind (see `event_and_marker`) or a real reason.
+        let marked_kind = self
+            .reason
+            .as_deref()
+            .and_then(|reason| kind_stored_as(self.event, Some(reason)));
+        let (event, reason) = match marked_kind {
+            Some(kind) => (kind, None),
+            None => (kind_stored_as(self.event, None)?, self.reason),
         };
-        // `reason` holds either the marker of a kind (see `event_and_marker`) or a real reason. It is tried as a marker
-        // first.
-        let event = kind_with_marker(self.reason.as_deref()).or_else(|| kind_with_marker(None))?;
-        let (_, marker) = event_and_marker(event);
-        let reason = if marker.is_some() { None } else { self.reason };
         Some(NovaChange {
             message_id: self.message_id,
             sent_at: self.sent_at,

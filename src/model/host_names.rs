@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The names of the hosts that run an agent.
+/// The names of the hosts that run an agent, grouped by their first label in lower case.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
@@ -59,6 +59,7 @@ impl<'a> HostNames<'a> {
         names: impl IntoIterator<Item = &'n str>,
     ) -> BTreeMap<&'n str, Resolved<'a>> {
         let mut resolved = BTreeMap::new();
+        // For each agent, the names that resolve to it although they differ from its own.
         let mut spellings: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for name in names {
             match self.resolve(name) {
@@ -72,10 +73,7 @@ impl<'a> HostNames<'a> {
             }
         }
         for (agent, names) in spellings {
-            // Two spellings such as `a.east` and `a.west` name different hosts, and the agent `a` can be only one of
-            // them.
-            let agrees_with_all = |name: &&str| names.iter().all(|other| is_same_host(name, other));
-            let result = if names.iter().all(agrees_with_all) {
+            let result = if are_all_same_host(&names) {
                 Resolved::Host(agent)
             } else {
                 Resolved::Ambiguous(vec![agent])
@@ -100,7 +98,16 @@ pub fn is_same_host(first: &str, second: &str) -> bool {
     let second = second.trim_end_matches('.');
     // `zip` ends with the shorter name, so a missing domain suffix makes no difference.
     let mut labels = first.split('.').zip(second.split('.'));
-    labels.all(|(a, b)| a.eq_ignore_ascii_case(b)) && is_address(first) == is_address(second)
+    let labels_match = labels.all(|(a, b)| a.eq_ignore_ascii_case(b));
+    // The name `10` must not match the address `10.0.0.1`.
+    labels_match && is_address(first) == is_address(second)
+}
+
+/// Whether every two of these spellings may denote one host. `a` and `a.east` may, but `a.east` and `a.west` may not.
+fn are_all_same_host(names: &[&str]) -> bool {
+    names
+        .iter()
+        .all(|first| names.iter().all(|second| is_same_host(first, second)))
 }
 
 fn is_address(name: &str) -> bool {

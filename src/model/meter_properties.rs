@@ -1,4 +1,14 @@
-//! Declares how each meter is authorised, stored and judged. [`Meter`](crate::Meter) is released, and cannot gain fields.
+//! Declares for each meter who may report it, how its readings are stored, and how its values are interpreted.
+//!
+//! A meter is one kind of measurement, such as `storage_connectivity`. These properties are a table by meter name,
+//! because [`Meter`](crate::Meter) is part of the released API and cannot gain fields.
+//!
+//! The collector stores readings in several forms, to which the properties refer:
+//!
+//! - Current state is the newest reading per host, meter and resource. The view `ha_present` interprets it.
+//! - History is the `sample` table, which keeps only some of the readings.
+//! - The table `ha_change` records when the value of a state changes.
+//! - A row of `ha_round` confirms the unchanged readings of one poll together, so that their states are not rewritten.
 //!
 //! Pure: no I/O and no clock.
 
@@ -28,8 +38,8 @@ pub enum History {
     Sparse,
     /// At each change, and every ten minutes.
     OnChange,
-    /// Like `Regular`, but with `sparse_history` an unchanged reading leaves its state alone. Agents repeat such a meter
-    /// only for history, long after the previous reading has expired.
+    /// The meter is repeated only for history, long after the previous reading has expired. It is sampled like
+    /// `Regular`, but with `sparse_history` an unchanged reading does not update current state.
     Only,
 }
 
@@ -42,7 +52,8 @@ pub struct Properties {
     pub is_state: bool,
     /// 1 means up and 0 down. `ha_present` reports any other value as unknown.
     pub is_boolean: bool,
-    /// The value differs in every poll, which does not count as a change of its frame.
+    /// The value differs in every poll, as a round-trip time does. The collector ignores it when it tests whether a
+    /// host's datagram only repeats the previous one.
     pub is_volatile: bool,
     /// The states never share a row of `ha_round`. Such meters are polled rarely and make up most of a fleet's states,
     /// so the writer looks them up on demand instead of caching them.

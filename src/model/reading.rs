@@ -1,5 +1,9 @@
 //! Defines readings: samples with the reporting host, its epoch and a sequence number.
 //!
+//! An agent sends a [`Reading`]. A collector verifies and decodes it into a [`Received`], which also records how far
+//! the message can be trusted. The reporting host is called the observer, and an epoch is one run of its agent.
+//! "Current state" is the newest reading per observer, meter and resource, as opposed to the history of samples.
+//!
 //! Pure: no I/O and no clock.
 
 use std::sync::Arc;
@@ -33,8 +37,11 @@ impl Identity {
             .chain_update(self.epoch.to_be_bytes())
             .chain_update(self.seq.to_be_bytes())
             .finalize();
-        let bits = digest.first_chunk();
-        uuid(bits.map_or(0, |bytes| u128::from_be_bytes(*bytes)), 8)
+        // The digest has 32 bytes, so its first 16 always exist.
+        let first_half = digest.first_chunk();
+        let bits = first_half.map_or(0, |bytes| u128::from_be_bytes(*bytes));
+        let version = 8;
+        uuid(bits, version)
     }
 }
 

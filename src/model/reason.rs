@@ -7,11 +7,24 @@
 
 use super::closed_list;
 
-/// Declares an enum of reasons. Each entry gives the variant, numeric code, name, description and advice, as in
+/// Declares an enum of reasons. Each entry has the form `Variant = code, "name", "description", "advice";`, as in
 /// `Answered = 0, "answered", "answers", "no action is needed";`.
+///
+/// `closed_list!` declares the enum itself, with its names, its descriptions and the array `ALL` of its variants.
 macro_rules! reasons {
-    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $code:literal, $text:literal, $words:literal, $advice:literal;)+ }) => {
-        closed_list! { $(#[$meta])* pub $name { $($(#[$doc])* $variant = $text, $words;)+ } }
+    (
+        $(#[$meta:meta])*
+        $name:ident {
+            $(
+                $(#[$doc:meta])*
+                $variant:ident = $code:literal, $label:literal, $description:literal, $advice:literal;
+            )+
+        }
+    ) => {
+        closed_list! {
+            $(#[$meta])*
+            pub $name { $($(#[$doc])* $variant = $label, $description;)+ }
+        }
 
         impl $name {
             /// The number on the wire and in the database.

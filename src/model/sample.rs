@@ -141,8 +141,9 @@ impl Volume {
         if !value.is_finite() {
             return None;
         }
-        let rounded: f64 = format!("{value:.11e}").parse().ok()?;
-        let rounded: f64 = format!("{rounded:.6}").parse().ok()?;
+        // Formatting and parsing again rounds in decimal: first to twelve digits, then to six places.
+        let twelve_digits: f64 = format!("{value:.11e}").parse().ok()?;
+        let rounded: f64 = format!("{twelve_digits:.6}").parse().ok()?;
         // Parsing fails for a whole number beyond the range of `i64`, which stays a float.
         if rounded.fract() == 0.0
             && let Ok(whole) = format!("{rounded:.0}").parse()

@@ -1,5 +1,13 @@
 //! Defines the rows that describe the fleet's current state, as read from the database.
 //!
+//! An agent on each host sends readings to a collector, which stores the newest one per meter and resource. [`Fleet`]
+//! is a snapshot of all that. The rows use these terms:
+//!
+//! - An observer is a host that reports readings, about itself or about other hosts.
+//! - An epoch is one run of an observer's agent. Readings are ordered by epoch and sequence number.
+//! - A round is one poll, which may yield many readings.
+//! - A delivery path is the publisher URL over which a reading arrived.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,9 @@
 //! Pings, services and paths are all reported with the meter `storage_gateway.status` and the resource ID `HOST/NAME`.
 //! `NAME` is `SCHEME://HOST:PORT` for a service, `path:/ABSOLUTE/PATH` for a path, and anything else for a ping.
 //!
+//! The name of a disk starts with its type of storage, such as `rbd:` or `local:`. When a probe fails, the agent lists
+//! the affected storage in the same notation, and [`depends_on`] tells whether a disk is on it.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
@@ -117,7 +120,11 @@ pub fn server(name: &str) -> Option<&str> {
     match ProbeKind::of(name) {
         ProbeKind::Ping => Some(name),
         ProbeKind::Path => None,
-        service => Some(name.strip_prefix(service.prefix())?.rsplit_once(':')?.0),
+        service => {
+            let host_and_port = name.strip_prefix(service.prefix())?;
+            let (host, _port) = host_and_port.rsplit_once(':')?;
+            Some(host)
+        }
     }
 }
 

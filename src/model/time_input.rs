@@ -1,6 +1,12 @@
 //! Parses times entered by operators, in ISO 8601 format, systemd.time(7) format or the format that this project
 //! prints.
 //!
+//! | Form | Examples |
+//! |-|-|
+//! | Unix time | `@1772330400`, `epoch` |
+//! | relative to now | `now`, `2h`, `-1h 30min`, `2 days ago`, `in 5min`, `PT1H` |
+//! | calendar time | `2026-03-01T02:00Z`, `Sun 2026-03-01 02:00 +02:00`, `tomorrow 08:00`, `14:30` |
+//!
 //! Pure: no I/O and no clock.
 
 use jiff::civil::{Date, Time};
@@ -47,6 +53,17 @@ enum Day {
     Date(Date),
     /// A number of days from today. Its date depends on the time zone.
     FromToday(i32),
+}
+
+/// A time that is written as a duration from now. The duration's text has not been parsed yet.
+#[derive(Clone, Copy)]
+enum RelativeTime<'a> {
+    /// An ISO 8601 duration, such as `PT1H`.
+    Iso(Direction, &'a str),
+    /// Numbers with units, such as `1h 30min`.
+    Systemd(Direction, &'a str),
+    /// The text points to both the past and the future, as in `+1h ago`.
+    Contradictory,
 }
 
 /// The direction in which an unsigned duration, such as `2h`, counts from now.
@@ -145,19 +162,15 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
     }
     // Accept the Unicode minus sign, which replaces the hyphen in text copied from a typeset manual.
     let text = text.trim().replace('\u{2212}', "-");
-    // `now` becomes a `Result`, whose error is raised by `now?` only in the branches that need the current time.
-    let now = now.ok_or(TimeError::Relative).and_then(|now| {
-        Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
-    });
     let time = if let Some(seconds) = text.strip_prefix('@') {
         let seconds = parse_unsigned_decimal(seconds).ok_or(TimeError::Syntax)?;
         add_seconds(Timestamp::UNIX_EPOCH, seconds)?
     } else if text.eq_ignore_ascii_case("now") {
-        now?
+        require_now(now)?
     } else if text.eq_ignore_ascii_case("epoch") {
         Timestamp::UNIX_EPOCH
-    } else if let Some(seconds) = parse_relative_seconds(&text, direction) {
-        add_seconds(now?, seconds?)?
+    } else if let Some(relative) = RelativeTime::recognise(&text, direction) {
+        add_seconds(require_now(now)?, relative.seconds_from_now()?)?
     } else {
         parse_calendar_time(&text, now)?
     };
@@ -165,6 +178,12 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
         return Err(TimeError::OutOfRange);
     }
     Ok(UtcTime::from_unix_micros(time.as_microsecond()))
+}
+
+/// Returns the current time for a form that depends on it, or an error if the caller accepts only absolute times.
+fn require_now(now: Option<UtcTime>) -> Result<Timestamp, TimeError> {
+    let now = now.ok_or(TimeError::Relative)?;
+    Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
 }
 
 fn add_seconds(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
@@ -188,32 +207,42 @@ fn parse_unsigned_decimal(text: &str) -> Option<f64> {
     text.parse().ok()
 }
 
-/// Parses a duration such as `-1h`, `2 days ago` or `PT1H` into seconds from now, which are negative for the past.
-///
-/// Returns `None` if the text does not look like a duration, so that the caller can try other formats. Returns
-/// `Some(Err(_))` if it looks like one but is invalid.
-fn parse_relative_seconds(text: &str, direction: Direction) -> Option<Result<f64, TimeError>> {
-    let past = text.strip_prefix('-').or(text.strip_suffix(" ago"));
-    let future = text
-        .strip_prefix('+')
-        .or(text.strip_suffix(" left"))
-        .or(text.strip_prefix("in "));
-    let (sign, duration) = match (past, future, direction) {
-        (Some(_), Some(_), _) => return Some(Err(TimeError::Syntax)),
-        (Some(duration), None, _) => (-1.0, duration),
-        (None, Some(duration), _) => (1.0, duration),
-        (None, None, Direction::Past) => (-1.0, text),
-        (None, None, Direction::Future) => (1.0, text),
-    };
-    let duration = duration.trim();
-    let seconds = if duration.starts_with(['P', 'p']) {
-        parse_iso_duration(duration)
-    } else if looks_like_systemd_duration(duration) {
-        parse_systemd_duration(duration)
-    } else {
-        return None;
-    };
-    Some(seconds.map(|seconds| sign * seconds))
+impl<'a> RelativeTime<'a> {
+    /// Recognises a text such as `-1h`, `2 days ago` or `PT1H`. Returns `None` if it does not look like a duration.
+    fn recognise(text: &'a str, default_direction: Direction) -> Option<Self> {
+        let past = text.strip_prefix('-').or(text.strip_suffix(" ago"));
+        let future = text
+            .strip_prefix('+')
+            .or(text.strip_suffix(" left"))
+            .or(text.strip_prefix("in "));
+        let (direction, duration) = match (past, future) {
+            (Some(_), Some(_)) => return Some(RelativeTime::Contradictory),
+            (Some(duration), None) => (Direction::Past, duration),
+            (None, Some(duration)) => (Direction::Future, duration),
+            (None, None) => (default_direction, text),
+        };
+        let duration = duration.trim();
+        if duration.starts_with(['P', 'p']) {
+            Some(RelativeTime::Iso(direction, duration))
+        } else if looks_like_systemd_duration(duration) {
+            Some(RelativeTime::Systemd(direction, duration))
+        } else {
+            None
+        }
+    }
+
+    /// Parses the duration into seconds from now, which are negative for the past.
+    fn seconds_from_now(self) -> Result<f64, TimeError> {
+        let (direction, seconds) = match self {
+            RelativeTime::Iso(direction, text) => (direction, parse_iso_duration(text)?),
+            RelativeTime::Systemd(direction, text) => (direction, parse_systemd_duration(text)?),
+            RelativeTime::Contradictory => return Err(TimeError::Syntax),
+        };
+        match direction {
+            Direction::Past => Ok(-seconds),
+            Direction::Future => Ok(seconds),
+        }
+    }
 }
 
 /// Whether the text starts with a number and a unit, and has none of the punctuation of a date or a time of day.
@@ -243,17 +272,22 @@ fn parse_systemd_duration(mut text: &str) -> Result<f64, TimeError> {
         let (amount, rest) = split_while(text, is_digit_or_dot);
         let (unit, rest) = split_while(rest.trim_start(), char::is_alphabetic);
         let amount = parse_unsigned_decimal(amount).ok_or(TimeError::Syntax)?;
-        // The exact spelling is tried first, because `M` is a month and `m` a minute.
-        let find_unit = |unit: &str| UNITS.iter().find(|(names, _)| names.contains(&unit));
-        let (_, seconds) = match find_unit(unit).or_else(|| find_unit(&unit.to_lowercase())) {
-            Some(entry) => entry,
-            None if unit.is_empty() => return Err(TimeError::BareNumber),
-            None => return Err(TimeError::Unit(unit.to_owned())),
-        };
-        total += amount * seconds;
+        total += amount * seconds_per_unit(unit)?;
         text = rest.trim_start();
     }
     Ok(total)
+}
+
+fn seconds_per_unit(unit: &str) -> Result<f64, TimeError> {
+    if unit.is_empty() {
+        return Err(TimeError::BareNumber);
+    }
+    // The exact spelling is tried first, because `M` is a month and `m` a minute.
+    let find_unit = |unit: &str| UNITS.iter().find(|(names, _)| names.contains(&unit));
+    match find_unit(unit).or_else(|| find_unit(&unit.to_lowercase())) {
+        Some((_, seconds)) => Ok(*seconds),
+        None => Err(TimeError::Unit(unit.to_owned())),
+    }
 }
 
 /// Splits the text before the first character that does not satisfy `is_wanted`.
@@ -261,56 +295,82 @@ fn split_while(text: &str, is_wanted: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !is_wanted(c)).unwrap_or(text.len()))
 }
 
-/// Parses `[WEEKDAY] [DATE] [TIME] [ZONE]`, such as `Sun 2026-03-01 02:00 UTC`. `now` is the current time, or the error
-/// to return if it is needed but unavailable. It is needed only for a day such as `tomorrow`, or a time without a date.
-fn parse_calendar_time(
-    text: &str,
-    now: Result<Timestamp, TimeError>,
-) -> Result<Timestamp, TimeError> {
-    let mut words = text.split_whitespace().peekable();
-    let weekday = words.peek().and_then(|word| parse_weekday(word));
-    if weekday.is_some() {
-        words.next();
+/// The words of a calendar time, `[WEEKDAY] [DAY] [TIME] [ZONE…]`.
+struct CalendarWords<'a> {
+    /// The weekday, with Monday as 0.
+    weekday: Option<i8>,
+    day: Option<&'a str>,
+    time: Option<&'a str>,
+    zones: Vec<&'a str>,
+}
+
+impl<'a> CalendarWords<'a> {
+    fn split(text: &'a str) -> Self {
+        let mut words = text.split_whitespace().peekable();
+        let weekday = words.peek().and_then(|word| parse_weekday(word));
+        if weekday.is_some() {
+            words.next();
+        }
+        let (day, attached_time) = match words.next_if(|word| !is_time_of_day(word)) {
+            Some(word) => {
+                let (day, attached_time) = split_attached_time(word);
+                (Some(day), attached_time)
+            }
+            None => (None, None),
+        };
+        let time = match attached_time {
+            Some(time) => Some(time),
+            None => words.next_if(|word| word.starts_with(is_digit_or_dot)),
+        };
+        CalendarWords {
+            weekday,
+            day,
+            time,
+            zones: words.collect(),
+        }
     }
-    let (day_word, attached_time) = match words.next_if(|word| !is_time_of_day(word)) {
-        Some(word) => split_attached_time(word),
-        None => ("today", None),
-    };
-    let day = parse_day(day_word)?;
-    let time_word =
-        attached_time.or_else(|| words.next_if(|word| word.starts_with(is_digit_or_dot)));
-    // A time without a day means today, and a day without a time means midnight. A text with neither, such as `UTC`
-    // alone, is an error. `day` cannot show that case, because it has already defaulted to today, so look for a day's
-    // name in the text.
-    let names_a_day = matches!(day, Day::Date(_))
-        || NAMED_DAYS
-            .iter()
-            .any(|(name, _)| text.to_lowercase().contains(name));
-    let (time, mut offset) = match time_word {
+}
+
+/// Parses a calendar time such as `Sun 2026-03-01 02:00 UTC`. A time without a day means today, and a day without a
+/// time means midnight. `now` is needed only for a day that is relative to today.
+fn parse_calendar_time(text: &str, now: Option<UtcTime>) -> Result<Timestamp, TimeError> {
+    let words = CalendarWords::split(text);
+    if words.day.is_none() && words.time.is_none() {
+        return Err(TimeError::Syntax);
+    }
+    let day = parse_day(words.day.unwrap_or("today"))?;
+    let (time, attached_offset) = match words.time {
         Some(word) => parse_time_of_day(word)?,
-        None if names_a_day => (Time::midnight(), None),
-        None => return Err(TimeError::Syntax),
+        None => (Time::midnight(), None),
     };
-    for word in words {
+    let offset = resolve_offset(attached_offset, &words.zones)?;
+    let date = match day {
+        Day::Date(date) => date,
+        Day::FromToday(days) => {
+            let time = add_seconds(require_now(now)?, f64::from(days) * DAY)?;
+            offset.to_datetime(time).date()
+        }
+    };
+    if let Some(weekday) = words.weekday
+        && weekday != date.weekday().to_monday_zero_offset()
+    {
+        return Err(TimeError::Weekday);
+    }
+    let time = offset.to_timestamp(date.to_datetime(time));
+    time.map_err(|_| TimeError::OutOfRange)
+}
+
+/// Returns the offset on which the time of day and all following zone words agree, or UTC if none of them has one.
+fn resolve_offset(attached_offset: Option<Offset>, zones: &[&str]) -> Result<Offset, TimeError> {
+    let mut offset = attached_offset;
+    for word in zones {
         let zone = parse_zone(word)?;
         if offset.is_some_and(|earlier| earlier != zone) {
             return Err(TimeError::Invalid("conflicting time zones".to_owned()));
         }
         offset = Some(zone);
     }
-    let offset = offset.unwrap_or(Offset::UTC);
-    let date = match day {
-        Day::Date(date) => date,
-        Day::FromToday(days) => {
-            let time = add_seconds(now?, f64::from(days) * DAY)?;
-            offset.to_datetime(time).date()
-        }
-    };
-    if weekday.is_some_and(|day| day != date.weekday().to_monday_zero_offset()) {
-        return Err(TimeError::Weekday);
-    }
-    let time = offset.to_timestamp(date.to_datetime(time));
-    time.map_err(|_| TimeError::OutOfRange)
+    Ok(offset.unwrap_or(Offset::UTC))
 }
 
 /// Splits a word such as `2026-03-01T02:00` into its date and its time.
@@ -352,20 +412,25 @@ fn parse_calendar_date(text: &str) -> Result<Date, TimeError> {
     let invalid = |error: jiff::Error| TimeError::Invalid(format!("invalid date: {error}"));
     let parts = text.split(['-', '/', '.']);
     let lengths: Vec<usize> = parts.map(str::len).collect();
-    let is_digits = text
+    let is_numeric = text
         .chars()
         .all(|c| is_digit_or_dot(c) || matches!(c, '-' | '/'));
-    // The lengths of the parts identify the format. The first four arms match a compact date (20260301), a calendar
-    // date (2026-03-01), a day of the year (2026-060) and a week date (2026-W09-7). Any other three numbers, such as
-    // 01/03/2026, could have the day or the month first.
-    match (&lengths[..], is_digits) {
-        ([8], true) => text.parse().map_err(|_| TimeError::BareNumber),
-        ([4, 1 | 2, 1 | 2], true) => {
+    // The lengths of the parts identify the format.
+    match lengths[..] {
+        // A compact date: 20260301.
+        [8] if is_numeric => text.parse().map_err(|_| TimeError::BareNumber),
+        // A calendar date: 2026-03-01 or 2026/3/1.
+        [4, 1 | 2, 1 | 2] if is_numeric => {
             Date::strptime("%Y-%m-%d", text.replace(['/', '.'], "-")).map_err(invalid)
         }
-        ([4, 3], true) if text.contains('-') => Date::strptime("%Y-%j", text).map_err(invalid),
-        ([4, 3, 1], false) => Date::strptime("%G-W%V-%u", text).map_err(invalid),
-        ([_, _, _], true) => Err(TimeError::AmbiguousDate),
+        // A day of the year: 2026-060.
+        [4, 3] if is_numeric && text.contains('-') => {
+            Date::strptime("%Y-%j", text).map_err(invalid)
+        }
+        // A week date: 2026-W09-7.
+        [4, 3, 1] if !is_numeric => Date::strptime("%G-W%V-%u", text).map_err(invalid),
+        // Any other three numbers, such as 01/03/2026, could have the day or the month first.
+        [_, _, _] if is_numeric => Err(TimeError::AmbiguousDate),
         _ if parse_unsigned_decimal(text.trim_start_matches(['-', '+'])).is_some() => {
             Err(TimeError::BareNumber)
         }

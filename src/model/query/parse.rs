@@ -1,5 +1,8 @@
 //! Parses the `ceilometer` client's query syntax, `FIELD OP VALUE; …`.
 //!
+//! An example is `resource_id=node-1; timestamp>=2026-03-01; metadata.vcpus>integer::8`. A field is one of the sample's
+//! string fields, its timestamp, or a metadata key. A value may state its type in a prefix, as `integer::8` does.
+//!
 //! Pure: no I/O and no clock.
 
 use std::str::FromStr;
@@ -37,8 +40,16 @@ pub struct QueryError {
     expected: String,
 }
 
-/// The type prefixes of a value, as in `integer::8`.
-const TYPES: [&str; 5] = ["string", "integer", "float", "datetime", "boolean"];
+/// The type that a value's prefix states, as in `integer::8`.
+#[derive(Clone, Copy)]
+enum TypePrefix {
+    Absent,
+    String,
+    Integer,
+    Float,
+    Datetime,
+    Boolean,
+}
 
 impl FromStr for Filter {
     type Err = QueryError;
@@ -95,6 +106,16 @@ fn parse_condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String
     if field == "timestamp" {
         return parse_timestamp_condition(comparison, type_prefix, value, now);
     }
+    parse_text_condition(field, comparison, type_prefix, value)
+}
+
+/// Parses a condition on one of the sample's string fields.
+fn parse_text_condition(
+    field: &str,
+    comparison: Comparison,
+    type_prefix: TypePrefix,
+    value: &str,
+) -> Result<Condition, String> {
     // The aliases are those of Ceilometer's API.
     let text_field = match field {
         "resource_id" | "resource" => Field::Resource,
@@ -109,7 +130,7 @@ fn parse_condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String
             return Err(format!("expected a field: {field_names} or metadata.KEY"));
         }
     };
-    if !matches!(type_prefix, "" | "string") {
+    if !matches!(type_prefix, TypePrefix::Absent | TypePrefix::String) {
         return Err(format!("{field} is always a string; omit the type prefix"));
     }
     if comparison.is_ordering() {
@@ -142,11 +163,16 @@ fn split_at_operator(text: &str) -> Result<(&str, Comparison, &str), String> {
     Err(format!("expected an operator, one of {operators}"))
 }
 
-/// Splits a value into its type prefix, which may be empty, and the rest. An unknown prefix is part of the value.
-fn split_type_prefix(value: &str) -> (&str, &str) {
+/// Splits a value into its type prefix and the rest. An unknown prefix, or one without a rest, is part of the value.
+fn split_type_prefix(value: &str) -> (TypePrefix, &str) {
     match value.split_once("::") {
-        Some((kind, rest)) if TYPES.contains(&kind) && !rest.is_empty() => (kind, rest),
-        _ => ("", value),
+        Some((_, "")) => (TypePrefix::Absent, value),
+        Some(("string", rest)) => (TypePrefix::String, rest),
+        Some(("integer", rest)) => (TypePrefix::Integer, rest),
+        Some(("float", rest)) => (TypePrefix::Float, rest),
+        Some(("datetime", rest)) => (TypePrefix::Datetime, rest),
+        Some(("boolean", rest)) => (TypePrefix::Boolean, rest),
+        _ => (TypePrefix::Absent, value),
     }
 }
 
@@ -154,7 +180,7 @@ fn split_type_prefix(value: &str) -> (&str, &str) {
 fn parse_metadata_condition(
     key: &str,
     comparison: Comparison,
-    type_prefix: &str,
+    type_prefix: TypePrefix,
     value: &str,
 ) -> Result<Condition, String> {
     if key.is_empty() {
@@ -178,14 +204,17 @@ fn parse_metadata_condition(
 /// Parses a condition on the timestamp. Without `now`, only absolute times are accepted.
 fn parse_timestamp_condition(
     comparison: Comparison,
-    type_prefix: &str,
+    type_prefix: TypePrefix,
     value: &str,
     now: Option<UtcTime>,
 ) -> Result<Condition, String> {
     if !comparison.is_ordering() {
         return Err("timestamp can only be compared with <, <=, > or >=".to_owned());
     }
-    if !matches!(type_prefix, "" | "datetime" | "string") {
+    if !matches!(
+        type_prefix,
+        TypePrefix::Absent | TypePrefix::Datetime | TypePrefix::String
+    ) {
         return Err("timestamp is always a datetime; omit the type prefix".to_owned());
     }
     let value = value.trim_matches(['\'', '"']);
@@ -198,25 +227,25 @@ fn parse_timestamp_condition(
 }
 
 /// Parses a value of the given type. Without a type, infers one as for a Python literal.
-fn parse_literal(type_prefix: &str, value: &str) -> Result<Literal, String> {
+fn parse_literal(type_prefix: TypePrefix, value: &str) -> Result<Literal, String> {
     match type_prefix {
-        "" => Ok(infer_literal(value)),
-        "string" => Ok(Literal::Text(value.to_owned())),
-        "integer" => match value.parse() {
+        TypePrefix::Absent => Ok(infer_literal(value)),
+        TypePrefix::String => Ok(Literal::Text(value.to_owned())),
+        TypePrefix::Integer => match value.parse() {
             Ok(number) => Ok(Literal::Int(number)),
             Err(_) => Err("expected a 64-bit integer after integer::".to_owned()),
         },
-        "float" => match value.parse::<f64>() {
+        TypePrefix::Float => match value.parse::<f64>() {
             Ok(number) if number.is_finite() => Ok(Literal::Float(number)),
             _ => Err("expected a finite number after float::".to_owned()),
         },
         // These are the spellings that OpenStack accepts for booleans.
-        "boolean" => match value.to_ascii_lowercase().as_str() {
+        TypePrefix::Boolean => match value.to_ascii_lowercase().as_str() {
             "true" | "t" | "on" | "yes" | "y" | "1" => Ok(Literal::Truth(true)),
             "false" | "f" | "off" | "no" | "n" | "0" => Ok(Literal::Truth(false)),
             _ => Err("expected true or false after boolean::".to_owned()),
         },
-        _ => Err(
+        TypePrefix::Datetime => Err(
             "datetime:: is not supported for metadata; omit the type prefix or use string::"
                 .to_owned(),
         ),
@@ -226,35 +255,40 @@ fn parse_literal(type_prefix: &str, value: &str) -> Result<Literal, String> {
 /// Infers a value's type as for a Python literal. Anything that is no such literal is a string.
 fn infer_literal(value: &str) -> Literal {
     match value {
-        "True" => return Literal::Truth(true),
-        "False" => return Literal::Truth(false),
-        "None" => return Literal::None,
-        _ => {}
+        "True" => Literal::Truth(true),
+        "False" => Literal::Truth(false),
+        "None" => Literal::None,
+        _ => parse_quoted_string(value)
+            .or_else(|| parse_number(value))
+            .unwrap_or_else(|| Literal::Text(value.to_owned())),
     }
-    for quote in ['\'', '"'] {
-        let inner = value
-            .strip_prefix(quote)
-            .and_then(|rest| rest.strip_suffix(quote));
-        // Escape sequences are not interpreted, so such a value keeps its quotes.
-        if let Some(inner) = inner
-            && !inner.contains([quote, '\\'])
-        {
-            return Literal::Text(inner.to_owned());
-        }
+}
+
+/// Parses a string in single or double quotes. Escape sequences are not interpreted, so a value with a backslash or an
+/// inner quote does not count, and keeps its quotes.
+fn parse_quoted_string(value: &str) -> Option<Literal> {
+    let quote = value
+        .chars()
+        .next()
+        .filter(|first| matches!(first, '\'' | '"'))?;
+    let inner = value.strip_prefix(quote)?.strip_suffix(quote)?;
+    if inner.contains([quote, '\\']) {
+        return None;
     }
-    if starts_like_number(value) {
-        if let Ok(number) = value.parse() {
-            return Literal::Int(number);
-        }
-        // An integer beyond 64 bits stays a string, since no numeric column can hold it.
-        if value.contains(['.', 'e', 'E'])
-            && let Ok(number) = value.parse::<f64>()
-            && number.is_finite()
-        {
-            return Literal::Float(number);
-        }
+    Some(Literal::Text(inner.to_owned()))
+}
+
+/// Parses a Python integer or float. An integer beyond 64 bits does not count, since no numeric column can hold it.
+fn parse_number(value: &str) -> Option<Literal> {
+    if !starts_like_number(value) {
+        return None;
     }
-    Literal::Text(value.to_owned())
+    if let Ok(number) = value.parse() {
+        return Some(Literal::Int(number));
+    }
+    let number: f64 = value.parse().ok()?;
+    let is_written_as_float = value.contains(['.', 'e', 'E']);
+    (is_written_as_float && number.is_finite()).then_some(Literal::Float(number))
 }
 
 /// Whether the value starts like a Python number. `007`, `inf` and `nan` do not count.
