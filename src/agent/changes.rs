@@ -1,6 +1,9 @@
 //! Detects state changes in a pollster's samples, so that only transitions are logged.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! A pollster repeats its samples in every polling round, and may send more on events between rounds. For the meters
+//! listed in [`describe`], this module remembers each resource's last state and returns what has changed since.
 
 use std::collections::BTreeMap;
 
@@ -40,35 +43,50 @@ struct Last {
     logged: Vec<i64>,
 }
 
+/// The state that a sample reports, in words.
+struct DescribedState {
+    description: String,
+    is_bad: bool,
+}
+
 impl Changes {
     /// Returns the state changes in the samples of one polling round.
     pub(super) fn of_round(&mut self, samples: &[Sample]) -> Vec<Change> {
         let mut changes = self.of_events(samples);
-        let is_failure = |sample: &Sample| sample.meter == meters::POLLSTER_FAILED;
-        if samples.iter().all(is_failure) {
-            return changes;
+        // Only a round with readings reports every current failure.
+        let has_readings = samples
+            .iter()
+            .any(|sample| sample.meter != meters::POLLSTER_FAILED);
+        if has_readings {
+            changes.extend(self.remove_ended_failures(samples));
         }
-        // A round with readings reports every current failure. A known failure that is missing from the round has
-        // therefore ended.
+        changes
+    }
+
+    /// Forgets each known failure that is missing from a round's samples, and returns a recovery for it.
+    fn remove_ended_failures(&mut self, samples: &[Sample]) -> Vec<Change> {
         let still_failing: Vec<&str> = samples
             .iter()
-            .filter(|sample| is_failure(sample))
+            .filter(|sample| sample.meter == meters::POLLSTER_FAILED)
             .map(|sample| sample.resource_id.as_str())
             .collect();
-        self.last.retain(|(meter, resource_id), _| {
-            let has_recovered = *meter == meters::POLLSTER_FAILED.name
-                && !still_failing.contains(&resource_id.as_str());
-            if has_recovered {
-                changes.push(Change {
-                    meter: meter.clone(),
-                    resource_id: resource_id.clone(),
-                    description: "recovered".to_owned(),
-                    is_bad: false,
-                });
-            }
-            !has_recovered
-        });
-        changes
+        let has_ended = |(meter, resource_id): &&(String, String)| {
+            *meter == meters::POLLSTER_FAILED.name && !still_failing.contains(&resource_id.as_str())
+        };
+        let ended: Vec<(String, String)> = self.last.keys().filter(has_ended).cloned().collect();
+
+        let mut recoveries = Vec::new();
+        for key in ended {
+            self.last.remove(&key);
+            let (meter, resource_id) = key;
+            recoveries.push(Change {
+                meter,
+                resource_id,
+                description: "recovered".to_owned(),
+                is_bad: false,
+            });
+        }
+        recoveries
     }
 
     /// Returns the state changes in event-driven samples, which arrive between rounds.
@@ -84,7 +102,10 @@ impl Changes {
         let Volume::Int(code) = sample.volume else {
             return None;
         };
-        let (description, is_bad) = describe(sample, code)?;
+        let DescribedState {
+            description,
+            is_bad,
+        } = describe(sample, code)?;
         let meter = sample.meter.name.to_string();
         let key = (meter.clone(), sample.resource_id.clone());
         let before = self.last.get(&key).cloned();
@@ -117,12 +138,15 @@ impl Changes {
 }
 
 /// Returns a description of the sample's state and whether it is a fault; `None` for meters that are not logged.
-fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
+fn describe(sample: &Sample, code: i64) -> Option<DescribedState> {
     let text = |key: &str| sample.metadata.get(key).and_then(Value::as_str);
     let one_or_zero = |healthy: &str, bad: &str| {
         let is_healthy = code == 1;
         let description = if is_healthy { healthy } else { bad };
-        Some((description.to_owned(), !is_healthy))
+        Some(DescribedState {
+            description: description.to_owned(),
+            is_bad: !is_healthy,
+        })
     };
     match &*sample.meter.name {
         "storage_connectivity" => one_or_zero("reachable", "lost"),
@@ -144,12 +168,18 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
                 "{}{address_suffix}",
                 text("error").unwrap_or(status.words())
             );
-            Some((description, status != GatewayStatus::Answered))
+            Some(DescribedState {
+                description,
+                is_bad: status != GatewayStatus::Answered,
+            })
         }
         "instance.state" => {
             let reason = text("reason").unwrap_or_default();
             let state = instance_state_name(code).unwrap_or("unknown");
-            Some((format!("{state} ({reason})"), BAD_REASONS.contains(&reason)))
+            Some(DescribedState {
+                description: format!("{state} ({reason})"),
+                is_bad: BAD_REASONS.contains(&reason),
+            })
         }
         "pollster.failed" => {
             let reason = FailReason::from_code(code)?;
@@ -157,7 +187,10 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
                 Some(error) => format!("{reason}: {error}"),
                 None => reason.words().to_owned(),
             };
-            Some((description, true))
+            Some(DescribedState {
+                description,
+                is_bad: true,
+            })
         }
         _ => None,
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_app::Configuration;
-use ha_config::{LibvirtSettings, SERVICES_MAX};
+use ha_config::{AllSettings, LibvirtSettings, SERVICES_MAX};
 use ha_model::storage_probe::ProbeKind;
 
 use super::pollsters::libvirt::disks::KnownClusters;
@@ -45,36 +45,41 @@ impl Discovery {
     /// Searches once. This reads files and waits for libvirt.
     pub(crate) fn search(&mut self, configuration: &Configuration) -> Search {
         let settings = &configuration.settings;
-        let is_enabled = settings.storage_probes.storage_discovery
-            && interval_of(VERDICT, configuration).is_some();
+        let polls_storage = interval_of(VERDICT, configuration).is_some();
+        let is_enabled = settings.storage_probes.storage_discovery && polls_storage;
         if !is_enabled {
             return Search::default();
         }
-        if interval_of(instances::NAME, configuration).is_some() {
-            let libvirt_settings = &settings.libvirt;
-            // A reload may have changed the libvirt settings, which needs a new connection.
-            if self
-                .libvirt
-                .as_ref()
-                .is_some_and(|(used, _)| used != libvirt_settings)
-            {
-                self.libvirt = None;
-            }
-            let (_, link) = self.libvirt.get_or_insert_with(|| {
-                let link = LibvirtLink::new(
-                    libvirt_settings.uri(),
-                    libvirt_settings.libvirt_timeout,
-                    SharedMemory::default(),
-                );
-                (libvirt_settings.clone(), link)
-            });
-            let mounts = &settings.storage_probes.container_mounts;
-            let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
-            if let Ok(current_disks) = disks::of_guests(link, mounts, &clusters) {
-                self.guest_disks = current_disks;
-            }
+        let polls_instances = interval_of(instances::NAME, configuration).is_some();
+        if polls_instances {
+            self.refresh_guest_disks(settings);
         }
         discover(&self.guest_disks, settings)
+    }
+
+    /// Asks libvirt for the guests' disks. Keeps the previous ones if that fails.
+    fn refresh_guest_disks(&mut self, settings: &AllSettings) {
+        let libvirt_settings = &settings.libvirt;
+        // A reload may have changed the libvirt settings, which needs a new connection.
+        if let Some((used_settings, _)) = &self.libvirt
+            && used_settings != libvirt_settings
+        {
+            self.libvirt = None;
+        }
+        let (_, link) = self.libvirt.get_or_insert_with(|| {
+            let link = LibvirtLink::new(
+                libvirt_settings.uri(),
+                libvirt_settings.libvirt_timeout,
+                SharedMemory::default(),
+            );
+            (libvirt_settings.clone(), link)
+        });
+
+        let mounts = &settings.storage_probes.container_mounts;
+        let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
+        if let Ok(current_disks) = disks::of_guests(link, mounts, &clusters) {
+            self.guest_disks = current_disks;
+        }
     }
 }
 
@@ -96,20 +101,22 @@ fn interval_of(name: &str, configuration: &Configuration) -> Option<Duration> {
 /// listed a service of some kind, such as a Ceph monitor, no discovered service of that kind is added.
 pub(crate) fn with_services(configuration: &Configuration, services: &Services) -> Configuration {
     let mut configuration = configuration.clone();
-    if configuration.settings.storage_probes.storage_discovery {
-        let settings = Arc::make_mut(&mut configuration.settings);
-        let entries = &mut Arc::make_mut(&mut settings.base)
-            .compute
-            .storage_server_address;
-        let listed_kinds: BTreeSet<ProbeKind> =
-            entries.iter().map(|name| ProbeKind::of(name)).collect();
-        let is_added = |name: &&String| !listed_kinds.contains(&ProbeKind::of(name));
-        let unused = services.unused.iter().filter(is_added);
-        // Services in use come first, so that the limit drops the unused ones.
-        let added = services.used.iter().filter(is_added).chain(unused.clone());
-        entries.extend(added.take(SERVICES_MAX).cloned());
-        settings.unused_services = unused.cloned().collect();
+    if !configuration.settings.storage_probes.storage_discovery {
+        return configuration;
     }
+
+    let listed = &configuration.settings.compute.storage_server_address;
+    let listed_kinds: BTreeSet<ProbeKind> = listed.iter().map(|name| ProbeKind::of(name)).collect();
+    let is_of_unlisted_kind = |name: &&String| !listed_kinds.contains(&ProbeKind::of(name));
+    let used = services.used.iter().filter(is_of_unlisted_kind);
+    let unused = services.unused.iter().filter(is_of_unlisted_kind);
+    // Services in use come first, so that the limit drops the unused ones.
+    let added = used.chain(unused.clone()).take(SERVICES_MAX);
+
+    let settings = Arc::make_mut(&mut configuration.settings);
+    let compute = &mut Arc::make_mut(&mut settings.base).compute;
+    compute.storage_server_address.extend(added.cloned());
+    settings.unused_services = unused.cloned().collect();
     configuration
 }
 

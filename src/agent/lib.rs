@@ -298,11 +298,10 @@ impl Agent {
             }
             drop(running);
             let next_search = clock::now() + discovery::interval(&configuration);
-            if common
+            let woken = common
                 .stop
-                .wait_until_or(next_search, &common.discovery_flag)
-                == Woken::Stop
-            {
+                .wait_until_or(next_search, &common.discovery_flag);
+            if woken == Woken::Stop {
                 return;
             }
         }
@@ -318,7 +317,7 @@ impl Agent {
         let deadline = clock::now() + DRAIN_LIMIT;
         self.common.stop.stop();
         if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.end();
+            self_fencing.disarm_for_shutdown();
         }
         let mut running = self.running.lock();
         let time_left = || deadline.saturating_duration_since(clock::now());
@@ -355,28 +354,52 @@ impl Agent {
     /// Reconciles the running threads with the configuration. Fails only if a thread cannot be spawned; the next reload
     /// then starts the missing ones.
     fn reconcile(&self, running: &mut Running) -> Result<(), DaemonError> {
-        let Running {
-            configuration,
-            services,
-            tasks,
-            publisher_handles,
-            announcement,
-            pollsters,
-            publishers,
-            savers: _,
-        } = running;
-        let configuration = &discovery::with_services(configuration, services);
+        let configuration = &discovery::with_services(&running.configuration, &running.services);
+        self.update_names_to_resolve(configuration);
+
+        let publisher_handles = running
+            .publishers
+            .reconcile(&running.publisher_handles, &configuration.pipeline)?;
+        self.reconcile_tasks(running, configuration, &publisher_handles)?;
+
+        let udp_publishers = publisher_handles.values().filter_map(|publisher| {
+            let endpoints = publisher.endpoints.clone()?;
+            Some((publisher.path.clone(), endpoints))
+        });
+        self.common.udp_publishers.set(udp_publishers.collect());
+        running.announcement = plan_announcement(configuration, &publisher_handles);
+        running.publisher_handles = publisher_handles;
+
+        if let Some(self_fencing) = &self.self_fencing {
+            self_fencing.reconcile(&configuration.pipeline, &configuration.settings);
+        }
+        Ok(())
+    }
+
+    /// Passes the host names of the storage servers to the resolver thread, and wakes it if they have changed.
+    fn update_names_to_resolve(&self, configuration: &Configuration) {
         let common = &self.common;
-        let by_name = names::names_in(&configuration.settings.compute.storage_server_address);
-        if *common.names.get() != by_name {
-            common.names.set(by_name);
+        let host_names = names::names_in(&configuration.settings.compute.storage_server_address);
+        if *common.names.get() != host_names {
+            common.names.set(host_names);
             common.stop.ring(&common.resolver_flag);
         }
-        let reconciled = publishers.reconcile(publisher_handles, &configuration.pipeline)?;
-        let mut retained = BTreeSet::new();
+    }
+
+    /// Updates or starts the tasks that the configuration asks for, and asks the others to stop.
+    fn reconcile_tasks(
+        &self,
+        running: &mut Running,
+        configuration: &Configuration,
+        publisher_handles: &PublisherMap,
+    ) -> Result<(), DaemonError> {
+        let Running {
+            tasks, pollsters, ..
+        } = running;
+        let mut configured = BTreeSet::new();
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
-            let task_config = build_task_config(source, pollster, &reconciled, configuration);
+            let task_config = build_task_config(source, pollster, publisher_handles, configuration);
             // Update the existing task if its thread is still running. An earlier reload may have asked it to stop;
             // `cancel_stop` withdraws that request, and returns false only if the task has already exited.
             if let Some(handle) = tasks.get_mut(&key)
@@ -388,21 +411,21 @@ impl Agent {
                     self.start_task(pollsters, source, pollster, task_config, configuration)?;
                 tasks.insert(key.clone(), handle);
             }
-            retained.insert(key);
+            configured.insert(key);
         }
-        // Ask the tasks that are no longer configured to stop. `end` returns true while a task is still running, so its
-        // handle is kept until it has exited, and a later reload can still reuse the task.
-        tasks.retain(|key, handle| retained.contains(key) || handle.mailbox.end());
-        let udp_publishers = reconciled.values().filter_map(|publisher| {
-            let endpoints = publisher.endpoints.clone()?;
-            Some((publisher.path.clone(), endpoints))
-        });
-        common.udp_publishers.set(udp_publishers.collect());
-        *announcement = plan_announcement(configuration, &reconciled);
-        *publisher_handles = reconciled;
-        if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.reconcile(&configuration.pipeline, &configuration.settings);
+
+        // A stopping task keeps its handle until it has exited, so that a later reload can still reuse it.
+        let mut exited = Vec::new();
+        for (key, handle) in tasks.iter() {
+            if configured.contains(key) {
+                continue;
+            }
+            let is_still_running = handle.mailbox.request_stop();
+            if !is_still_running {
+                exited.push(key.clone());
+            }
         }
+        tasks.retain(|key, _| !exited.contains(key));
         Ok(())
     }
 
@@ -490,7 +513,10 @@ impl Agent {
     ) -> Context {
         Context {
             bell: mailbox.waker(),
-            self_fencing: self.self_fencing.as_ref().map(|fencing| fencing.total),
+            self_fencing: self
+                .self_fencing
+                .as_ref()
+                .map(|fencing| fencing.time_to_reset),
             ..context(
                 configuration,
                 source,
@@ -543,11 +569,10 @@ fn spawn_name_resolver(common: &Arc<Common>) -> Result<(), DaemonError> {
     Workers::default().spawn("names".into(), move || {
         loop {
             let next_refresh = clock::now() + names::refresh(&common.names.get(), &common.memory);
-            if common
+            let woken = common
                 .stop
-                .wait_until_or(next_refresh, &common.resolver_flag)
-                == Woken::Stop
-            {
+                .wait_until_or(next_refresh, &common.resolver_flag);
+            if woken == Woken::Stop {
                 return;
             }
         }

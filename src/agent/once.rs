@@ -1,4 +1,7 @@
 //! Implements `ceilometer-polling-ha --once`: runs every pollster once, prints the samples and optionally publishes them.
+//!
+//! A *pollster* measures one thing, and one run of it is a *round*. In the pipeline file, a *source* selects pollsters,
+//! and a *sink* lists the publishers that send their samples.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -13,7 +16,7 @@ use ha_app::{
 };
 use ha_config::Settings;
 use ha_config::pipeline::{Emitter, tags};
-use ha_model::{Sample, Value, meters};
+use ha_model::{Sample, Secret, Value, meters};
 use ha_support::clock;
 use ha_transport::publisher::queue::Batch;
 use serde::Serialize;
@@ -139,7 +142,7 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     }
     runtime.shutdown_background();
     print_result(format, &report, |_| report.table())?;
-    report.verdict()
+    report.check_success()
 }
 
 /// Resolves the gateways that are configured by host name, which must be done before polling.
@@ -182,15 +185,18 @@ fn poll_all(
         pending.push((source, pollster, report_receiver.map_err(failed)?));
     }
     let deadline = clock::now() + limit.min(ROUND_LIMIT);
-    let reports = pending
-        .into_iter()
-        .map(|(source, pollster, report_receiver)| RoundReport {
+    let mut reports = Vec::new();
+    for (source, pollster, report_receiver) in pending {
+        // The default report has the outcome `Unfinished`.
+        let report = wait_for_report(&report_receiver, deadline, stop).unwrap_or_default();
+        reports.push(RoundReport {
             source: source.name.clone(),
             pollster: pollster.name().to_owned(),
             interval: pollster.interval(source),
-            ..wait_for_report(&report_receiver, deadline, stop).unwrap_or_default()
+            ..report
         });
-    Ok(reports.collect())
+    }
+    Ok(reports)
 }
 
 /// Waits for a round's report. Returns `None` at the deadline or after a termination signal.
@@ -201,8 +207,12 @@ fn wait_for_report(
 ) -> Option<RoundReport> {
     loop {
         match answer.recv_timeout(STOP_CHECK_INTERVAL) {
-            Err(RecvTimeoutError::Timeout) if !stop.is_set() && clock::now() < deadline => {}
-            answer => return answer.ok(),
+            Ok(report) => return Some(report),
+            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        if stop.is_set() || clock::now() >= deadline {
+            return None;
         }
     }
 }
@@ -282,17 +292,8 @@ fn publish(
     let settings = &configuration.settings;
     let secret = secret::telemetry_secret(settings)?;
     let emitter = Emitter::new(&settings.host, epoch, tags(&settings.compute));
-    let mut senders: Vec<(&String, CommandPublishers)> = Vec::new();
-    for sink in &configuration.pipeline.sinks {
-        for publisher in &sink.publishers {
-            let sending = CommandPublishers::start(
-                std::slice::from_ref(publisher),
-                settings,
-                signing(configuration, &secret),
-            )?;
-            senders.push((&sink.name, sending));
-        }
-    }
+    let mut senders = start_senders(configuration, &secret)?;
+
     let sources = &configuration.pipeline.sources;
     for round in rounds.iter().filter(|round| !round.samples.is_empty()) {
         let Some(source) = sources.iter().find(|source| source.name == round.source) else {
@@ -301,24 +302,56 @@ fn publish(
 
         emitter.emit(round.interval, round.samples.clone(), |readings| {
             let batch = Batch::from(readings);
-            for (sink, sender) in &mut senders {
-                if source.sinks.contains(*sink) {
+            for SinkSender { sink, sender } in &mut senders {
+                if source.sinks.contains(sink) {
                     sender.send(&batch, stop);
                 }
             }
         });
     }
-    let finished = senders.into_iter().map(|(_, sender)| {
-        let path = sender.path().to_owned();
-        let sent = sender.finish();
+    Ok(senders.into_iter().map(SinkSender::finish).collect())
+}
+
+/// Starts a sender for each publisher of each sink.
+fn start_senders(
+    configuration: &Configuration,
+    secret: &Secret,
+) -> Result<Vec<SinkSender>, DaemonError> {
+    let mut senders = Vec::new();
+    for sink in &configuration.pipeline.sinks {
+        for publisher in &sink.publishers {
+            let sender = CommandPublishers::start(
+                std::slice::from_ref(publisher),
+                &configuration.settings,
+                signing(configuration, secret),
+            )?;
+            senders.push(SinkSender {
+                sink: sink.name.clone(),
+                sender,
+            });
+        }
+    }
+    Ok(senders)
+}
+
+/// One running publisher, and the name of its sink.
+struct SinkSender {
+    sink: String,
+    sender: CommandPublishers,
+}
+
+impl SinkSender {
+    /// Stops the publisher, and returns its delivery results.
+    fn finish(self) -> Published {
+        let path = self.sender.path().to_owned();
+        let totals = self.sender.finish();
         Published {
             path,
-            sent: sent.sent,
-            failed: sent.failed(),
-            trouble: sent.last_error,
+            sent: totals.sent,
+            failed: totals.failed(),
+            trouble: totals.last_error,
         }
-    });
-    Ok(finished.collect())
+    }
 }
 
 impl Report {
@@ -357,7 +390,7 @@ impl Report {
     }
 
     /// Returns an error if a pollster failed or timed out, or if a reading was not sent.
-    fn verdict(&self) -> Result<(), DaemonError> {
+    fn check_success(&self) -> Result<(), DaemonError> {
         let failed_pollsters: Vec<&str> = self
             .rounds
             .iter()

@@ -1,4 +1,7 @@
 //! Loads the pipeline file, adds the external probe targets from `hosts_file`, and checks both against the pollsters.
+//!
+//! The pipeline file defines *sources*, which select pollsters, and *sinks*, which list publishers. An *external probe*
+//! is a ping that a central agent sends to a compute host.
 
 use ha_app::files;
 use ha_app::{DaemonError, output};
@@ -31,21 +34,8 @@ pub fn load(
     if settings.polling_namespaces.contains(&Namespace::Central) {
         problems.extend(add_hosts(settings, &mut pipeline)?);
     }
-    let gateways = settings.compute.storage_server_address.len();
-    let option = "[compute] storage_server_address";
-    let probes_storage = |source| {
-        pollsters_of(source, settings)
-            .any(|pollster| pollster.name() == meters::STORAGE_CONNECTIVITY.name)
-    };
-    let has_storage_targets = gateways > 0
-        || settings.storage_probes.storage_discovery
-        || !settings.storage_probes.storage_paths.is_empty();
-    if !has_storage_targets && pipeline.sources.iter().any(probes_storage) {
-        let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
-                       list their addresses here, or set storage_discovery";
-        problems.push(Problem::new(Severity::Warning, message).about(option));
-    }
-    problems.extend(too_many_probes(settings, gateways, "(gateways", option));
+    problems.extend(check_storage_targets(settings, &pipeline));
+
     let (pipeline, non_fatal) = settle(pipeline, problems).map_err(DaemonError::Config)?;
     warnings.extend(non_fatal);
     let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
@@ -53,6 +43,29 @@ pub fn load(
         files::usable_broker(settings)?;
     }
     Ok(pipeline)
+}
+
+/// Returns a warning if storage is polled but there is nothing to probe, and an error if there are too many gateways.
+fn check_storage_targets(settings: &AllSettings, pipeline: &Pipeline) -> Vec<Problem> {
+    let option = "[compute] storage_server_address";
+    let gateway_count = settings.compute.storage_server_address.len();
+    let has_storage_targets = gateway_count > 0
+        || settings.storage_probes.storage_discovery
+        || !settings.storage_probes.storage_paths.is_empty();
+    let polls_storage = pipeline.sources.iter().any(|source| {
+        pollsters_of(source, settings)
+            .any(|pollster| pollster.name() == meters::STORAGE_CONNECTIVITY.name)
+    });
+
+    let mut problems = Vec::new();
+    if polls_storage && !has_storage_targets {
+        let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
+                       list their addresses here, or set storage_discovery";
+        problems.push(Problem::new(Severity::Warning, message).about(option));
+    }
+    let origin = "(gateways times ping_count)";
+    problems.extend(too_many_probes(settings, gateway_count, origin, option));
+    problems
 }
 
 /// Adds the hosts in `hosts_file` to the resources of every source that runs external probes.
@@ -76,12 +89,12 @@ fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem
             &source.resources,
         ));
         source.resources = list.targets().map(HostAddress::to_string).collect();
-        let subject = format!("of source {} (addresses", source.name);
+        let origin = format!("of source {} (addresses times ping_count)", source.name);
         let count = source.resources.len();
         problems.extend(too_many_probes(
             settings,
             count,
-            &subject,
+            &origin,
             "[compute] ping_count",
         ));
     }
@@ -115,20 +128,19 @@ fn probes_hosts(source: &Source, settings: &Settings) -> bool {
     pollsters_of(source, settings).any(|entry| entry.name() == NAME)
 }
 
-/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`. `subject` names the
-/// addresses in the message, and opens the parenthesis that the message closes, as in `(gateways`.
+/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`. `origin` is the part of
+/// the message that explains where the number of probes comes from.
 fn too_many_probes(
     settings: &Settings,
     addresses: usize,
-    subject: &str,
+    origin: &str,
     option: &str,
 ) -> Option<Problem> {
     let probes = addresses * usize::from(settings.compute.ping_count);
     if probes <= PROBES_MAX {
         return None;
     }
-    let message = format!(
-        "found {probes} probes per round {subject} times ping_count), expected at most {PROBES_MAX}"
-    );
+    let message =
+        format!("found {probes} probes per round {origin}, expected at most {PROBES_MAX}");
     Some(Problem::new(Severity::Error, message).about(option))
 }

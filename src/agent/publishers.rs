@@ -11,7 +11,7 @@ use std::sync::Arc;
 use ha_app::workers::Workers;
 use ha_app::{DRAIN_LIMIT, DaemonError};
 use ha_config::Settings;
-use ha_config::pipeline::{DeliveryPolicy, NotifierTarget, Pipeline, Publisher};
+use ha_config::pipeline::{DeliveryPolicy, NotifierTarget, Pipeline, Publisher, UdpTarget};
 use ha_support::clock;
 use ha_support::metrics::{self, metrics};
 use ha_transport::publisher::amqp::backlog::Backlog;
@@ -62,12 +62,19 @@ impl PublisherHandle {
     }
 }
 
-/// The function that a publisher thread runs, and the publisher's spool if it has one. The function returns after its
-/// queue is closed.
-type Work = (Box<dyn FnOnce() + Send>, Option<Arc<Spool>>);
+/// A publisher that is ready to run in its thread.
+struct PreparedPublisher {
+    /// The body of the thread. It returns after the publisher's queue is closed.
+    run: Box<dyn FnOnce() + Send>,
+    spool: Option<Arc<Spool>>,
+}
 
-/// The backlog of undelivered rounds, and its spool if it is disk-backed.
-type BacklogWithSpool = (Box<dyn Backlog>, Option<Arc<Spool>>);
+/// Where a notifier keeps its undelivered rounds.
+struct NotifierBacklog {
+    backlog: Box<dyn Backlog>,
+    /// The same backlog as a spool, if it is on disk.
+    spool: Option<Arc<Spool>>,
+}
 
 /// Starts publishers.
 pub(super) struct Publishers {
@@ -98,6 +105,7 @@ impl Publishers {
         Ok(publisher_handles)
     }
 
+    /// Creates a publisher's queue and starts the thread that sends from it.
     fn start(&mut self, publisher: &Publisher) -> Result<Arc<PublisherHandle>, DaemonError> {
         let path = publisher.path().to_owned();
         let queue = Arc::<Queue>::default();
@@ -109,14 +117,17 @@ impl Publishers {
         });
         let publisher_metrics = [ha_transport::publisher::METRICS, METRICS];
         metrics::begin(&publisher_metrics, &[("publisher", &path)]);
-        let (work, spool) = self.build_thread_body(publisher, Arc::clone(&queue), endpoints)?;
+        let PreparedPublisher { run, spool } = match publisher {
+            Publisher::Udp(target) => self.prepare_udp(target, Arc::clone(&queue), endpoints),
+            Publisher::Notifier(target) => self.prepare_notifier(target, Arc::clone(&queue))?,
+        };
         let common = Arc::clone(&self.common);
         common
             .health
             .publisher_started(&path, Arc::clone(&queue), spool);
         self.workers.spawn(format!("publish {path}"), move || {
             common.realtime.begin();
-            work();
+            run();
             // If the agent is not stopping, a reload has removed this publisher.
             if !common.stop.is_set() {
                 common.health.publisher_ended(&path, &queue);
@@ -125,65 +136,80 @@ impl Publishers {
         Ok(publisher_handle)
     }
 
-    /// Builds the body of a publisher thread. Also registers the publisher's metrics and readiness state, before the
-    /// thread can update them.
-    fn build_thread_body(
+    /// Creates a UDP publisher. Registers its metrics and readiness state, before its thread can update them.
+    fn prepare_udp(
         &self,
-        publisher: &Publisher,
+        target: &UdpTarget,
         queue: Arc<Queue>,
         endpoints: Endpoints,
-    ) -> Result<Work, DaemonError> {
+    ) -> PreparedPublisher {
         let health = Arc::clone(&self.common.health);
-        let signing = &self.common.signing;
-        Ok(match publisher {
-            Publisher::Udp(to) => {
-                let publisher = UdpPublisher::to(to, signing);
-                let path = to.without_options().to_owned();
-                metrics::begin(&[udp::METRICS], &[("publisher", &path)]);
-                health.readiness().expect_publisher(&path);
-                let work = move || publish_loop(publisher, &path, &queue, &health, &endpoints);
-                (Box::new(work), None)
-            }
-            Publisher::Notifier(target) => {
-                let path = target.path.clone();
-                delivery::begin(&path);
-                health.readiness().expect_notifier(&path, clock::now());
-                let on_event = move |event: &Delivery<'_>| {
-                    let now = clock::now();
-                    event.record(&path, now);
-                    health.readiness().delivery(&path, event, now);
-                };
-                let mut spooling = Workers::default();
-                let (backlog, spool) = self.create_backlog(target, &mut spooling)?;
-                let broker = Arc::new(self.settings.broker.clone());
-                let publisher = NotifierPublisher::new(
-                    target,
-                    &self.settings.host,
-                    (&broker, signing),
-                    backlog,
-                    queue,
-                    Box::new(on_event),
-                );
-                let work = move || {
-                    publisher.run();
-                    // The spool thread exits once the backlog is on disk.
-                    spooling.join(DRAIN_LIMIT);
-                };
-                (Box::new(work), spool)
-            }
+        let publisher = UdpPublisher::to(target, &self.common.signing);
+        let path = target.without_options().to_owned();
+        metrics::begin(&[udp::METRICS], &[("publisher", &path)]);
+        health.readiness().expect_publisher(&path);
+
+        let run = move || publish_loop(publisher, &path, &queue, &health, &endpoints);
+        PreparedPublisher {
+            run: Box::new(run),
+            spool: None,
+        }
+    }
+
+    /// Creates a notifier and its backlog. Registers its metrics and readiness state, before its thread can update
+    /// them.
+    fn prepare_notifier(
+        &self,
+        target: &NotifierTarget,
+        queue: Arc<Queue>,
+    ) -> Result<PreparedPublisher, DaemonError> {
+        let health = Arc::clone(&self.common.health);
+        let path = target.path.clone();
+        delivery::begin(&path);
+        health.readiness().expect_notifier(&path, clock::now());
+        let on_event = move |event: &Delivery<'_>| {
+            let now = clock::now();
+            event.record(&path, now);
+            health.readiness().delivery(&path, event, now);
+        };
+
+        let mut spooling = Workers::default();
+        let NotifierBacklog { backlog, spool } = self.create_backlog(target, &mut spooling)?;
+        let broker = Arc::new(self.settings.broker.clone());
+        let publisher = NotifierPublisher::new(
+            target,
+            &self.settings.host,
+            (&broker, &self.common.signing),
+            backlog,
+            queue,
+            Box::new(on_event),
+        );
+        let run = move || {
+            publisher.run();
+            // The spool thread exits once the backlog is on disk.
+            spooling.join(DRAIN_LIMIT);
+        };
+        Ok(PreparedPublisher {
+            run: Box::new(run),
+            spool,
         })
     }
 
-    /// Creates the backlog for a notifier's undelivered rounds.
+    /// Creates the backlog for a notifier's undelivered rounds. For a spool, also starts its thread in `spooling`.
     fn create_backlog(
         &self,
         target: &NotifierTarget,
         spooling: &mut Workers,
-    ) -> Result<BacklogWithSpool, DaemonError> {
+    ) -> Result<NotifierBacklog, DaemonError> {
         let bytes_max = self.settings.publisher_notifier.spool_bytes();
         let rounds = match target.policy {
             DeliveryPolicy::Queue(rounds) if bytes_max > 0 => rounds,
-            policy => return Ok((amqp::in_memory(policy), None)),
+            policy => {
+                return Ok(NotifierBacklog {
+                    backlog: amqp::in_memory(policy),
+                    spool: None,
+                });
+            }
         };
         let path = target.path.clone();
         metrics::begin(&[events::METRICS], &[("publisher", &path)]);
@@ -194,7 +220,10 @@ impl Publishers {
         spooling.spawn("spool".into(), move || {
             worker::work(&served, bytes_max, || DiskFolder::open(&directory));
         })?;
-        Ok((Box::new(Arc::clone(&spool)), Some(spool)))
+        Ok(NotifierBacklog {
+            backlog: Box::new(Arc::clone(&spool)),
+            spool: Some(spool),
+        })
     }
 }
 

@@ -72,10 +72,19 @@ struct Failing {
     readings: usize,
 }
 
-/// A publisher's current failures, by kind. The [`Failure`] says when and why each began, and the `Instant` says when
-/// it was last seen.
+/// A publisher's current failures, by kind.
 #[derive(Debug, Default)]
-struct PublisherStatus(BTreeMap<PublisherTrouble, (Failure, Instant)>);
+struct PublisherStatus {
+    failures: BTreeMap<PublisherTrouble, PublisherFailure>,
+}
+
+#[derive(Debug)]
+struct PublisherFailure {
+    first_seen: Instant,
+    last_seen: Instant,
+    /// The most recent cause.
+    why: String,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PublisherTrouble {
@@ -112,7 +121,7 @@ impl Readiness {
 
     /// Changes a pollster's expected interval, starting at `now`.
     pub fn retimed(&mut self, labels: [&str; 2], interval: Duration, now: Instant) {
-        if let Some(status) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) {
+        if let Some(status) = self.pollsters.get_mut(&pollster_key(labels)) {
             status.interval = interval;
             status.last_progress = now;
         }
@@ -120,7 +129,7 @@ impl Readiness {
 
     /// Removes a stopped pollster.
     pub fn forget_pollster(&mut self, labels: [&str; 2]) {
-        self.pollsters.remove(&labels.map(str::to_owned).into());
+        self.pollsters.remove(&pollster_key(labels));
     }
 
     /// Records a completed round and its failures.
@@ -130,7 +139,7 @@ impl Readiness {
         failures: impl Iterator<Item = FailReason>,
         now: Instant,
     ) {
-        let Some(status) = self.pollsters.get_mut(&labels.map(str::to_owned).into()) else {
+        let Some(status) = self.pollsters.get_mut(&pollster_key(labels)) else {
             return;
         };
         status.has_ended_a_round = true;
@@ -159,7 +168,7 @@ impl Readiness {
     /// Registers a publisher that needs a message broker, initially as disconnected.
     pub fn expect_notifier(&mut self, path: &str, now: Instant) {
         let status = self.publishers.entry(path.to_owned()).or_default();
-        status.begin(Disconnected, "not connected yet", now);
+        status.record_failure(Disconnected, "not connected yet", now);
     }
 
     /// Removes a stopped publisher.
@@ -173,19 +182,19 @@ impl Readiness {
             return;
         };
         if outcome.sent > 0 {
-            status.end(Unsent);
+            status.clear_failure(Unsent);
         } else if let Some(error) = &outcome.error {
-            status.begin(Unsent, error, now);
+            status.record_failure(Unsent, error, now);
         }
         // A send that appears to succeed does not show that the port is open again, so a refusal is cleared only after
         // `REFUSED_FOR` without another one.
         if let Some(error) = &outcome.refused {
-            status.begin(Refused, error, now);
-        } else if let Some((_, last)) = status.0.get(&Refused)
+            status.record_failure(Refused, error, now);
+        } else if let Some(refusal) = status.failures.get(&Refused)
             && outcome.sent > 0
-            && now.saturating_duration_since(*last) >= REFUSED_FOR
+            && now.saturating_duration_since(refusal.last_seen) >= REFUSED_FOR
         {
-            status.end(Refused);
+            status.clear_failure(Refused);
         }
     }
 
@@ -195,15 +204,17 @@ impl Readiness {
             return;
         };
         match delivery {
-            Delivery::Connected { .. } => status.end(Disconnected),
+            Delivery::Connected { .. } => status.clear_failure(Disconnected),
             Delivery::Disconnected { why } => {
-                status.end(Blocked);
-                status.begin(Disconnected, why, now);
+                status.clear_failure(Blocked);
+                status.record_failure(Disconnected, why, now);
             }
-            Delivery::Blocked { why } => status.begin(Blocked, why, now),
-            Delivery::Unblocked => status.end(Blocked),
-            Delivery::Confirmed { .. } => status.end(Unsent),
-            Delivery::Undelivered { reason, .. } => status.begin(Unsent, reason.words(), now),
+            Delivery::Blocked { why } => status.record_failure(Blocked, why, now),
+            Delivery::Unblocked => status.clear_failure(Blocked),
+            Delivery::Confirmed { .. } => status.clear_failure(Unsent),
+            Delivery::Undelivered { reason, .. } => {
+                status.record_failure(Unsent, reason.words(), now)
+            }
             Delivery::Lost { .. } | Delivery::Backlog { .. } => {}
         }
     }
@@ -211,7 +222,7 @@ impl Readiness {
     /// Whether the publisher is disconnected from its message broker.
     pub fn is_away(&self, path: &str) -> bool {
         let status = self.publishers.get(path);
-        status.is_some_and(|status| status.0.contains_key(&Disconnected))
+        status.is_some_and(|status| status.failures.contains_key(&Disconnected))
     }
 
     /// Records why self-fencing is unavailable although it is configured; `None` if it is available.
@@ -223,7 +234,7 @@ impl Readiness {
     pub fn queue_full(&mut self, path: &str, now: Instant) {
         if let Some(status) = self.publishers.get_mut(path) {
             // The message for an overflow includes no cause, so it is left empty.
-            status.begin(Full, "", now);
+            status.record_failure(Full, "", now);
         }
     }
 
@@ -298,20 +309,33 @@ impl PollsterStatus {
 
 impl PublisherStatus {
     /// Records a failure. A repeated failure keeps its start time and updates its cause.
-    fn begin(&mut self, trouble: PublisherTrouble, why: &(impl ToString + ?Sized), now: Instant) {
-        let why = why.to_string();
-        let before = self.0.get(&trouble);
-        let at = before.map_or(now, |(since, _)| since.at);
-        self.0.insert(trouble, (Failure { at, why }, now));
+    fn record_failure(
+        &mut self,
+        trouble: PublisherTrouble,
+        why: &(impl ToString + ?Sized),
+        now: Instant,
+    ) {
+        let earlier = self.failures.get(&trouble);
+        let failure = PublisherFailure {
+            first_seen: earlier.map_or(now, |earlier| earlier.first_seen),
+            last_seen: now,
+            why: why.to_string(),
+        };
+        self.failures.insert(trouble, failure);
     }
 
-    fn end(&mut self, trouble: PublisherTrouble) {
-        self.0.remove(&trouble);
+    fn clear_failure(&mut self, trouble: PublisherTrouble) {
+        self.failures.remove(&trouble);
     }
 
     fn add_troubles(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
-        for (trouble, (Failure { at, why }, last)) in &self.0 {
-            let lasted = seconds_since(now, *at);
+        for (trouble, failure) in &self.failures {
+            let PublisherFailure {
+                first_seen,
+                last_seen,
+                why,
+            } = failure;
+            let lasted = seconds_since(now, *first_seen);
             let what = match trouble {
                 Disconnected => format!("{path} has no connection to the message broker"),
                 Blocked => format!("the message broker has blocked {path}"),
@@ -319,7 +343,7 @@ impl PublisherStatus {
                 Refused => format!("destination {path} has been unreachable"),
                 Full => {
                     // An overflow has no end, so it is reported for a fixed time after the latest one.
-                    let ago = seconds_since(now, *last);
+                    let ago = seconds_since(now, *last_seen);
                     if ago < FULL_FOR.as_secs() {
                         troubles.push(format!(
                             "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
@@ -346,6 +370,10 @@ pub fn makes_unready(reason: FailReason) -> bool {
             | FailReason::NoWitness
             | FailReason::BmcSilent
     )
+}
+
+fn pollster_key([source, pollster]: [&str; 2]) -> (String, String) {
+    (source.to_owned(), pollster.to_owned())
 }
 
 fn seconds_since(now: Instant, since: Instant) -> u64 {

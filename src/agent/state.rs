@@ -130,24 +130,28 @@ pub(super) fn save_changes(
         let Some((version, gateways)) = memory.snapshot_since(saved_version) else {
             continue;
         };
-        let saved = save(path, &Saved { epoch, gateways });
-        let saved = saved.map_err(|error| format!("failed to save {}: {error}", path.display()));
-        match &saved {
-            Ok(()) => {
-                saved_version = version;
-                SAVES.inc(&["done"]);
-            }
-            Err(why) => {
-                SAVES.inc(&["failed"]);
-                // A failed save is retried several times a second, so rate-limit the warning. There is only one state
-                // file, so the limiter's subject is empty.
-                if let Some(suppressed) = now_and_then("saving_failed", "", clock::now()) {
-                    tracing::warn!(kept_back = suppressed, "{why}");
-                }
-            }
+        let result = save_and_report(path, &Saved { epoch, gateways });
+        if result.is_ok() {
+            saved_version = version;
         }
-        on_saved(saved);
+        on_saved(result);
     }
+}
+
+/// Saves the state, counts the attempt in the metrics, and logs a failure.
+fn save_and_report(path: &Path, saved: &Saved) -> Result<(), String> {
+    if let Err(error) = save(path, saved) {
+        let why = format!("failed to save {}: {error}", path.display());
+        SAVES.inc(&["failed"]);
+        // A failed save is retried several times a second, so rate-limit the warning. There is only one state file, so
+        // the limiter's subject is empty.
+        if let Some(suppressed) = now_and_then("saving_failed", "", clock::now()) {
+            tracing::warn!(kept_back = suppressed, "{why}");
+        }
+        return Err(why);
+    }
+    SAVES.inc(&["done"]);
+    Ok(())
 }
 
 /// Loads the saved state, advances its epoch, and saves it again.

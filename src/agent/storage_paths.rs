@@ -2,6 +2,9 @@
 //!
 //! If readings from those publishers still arrive, the storage network works although pings fail. This module only
 //! looks up routes. The publishers resolve names themselves and report the addresses that they use.
+//!
+//! The *verdict* is the `storage_connectivity` sample of a polling round: 1 if storage is reachable, and 0 if lost.
+//! A *gateway* is an address on the storage network that the agent pings.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,6 +21,12 @@ use crate::pollsters::storage_memory::gateway_key;
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;
 
+/// The local network through which pings to a storage gateway leave.
+struct StorageNetwork {
+    interface: u32,
+    subnet: SourceNetwork,
+}
+
 /// If `samples` contain a verdict that storage is lost, and only failed pings support it, adds the metadata
 /// `storage_network_paths` to that verdict. It lists the publishers that send through the same interface and from the
 /// same subnet as the failed pings. `publishers` holds the path (URL) and endpoints of each UDP publisher.
@@ -27,40 +36,56 @@ pub(super) fn annotate(
     settings: &ComputeSettings,
     memory: &SharedMemory,
 ) {
-    let is_lost = |sample: &Sample| {
-        sample.meter == meters::STORAGE_CONNECTIVITY
-            && sample.volume == Volume::Int(0)
-            && !sample.metadata.contains_key(LOST_STORAGE)
-    };
-    if !samples.iter().any(is_lost) {
+    if !samples.iter().any(is_lost_by_pings_alone) {
         return;
     }
     let Ok(mut routes) = Routes::open() else {
         return;
     };
-    let networks: Vec<_> = samples
+
+    let networks: Vec<StorageNetwork> = samples
         .iter()
         .filter_map(unanswered_gateway)
         .filter_map(|gateway| probe_network(&mut routes, gateway, settings, memory))
         .collect();
     let mut paths = BTreeSet::new();
     for (path, endpoints) in publishers {
-        if let Some((source, destination)) = *endpoints.get()
-            && let Some((interface, _)) = routes.egress(destination, Some(source), None)
-            && networks
-                .iter()
-                .any(|(index, subnet)| *index == interface && subnet.contains(source))
-        {
+        if sends_through(&networks, endpoints, &mut routes) {
             paths.insert(path.as_str());
         }
     }
-    if let Some(verdict) = samples.iter_mut().find(|sample| is_lost(sample))
-        && !paths.is_empty()
+    if paths.is_empty() {
+        return;
+    }
+
+    if let Some(verdict) = samples
+        .iter_mut()
+        .find(|sample| is_lost_by_pings_alone(sample))
     {
         let paths = Value::List(paths.into_iter().map(Value::from).collect());
         let key = "storage_network_paths".to_owned();
         verdict.metadata.insert(key, paths);
     }
+}
+
+/// Whether the sample is a verdict that storage is lost, without a list of lost storage from service or path probes.
+fn is_lost_by_pings_alone(sample: &Sample) -> bool {
+    sample.meter == meters::STORAGE_CONNECTIVITY
+        && sample.volume == Volume::Int(0)
+        && !sample.metadata.contains_key(LOST_STORAGE)
+}
+
+/// Whether the publisher with these endpoints sends through one of the networks.
+fn sends_through(networks: &[StorageNetwork], endpoints: &Endpoints, routes: &mut Routes) -> bool {
+    let Some((source, destination)) = *endpoints.get() else {
+        return false;
+    };
+    let Some((interface, _)) = routes.egress(destination, Some(source), None) else {
+        return false;
+    };
+    networks
+        .iter()
+        .any(|network| network.interface == interface && network.subnet.contains(source))
 }
 
 /// If the sample reports a gateway as lost while the local end of its route is intact, returns the gateway's address.
@@ -88,7 +113,7 @@ fn probe_network(
     gateway: IpAddr,
     settings: &ComputeSettings,
     memory: &SharedMemory,
-) -> Option<(u32, SourceNetwork)> {
+) -> Option<StorageNetwork> {
     let pinned = settings.storage_interface.as_deref();
     let (interface, source) = routes.egress(gateway, settings.source_for(gateway), pinned)?;
     let best = memory.best_route(&gateway_key(gateway, settings));
@@ -99,5 +124,5 @@ fn probe_network(
         Some(best) if best.subnet.contains(source) => best.subnet,
         _ => subnet_of(source),
     };
-    Some((interface, subnet))
+    Some(StorageNetwork { interface, subnet })
 }

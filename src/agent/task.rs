@@ -3,6 +3,9 @@
 //! The thread polls when a round is due or an event arrives. Between rounds it checks its mailbox for new settings
 //! (interval, meters, publishers, pollster) or a stop request. A later reload can withdraw a stop request that is still
 //! pending.
+//!
+//! A *pollster* measures one thing, and one run of it is a *round*. A *source* is an entry of the pipeline file that
+//! selects pollsters and sets their interval. A *task* is the thread that runs one pollster for one source.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -45,19 +48,29 @@ pub(super) struct Mailbox {
     stop: Stop,
 }
 
-/// The updates that the task has not taken yet, and the state of a stop request.
+/// The contents of a [`Mailbox`].
 #[derive(Default)]
 struct Slot {
-    task_config: Option<TaskConfig>,
-    pollster: Option<Box<dyn Pollster>>,
-    /// Whether a reload has asked the task to stop.
-    is_ending: bool,
-    /// Whether the task has accepted the stop request, which can then no longer be withdrawn.
-    is_closed: bool,
+    update: PendingUpdate,
+    state: TaskState,
 }
 
-/// A pending update: optionally a new task configuration and a new pollster.
-type PendingUpdate = (Option<TaskConfig>, Option<Box<dyn Pollster>>);
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum TaskState {
+    #[default]
+    Running,
+    /// A reload has asked the task to stop. A later reload can withdraw the request.
+    StopRequested,
+    /// The task has accepted the stop request.
+    Exited,
+}
+
+/// The changes that the task has not taken yet.
+#[derive(Default)]
+struct PendingUpdate {
+    task_config: Option<TaskConfig>,
+    pollster: Option<Box<dyn Pollster>>,
+}
 
 impl Mailbox {
     pub(super) fn new(stop: &Stop) -> Arc<Self> {
@@ -77,41 +90,47 @@ impl Mailbox {
     /// Posts a new configuration, which applies between rounds, and optionally a new pollster for the next round.
     pub(super) fn change(&self, task_config: TaskConfig, pollster: Option<Box<dyn Pollster>>) {
         let mut slot = self.slot.lock();
-        slot.task_config = Some(task_config);
+        slot.update.task_config = Some(task_config);
         // An update without a pollster must not discard one that is still pending.
-        slot.pollster = pollster.or(slot.pollster.take());
+        if pollster.is_some() {
+            slot.update.pollster = pollster;
+        }
         drop(slot);
         self.wake();
     }
 
     /// Asks the task to stop after its current round. Returns false if it has already exited.
-    pub(super) fn end(&self) -> bool {
-        let mut slot = self.slot.lock();
-        slot.is_ending = true;
-        let is_running = !slot.is_closed;
-        drop(slot);
+    pub(super) fn request_stop(&self) -> bool {
+        let is_running = self.set_state_unless_exited(TaskState::StopRequested);
         self.wake();
         is_running
     }
 
     /// Withdraws a stop request. Returns false if the task has already exited.
     pub(super) fn cancel_stop(&self) -> bool {
+        self.set_state_unless_exited(TaskState::Running)
+    }
+
+    /// Returns false, and changes nothing, if the task has already exited.
+    fn set_state_unless_exited(&self, state: TaskState) -> bool {
         let mut slot = self.slot.lock();
-        // Clear the request, unless the task has already accepted it.
-        slot.is_ending = slot.is_closed;
-        !slot.is_closed
+        if slot.state == TaskState::Exited {
+            return false;
+        }
+        slot.state = state;
+        true
     }
 
     /// Takes the pending update; `None` if the task must stop. In that case `on_exit` runs before a replacement task
     /// can start.
-    fn take(&self, on_exit: impl FnOnce()) -> Option<PendingUpdate> {
+    fn take_update(&self, on_exit: impl FnOnce()) -> Option<PendingUpdate> {
         let mut slot = self.slot.lock();
-        if slot.is_ending {
-            on_exit();
-            slot.is_closed = true;
-            return None;
+        if slot.state == TaskState::Running {
+            return Some(std::mem::take(&mut slot.update));
         }
-        Some((slot.task_config.take(), slot.pollster.take()))
+        on_exit();
+        slot.state = TaskState::Exited;
+        None
     }
 
     fn wake(&self) {
@@ -138,11 +157,13 @@ impl Task {
         let mut next_pollster = None;
         loop {
             let on_exit = || self.common.health.pollster_stopped(self.rounds.labels());
-            let Some((task_config, pollster)) = self.mailbox.take(on_exit) else {
+            let Some(update) = self.mailbox.take_update(on_exit) else {
                 return;
             };
-            next_pollster = pollster.or(next_pollster);
-            if let Some(task_config) = task_config {
+            if update.pollster.is_some() {
+                next_pollster = update.pollster;
+            }
+            if let Some(task_config) = update.task_config {
                 self.apply_config(task_config, last_due);
             }
             match self.wait() {
@@ -156,23 +177,33 @@ impl Task {
             }
             // Switch to the new pollster only now, so that the old pollster keeps receiving events until the round
             // starts. The old pollster is dropped after the round.
-            let old_pollster = next_pollster
-                .take()
-                .map(|next| std::mem::replace(&mut self.pollster, next));
-            if old_pollster.is_some()
-                && let Some(self_fencing) = &self.self_fencing
-            {
-                self_fencing.storage_targets_changed();
+            let _old_pollster;
+            if let Some(pollster) = next_pollster.take() {
+                _old_pollster = self.replace_pollster(pollster);
             }
+
             let due = self.schedule.due;
             self.run_round(due);
             last_due = Some(due);
-            let missed = self.schedule.advance(clock::now());
-            if missed > 0 {
-                self.rounds.missed(missed);
-                if let Some(self_fencing) = &self.self_fencing {
-                    self_fencing.storage_missed();
-                }
+            self.schedule_next_round();
+        }
+    }
+
+    /// Switches to a new pollster, and returns the old one.
+    fn replace_pollster(&mut self, pollster: Box<dyn Pollster>) -> Box<dyn Pollster> {
+        if let Some(self_fencing) = &self.self_fencing {
+            self_fencing.storage_targets_changed();
+        }
+        std::mem::replace(&mut self.pollster, pollster)
+    }
+
+    /// Advances the schedule, and records the rounds whose time has passed meanwhile.
+    fn schedule_next_round(&mut self) {
+        let missed = self.schedule.advance(clock::now());
+        if missed > 0 {
+            self.rounds.missed(missed);
+            if let Some(self_fencing) = &self.self_fencing {
+                self_fencing.record_missed_storage_round();
             }
         }
     }
@@ -213,7 +244,7 @@ impl Task {
         let samples = self.pollster.poll(due);
         let ended = clock::now();
         if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.storage(&samples, self.task_config.interval);
+            self_fencing.record_storage_round(&samples, self.task_config.interval);
         }
         let took = ended.saturating_duration_since(started);
         self.rounds.ended(took, late, &samples, ended);
@@ -221,8 +252,9 @@ impl Task {
         // Report the round's failures to `/readyz`. With storage discovery, a node without instances may have no
         // storage to probe yet, so `NotConfigured` is not a fault there.
         let is_discovery_enabled = self.task_config.settings.storage_probes.storage_discovery;
-        let faults = failures(&samples)
-            .filter(|reason| !is_discovery_enabled || *reason != FailReason::NotConfigured);
+        let is_expected =
+            |reason: FailReason| is_discovery_enabled && reason == FailReason::NotConfigured;
+        let faults = failures(&samples).filter(|reason| !is_expected(*reason));
         self.common
             .health
             .readiness()
@@ -240,34 +272,21 @@ impl Task {
         self.deliver(samples);
     }
 
-    /// Adds what depends on other pollsters or publishers to the samples. Then numbers those that the source selects,
-    /// and queues them for every publisher.
+    /// Completes the samples, numbers those that the source selects, and queues them for every publisher.
     fn deliver(&self, mut samples: Vec<Sample>) {
-        let common = &self.common;
+        // These steps need all samples, whichever of them the source publishes, so they come before the filter.
         let [_source, pollster] = self.rounds.labels();
         match pollster {
-            VERDICT => {
-                let publishers = common.udp_publishers.get();
-                let settings = &self.task_config.settings;
-                storage_paths::annotate(
-                    &mut samples,
-                    &publishers,
-                    &settings.compute,
-                    &common.memory,
-                );
-                common.nfs_servers.lock().widen(&mut samples);
-            }
-            instances::NAME => {
-                common.running_instances.lock().update(&samples);
-                common.nfs_servers.lock().update(&samples);
-            }
+            VERDICT => self.describe_lost_storage(&mut samples),
+            instances::NAME => self.remember_instances(&samples),
             _ => {}
         }
-        // Filter only now, because the steps above need all samples, whichever of them the source publishes.
+
         samples.retain(|sample| wants(&self.task_config.meters, sample));
         if samples.is_empty() {
             return;
         }
+        let common = &self.common;
         common.clock_watch.check(&common.emitter);
         common
             .emitter
@@ -277,6 +296,21 @@ impl Task {
                     publisher_handle.push(Arc::clone(&batch), &common.health);
                 }
             });
+    }
+
+    /// If the storage pollster's samples report lost storage, adds what that pollster cannot know: which publishers
+    /// use the storage network, and whether all NFS storage must count as lost.
+    fn describe_lost_storage(&self, samples: &mut [Sample]) {
+        let publishers = self.common.udp_publishers.get();
+        let settings = &self.task_config.settings.compute;
+        storage_paths::annotate(samples, &publishers, settings, &self.common.memory);
+        self.common.nfs_servers.lock().widen(samples);
+    }
+
+    /// Remembers the running instances for the shutdown announcement, and their NFS servers for the storage task.
+    fn remember_instances(&self, samples: &[Sample]) {
+        self.common.running_instances.lock().update(samples);
+        self.common.nfs_servers.lock().update(samples);
     }
 }
 

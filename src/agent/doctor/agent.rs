@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use ha_doctor::runner::Findings;
 use ha_doctor::{Check, Code, Diagnosis, ready};
@@ -44,44 +44,47 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 /// Returns one finding per problem in the agent's `/readyz`. If there are no such problems, returns a single finding
 /// that reports whether the agent is running.
 fn check_readiness(node: &Node) -> Vec<Diagnosis> {
-    let listen_address = node.settings().agent.http_listen;
-    let response = listen_address.map(|address| (address, ready::readiness_problems(address)));
-    let user = node.user(Check::Agent);
-    let diagnosis = match response {
-        Some((_, Ok(problems))) if !problems.is_empty() => {
-            return problems
-                .iter()
-                .map(|line| diagnose_readyz_line(line))
-                .collect();
-        }
-        Some((address, Ok(_))) => match user {
-            Ok(user) if user.pid.is_none() => Code::agent_elsewhere.found(format!(
-                "an agent is ready at {address}, but it does not use this state_path"
-            )),
-            Ok(user) => Code::agent_ready.found(format!("{user} is ready")),
-            Err(_) => Code::agent_ready.found(format!("an agent is ready at {address}")),
-        },
-        // Without a response, only the lock file shows whether an agent is running.
-        Some((address, Err(error))) => match user {
-            Ok(user) if user.pid.is_none() => not_running(),
-            Ok(user) => Code::agent_unchecked.found(format!(
-                "{user} is running, but the readiness request to {address} failed: {error}"
-            )),
-            Err(unchecked) => *unchecked,
-        },
-        None => match user {
-            Ok(user) if user.pid.is_none() => not_running(),
-            Ok(user) => {
-                Code::agent_running.found(format!("{user} is running; /readyz is disabled"))
-            }
-            Err(unchecked) => *unchecked,
-        },
+    let Some(address) = node.settings().agent.http_listen else {
+        return vec![diagnose_by_lock_file(node, |user| {
+            Code::agent_running.found(format!("{user} is running; /readyz is disabled"))
+        })];
     };
-    vec![diagnosis]
+    match ready::readiness_problems(address) {
+        Ok(problems) if problems.is_empty() => vec![diagnose_ready_agent(node, address)],
+        Ok(problems) => problems
+            .iter()
+            .map(|line| diagnose_readyz_line(line))
+            .collect(),
+        Err(error) => vec![diagnose_by_lock_file(node, |user| {
+            Code::agent_unchecked.found(format!(
+                "{user} is running, but the readiness request to {address} failed: {error}"
+            ))
+        })],
+    }
 }
 
-fn not_running() -> Diagnosis {
-    Code::agent_not_running.found("no agent is running with this state_path")
+/// Returns the finding for an agent that is ready at `address`. It may belong to another configuration.
+fn diagnose_ready_agent(node: &Node, address: SocketAddr) -> Diagnosis {
+    match node.user(Check::Agent) {
+        Ok(user) if user.is_agent_running() => Code::agent_ready.found(format!("{user} is ready")),
+        Ok(_) => Code::agent_elsewhere.found(format!(
+            "an agent is ready at {address}, but it does not use this state_path"
+        )),
+        Err(_) => Code::agent_ready.found(format!("an agent is ready at {address}")),
+    }
+}
+
+/// Without a response from `/readyz`, only the lock file shows whether an agent is running. If one is, `if_running`
+/// builds the finding.
+fn diagnose_by_lock_file(
+    node: &Node,
+    if_running: impl FnOnce(&AgentUser) -> Diagnosis,
+) -> Diagnosis {
+    match node.user(Check::Agent) {
+        Ok(user) if user.is_agent_running() => if_running(user),
+        Ok(_) => Code::agent_not_running.found("no agent is running with this state_path"),
+        Err(unchecked) => *unchecked,
+    }
 }
 
 /// Reports a line of `/readyz`. If the line has the documented field with a reason code, that code gives the advice.
@@ -119,18 +122,25 @@ fn pinged_addresses(node: &Node) -> Vec<IpAddr> {
 
 /// Checks that the agent's user may open an ICMP socket for this address family.
 fn check_icmp_permission(node: &Node, family: Family) -> Diagnosis {
-    let diagnosis = match node
-        .user(Check::Icmp)
-        .map(|user| (user, permitted_socket_kind(user)))
-    {
+    let diagnosis = match node.user(Check::Icmp) {
+        Ok(user) => diagnose_icmp_permission(user),
         Err(unchecked) => *unchecked,
-        Ok((user, Some(SocketKind::Datagram))) => Code::icmp_permitted.found(format!(
+    };
+    diagnosis.about(match family {
+        Family::V4 => "IPv4",
+        Family::V6 => "IPv6",
+    })
+}
+
+fn diagnose_icmp_permission(user: &AgentUser) -> Diagnosis {
+    match permitted_socket_kind(user) {
+        Some(SocketKind::Datagram) => Code::icmp_permitted.found(format!(
             "net.ipv4.ping_group_range allows unprivileged ICMP for {user}"
         )),
-        Ok((user, Some(SocketKind::Raw))) => {
+        Some(SocketKind::Raw) => {
             Code::icmp_permitted.found(format!("CAP_NET_RAW allows ICMP for {user}"))
         }
-        Ok((user, None)) => {
+        None => {
             let found = format!(
                 "ICMP is not permitted for {user}: neither a group within net.ipv4.ping_group_range nor CAP_NET_RAW"
             );
@@ -138,11 +148,7 @@ fn check_icmp_permission(node: &Node, family: Family) -> Diagnosis {
                 .found(found)
                 .advising(FailReason::NoPermission.advice())
         }
-    };
-    diagnosis.about(match family {
-        Family::V4 => "IPv4",
-        Family::V6 => "IPv6",
-    })
+    }
 }
 
 /// Returns the kind of ICMP socket that the agent may open. The rules are the same for IPv4 and IPv6.

@@ -1,4 +1,8 @@
 //! Checks each storage gateway, its route and the resulting verdict, using the agent's own pollster.
+//!
+//! A *gateway* is an address on the storage network that the agent pings. Its *best route* is the most direct one over
+//! which it has ever answered. The *verdict* combines the pings with the probes of storage services and paths: storage
+//! is reachable, lost or unknown.
 
 use std::net::IpAddr;
 
@@ -33,13 +37,15 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     };
     let verdicts = round.unwrap_or_default();
 
-    let gateways = || pollster.gateways().iter().zip(&verdicts);
-    findings.extend(gateways().filter_map(|(name, verdict)| {
-        let address = verdict.address?;
-        Some(route_finding(node, address).about(name))
-    }));
-    findings
-        .extend(gateways().map(|(name, verdict)| gateway_finding(node, name, verdict).about(name)));
+    for (name, verdict) in pollster.gateways().iter().zip(&verdicts) {
+        if let Some(address) = verdict.address {
+            findings.add(route_finding(node, address).about(name));
+        }
+    }
+    for (name, verdict) in pollster.gateways().iter().zip(&verdicts) {
+        findings.add(gateway_finding(node, name, verdict).about(name));
+    }
+
     let reports = probes::run(node, &context);
     findings.extend(reports.iter().map(probes::finding));
     let quorum = node.settings().compute.storage_quorum;
@@ -82,20 +88,9 @@ fn nothing_found(misses: &[String]) -> Diagnosis {
 fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Diagnosis {
     let result = match gateway_verdict.verdict {
         Ok(result) => result,
-        Err(reason) => {
-            let advice = pings::advice(reason).replace("GATEWAY", name);
-            let code = match reason {
-                FailReason::NameUnresolved
-                | FailReason::PathNeverSeen
-                | FailReason::NeverAnswered
-                | FailReason::PathChanged
-                | FailReason::OwnAddress
-                | FailReason::OutputBlocked => Code::gateway_unusable,
-                _ => Code::gateway_unchecked,
-            };
-            return code.found(reason.words()).advising(advice);
-        }
+        Err(reason) => return inconclusive_gateway_finding(name, reason),
     };
+
     let mut message = match gateway_verdict.address {
         Some(address) if address.to_string() != name => format!("at {address}, "),
         _ => String::new(),
@@ -124,6 +119,21 @@ fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) ->
                 .advising(advice.replace("GATEWAY", name))
         }
     }
+}
+
+/// Returns the finding for a gateway whose pings gave no result.
+fn inconclusive_gateway_finding(name: &str, reason: FailReason) -> Diagnosis {
+    let code = match reason {
+        FailReason::NameUnresolved
+        | FailReason::PathNeverSeen
+        | FailReason::NeverAnswered
+        | FailReason::PathChanged
+        | FailReason::OwnAddress
+        | FailReason::OutputBlocked => Code::gateway_unusable,
+        _ => Code::gateway_unchecked,
+    };
+    let advice = pings::advice(reason).replace("GATEWAY", name);
+    code.found(reason.words()).advising(advice)
 }
 
 /// Describes the quorum, such as "2 of 3 gateways must answer".
@@ -163,35 +173,41 @@ fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
         }
     };
     let interface = interface_name(path).unwrap_or("none".to_owned());
-    let is_legacy = node.memory.legacy_interface(gateway).is_some();
+    let route_kind = path.route.map_or("", |route| route.directness.words());
+    let current_route = format!("via {interface}, {route_kind}");
+    let compared = match (best, path.route) {
+        (Some(best), Some(route)) => Some(best.compare(&route)),
+        _ => None,
+    };
+    let differs_from_best = matches!(compared, Some(Compared::Around | Compared::Changed));
+    if path.state == PathState::Usable && !differs_from_best {
+        return Code::route_ok.found(current_route);
+    }
+
+    let problem = match path.state {
+        PathState::Usable | PathState::Elsewhere => current_route,
+        PathState::LinkDown => format!("{interface} has no link"),
+        PathState::NoRoute => "no route to the gateway".to_owned(),
+        PathState::NoInterface => "storage_interface does not exist".to_owned(),
+        PathState::NoAddress => "storage_source_address is not assigned to this node".to_owned(),
+    };
+    // An older release saved only the interface on which a gateway answered, and no route.
+    let answered_before_upgrade = node.memory.legacy_interface(gateway).is_some();
+    let has_answered = best.is_some() || answered_before_upgrade;
     let history = match best {
         Some(best) => format!(
             "it previously answered {}, from {}",
             best.directness.words(),
             best.subnet
         ),
-        None if is_legacy => "it answered before the upgrade".to_owned(),
+        None if answered_before_upgrade => "it answered before the upgrade".to_owned(),
         None => "it has never answered with the current settings".to_owned(),
     };
-    let route_kind = path.route.map_or("", |route| route.directness.words());
-    let compared = best.and_then(|best| path.route.map(|route| best.compare(&route)));
-    let problem = match (path.state, compared) {
-        (PathState::Usable, None | Some(Compared::Better | Compared::Same)) => {
-            return Code::route_ok.found(format!("via {interface}, {route_kind}"));
-        }
-        (PathState::Usable | PathState::Elsewhere, _) => format!("via {interface}, {route_kind}"),
-        (PathState::LinkDown, _) => format!("{interface} has no link"),
-        (PathState::NoRoute, _) => "no route to the gateway".to_owned(),
-        (PathState::NoInterface, _) => "storage_interface does not exist".to_owned(),
-        (PathState::NoAddress, _) => {
-            "storage_source_address is not assigned to this node".to_owned()
-        }
-    };
-    let (code, advice) = match (compared, best) {
-        (Some(Compared::Changed), _) => (Code::route_changed, FailReason::PathChanged.advice()),
-        (Some(Compared::Around), _) => (Code::route_indirect, GatewayStatus::CameAround.advice()),
-        (_, None) if !is_legacy => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
-        _ => (Code::route_lost, GatewayStatus::LocalPathLost.advice()),
+    let (code, advice) = match compared {
+        Some(Compared::Changed) => (Code::route_changed, FailReason::PathChanged.advice()),
+        Some(Compared::Around) => (Code::route_indirect, GatewayStatus::CameAround.advice()),
+        _ if has_answered => (Code::route_lost, GatewayStatus::LocalPathLost.advice()),
+        _ => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
     };
     let diagnosis = code.found(format!("{problem}; {history}"));
     diagnosis.advising(advice).filling("GATEWAY", gateway)

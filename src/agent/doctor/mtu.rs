@@ -70,28 +70,27 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 /// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
 fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
     let passed = answering_at_size(targets, mtu);
-    let has_failures = passed.len() < targets.len();
-    // Smaller sizes are tried only if the full MTU has failed for some target.
-    let sizes = COMMON_MTUS
-        .iter()
-        .copied()
-        .filter(|size| has_failures && *size < mtu);
+    let have_all_passed = passed.len() == targets.len();
+    let mut largest: BTreeMap<IpAddr, u32> =
+        passed.into_iter().map(|address| (address, mtu)).collect();
+    if have_all_passed {
+        return largest;
+    }
+
+    // Try all smaller sizes at once.
     std::thread::scope(|scope| {
-        let threads: Vec<_> = sizes
-            .map(|size| scope.spawn(move || (size, answering_at_size(targets, size))))
-            .collect();
-        let mut largest = BTreeMap::new();
-        // Insert in ascending order of size, so that the largest one wins.
-        for (size, passed) in threads
-            .into_iter()
-            .rev()
-            .filter_map(|thread| thread.join().ok())
-        {
-            largest.extend(passed.into_iter().map(|address| (address, size)));
+        let mut threads = Vec::new();
+        for size in COMMON_MTUS.into_iter().filter(|size| *size < mtu) {
+            threads.push((size, scope.spawn(move || answering_at_size(targets, size))));
         }
-        largest.extend(passed.into_iter().map(|address| (address, mtu)));
-        largest
-    })
+        // The sizes are in descending order, so the first one that reaches a target is its largest.
+        for (size, thread) in threads {
+            for address in thread.join().unwrap_or_default() {
+                largest.entry(address).or_insert(size);
+            }
+        }
+    });
+    largest
 }
 
 /// Returns the finding for one target. `largest` is the largest packet size that the target answered, if any.
@@ -111,18 +110,24 @@ fn diagnose_mtu(target: &Target, largest: Option<u32>) -> Diagnosis {
     }
     // If a router reported "packet too big", the kernel has lowered the path MTU and large packets are no longer lost.
     let path_mtu = path_to(address).and_then(|path| path.mtu);
-    match path_mtu.filter(|path_mtu| *path_mtu < mtu && *path_mtu <= largest) {
-        Some(path_mtu) => Code::mtu_lowered.found(format!(
+    if let Some(path_mtu) = path_mtu
+        && path_mtu < mtu
+        && path_mtu <= largest
+    {
+        return Code::mtu_lowered.found(format!(
             "packets of {mtu} bytes are too large via {interface}; path MTU discovery lowered the MTU to \
              {path_mtu}"
-        )),
-        None => Code::mtu_mismatch.found(
-            format!(
-                "MTU mismatch: packets of {mtu} bytes via {interface} are dropped, those of {largest} get \
-                 through; large reads and writes will hang"
-            ),
-            ).filling("SIZE", largest).filling("INTERFACE", interface),
+        ));
     }
+
+    let found = format!(
+        "MTU mismatch: packets of {mtu} bytes via {interface} are dropped, those of {largest} get \
+         through; large reads and writes will hang"
+    );
+    Code::mtu_mismatch
+        .found(found)
+        .filling("SIZE", largest)
+        .filling("INTERFACE", interface)
 }
 
 /// Returns the targets that answer pings of `packet_bytes`. A send failure counts as no answer, because the earlier
@@ -141,6 +146,7 @@ fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
     let probe_target = |target: &Target| ProbeTarget {
         address: target.address,
         interface: target.interface_index,
+        // One reply is enough.
         is_well: true,
     };
     targets.iter().map(probe_target).collect()
@@ -150,49 +156,55 @@ fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
 /// is involved.
 fn collect_targets(node: &Node) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
-    let mut add = |name: &str, address: IpAddr, path: Option<LocalPath>| {
-        let is_new = targets.iter().all(|target| target.address != address);
-        if is_new
-            && let Some(path) = path
-            && let LocalPath {
-                interface: Some(index),
-                mtu: Some(mtu),
-                ..
-            } = path
-            && index != LOOPBACK
-        {
-            targets.push(Target {
-                name: name.to_owned(),
-                address,
-                interface_index: index,
-                interface_name: interface_name(path).unwrap_or_default(),
-                mtu: mtu.min(PACKET_BYTES_MAX),
-            });
-        }
-    };
     for gateway in &node.settings().compute.storage_server_address {
         for address in node.memory.addresses_of(gateway) {
-            add(gateway, address, gateways::path_to(node, address));
+            targets.extend(remote_target(
+                gateway,
+                address,
+                gateways::path_to(node, address),
+            ));
         }
     }
-    let members: Vec<_> = node
-        .settings()
-        .broker
-        .members
-        .iter()
-        .map(|member| (member.host.as_str(), member.port))
-        .collect();
-    let receivers = node
-        .publishers()
-        .into_iter()
-        .flat_map(|publisher| match publisher {
-            Publisher::Udp(target) => vec![(target.host.as_str(), target.port)],
-            Publisher::Notifier(_) => members.clone(),
-        });
-    for (host, port) in receivers {
+    for (host, port) in publisher_hosts(node) {
         if let Some(address) = resolve(host, port).unwrap_or_default().first() {
-            add(host, address.ip(), path_to(address.ip()));
+            targets.extend(remote_target(host, address.ip(), path_to(address.ip())));
         }
     }
+
+    let mut seen = BTreeSet::new();
+    targets.retain(|target| seen.insert(target.address));
     targets
+}
+
+/// Returns the host and port of each collector and broker that the node publishes to.
+fn publisher_hosts(node: &Node) -> Vec<(&str, u16)> {
+    let mut hosts = Vec::new();
+    for publisher in node.publishers() {
+        match publisher {
+            Publisher::Udp(target) => hosts.push((target.host.as_str(), target.port)),
+            Publisher::Notifier(_) => {
+                for member in &node.settings().broker.members {
+                    hosts.push((member.host.as_str(), member.port));
+                }
+            }
+        }
+    }
+    hosts
+}
+
+/// Returns the target for an address, or `None` if it has no route or is on this node.
+fn remote_target(name: &str, address: IpAddr, path: Option<LocalPath>) -> Option<Target> {
+    let path = path?;
+    let interface_index = path.interface?;
+    if interface_index == LOOPBACK {
+        return None;
+    }
+    let mtu = path.mtu?.min(PACKET_BYTES_MAX);
+    Some(Target {
+        name: name.to_owned(),
+        address,
+        interface_index,
+        interface_name: interface_name(path).unwrap_or_default(),
+        mtu,
+    })
 }

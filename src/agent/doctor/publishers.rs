@@ -1,4 +1,8 @@
 //! Checks that each publisher's destination is reachable, and finds the interface it uses.
+//!
+//! A *publisher* sends the agent's readings to one destination: a collector over UDP, or a message broker. Collectors
+//! never reply, so a UDP destination is tested with an empty datagram and a ping. It is unreachable if the datagram
+//! causes an ICMP error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -73,7 +77,11 @@ fn check_destinations(
         }
         let mut routes = Vec::new();
         for (thread, publisher) in threads.into_iter().zip(publishers) {
-            if let Ok((interfaces, diagnoses)) = thread.join() {
+            if let Ok(DestinationResult {
+                interfaces,
+                diagnoses,
+            }) = thread.join()
+            {
                 findings.extend(diagnoses);
                 let path = publisher.path().to_owned();
                 routes.push(PublisherRoute { path, interfaces });
@@ -83,13 +91,28 @@ fn check_destinations(
     })
 }
 
-/// The outgoing interfaces for a destination, and the findings about it.
-type DestinationResult = (BTreeSet<String>, Vec<Diagnosis>);
+/// The result of checking one publisher's destination.
+struct DestinationResult {
+    /// The outgoing interfaces. Empty if there is no route.
+    interfaces: BTreeSet<String>,
+    diagnoses: Vec<Diagnosis>,
+}
+
+/// The result of pinging a destination's host.
+enum PingOutcome {
+    Answered,
+    Silent,
+    /// The host could not be pinged, for this reason.
+    Failed(FailReason),
+}
 
 /// Checks a UDP destination.
 fn check_udp(target: &UdpTarget) -> DestinationResult {
     let name = target.without_options();
-    let unreached = |diagnosis: Diagnosis| (BTreeSet::new(), vec![diagnosis.about(name)]);
+    let unreached = |diagnosis: Diagnosis| DestinationResult {
+        interfaces: BTreeSet::new(),
+        diagnoses: vec![diagnosis.about(name)],
+    };
     let unresolved = |found: &str| unreached(Code::publisher_unresolved.found(found));
     let addresses = match resolve(&target.host, target.port) {
         Ok(addresses) => addresses,
@@ -104,20 +127,22 @@ fn check_udp(target: &UdpTarget) -> DestinationResult {
         return unreached(diagnosis.filling("ADDRESS", destination.ip()));
     };
     let sent = format!("a test datagram sent via {interface} was not rejected");
-    // The outer result is whether the datagram was rejected. The inner result is whether the host answers pings.
-    let diagnosis = match send_test_datagram(destination, path) {
-        Ok(Ok(true)) => Code::publisher_ok.found(format!(
+    let diagnosis = match send_datagram_and_ping(destination, path) {
+        Ok(PingOutcome::Answered) => Code::publisher_ok.found(format!(
             "via {interface}; the host answers pings and did not reject a test datagram"
         )),
-        Ok(Ok(false)) => {
+        Ok(PingOutcome::Silent) => {
             Code::publisher_unchecked.found(format!("{sent}, but the host does not answer pings"))
         }
-        Ok(Err(reason)) => Code::publisher_unchecked
+        Ok(PingOutcome::Failed(reason)) => Code::publisher_unchecked
             .found(format!("{sent}; {}", reason.words()))
             .advising(pings::advice(reason)),
         Err(error) => diagnose_send_error(destination, &interface, &error),
     };
-    ([interface].into(), vec![diagnosis.about(name)])
+    DestinationResult {
+        interfaces: BTreeSet::from([interface]),
+        diagnoses: vec![diagnosis.about(name)],
+    }
 }
 
 /// Returns the finding for a test datagram that could not be sent, or that caused an ICMP error.
@@ -137,9 +162,9 @@ fn diagnose_send_error(destination: SocketAddr, interface: &str, error: &io::Err
     }
 }
 
-/// Sends an empty test datagram and waits for an ICMP error. The inner result is whether the host answers pings, or why
-/// it could not be pinged.
-fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool, FailReason>> {
+/// Sends an empty test datagram, pings the host, and waits for an ICMP error. Fails if the datagram could not be sent
+/// or was rejected.
+fn send_datagram_and_ping(to: SocketAddr, path: LocalPath) -> io::Result<PingOutcome> {
     let socket = connected(to)?;
     let sent_at = clock::now();
     // An empty message list, which every collector accepts and ignores.
@@ -150,13 +175,17 @@ fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool
         // One reply is enough to show that the host answers pings.
         is_well: true,
     };
-    let answers_pings = pings::answering(vec![probe_target]).map(|answering| !answering.is_empty());
-    let until = match answers_pings {
-        Ok(true) => clock::now() + ICMP_ERROR_TIMEOUT_AFTER_PING,
-        _ => sent_at + ICMP_ERROR_TIMEOUT,
+    let ping = match pings::answering(vec![probe_target]) {
+        Ok(answering) if answering.is_empty() => PingOutcome::Silent,
+        Ok(_) => PingOutcome::Answered,
+        Err(reason) => PingOutcome::Failed(reason),
+    };
+    let until = match ping {
+        PingOutcome::Answered => clock::now() + ICMP_ERROR_TIMEOUT_AFTER_PING,
+        PingOutcome::Silent | PingOutcome::Failed(_) => sent_at + ICMP_ERROR_TIMEOUT,
     };
     await_icmp_error(&socket, until)?;
-    Ok(answers_pings)
+    Ok(ping)
 }
 
 /// Waits for an ICMP error. A collector never replies, so a timeout counts as success. Any reply also counts as
@@ -188,7 +217,10 @@ fn check_notifier(
     let Some(link) = link else {
         let words = "no message broker node accepts this publisher's messages";
         let finding = Code::publisher_no_broker.found(words).about(&target.path);
-        return (interfaces, vec![finding]);
+        return DestinationResult {
+            interfaces,
+            diagnoses: vec![finding],
+        };
     };
     let names = interfaces.iter().cloned().collect::<Vec<_>>().join(", ");
     let route_text = format!("via {names} to {}", link.member());
@@ -196,13 +228,11 @@ fn check_notifier(
 
     // A problem with the queue is not this node's fault, so `tolerated_if(true)` always lowers a failure to a warning.
     let queue = node.runtime.block_on(pending).tolerated_if(true);
-    (
+    let route = Code::publisher_ok.found(route_text).about(&target.path);
+    DestinationResult {
         interfaces,
-        vec![
-            Code::publisher_ok.found(route_text).about(&target.path),
-            queue,
-        ],
-    )
+        diagnoses: vec![route, queue],
+    }
 }
 
 /// Looks up the route to an address.

@@ -44,37 +44,33 @@ pub(super) fn check_redundancy(
         .filter(|name| *name != LOOPBACK)
         .collect();
     let interfaces: Vec<&str> = interfaces.into_iter().collect();
+
+    if interfaces.is_empty() {
+        let found = format!(
+            "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
+        );
+        return Some(Code::links_local_only.found(found));
+    }
+    if let [only] = interfaces[..] {
+        let storage_note = if storage.contains(only) {
+            ", which also carries storage traffic"
+        } else {
+            ""
+        };
+        let found = format!(
+            "all readings are sent via {only}{storage_note}: if that link fails, this node cannot report ({paths})"
+        );
+        return Some(Code::links_single.found(found));
+    }
+
     let names = interfaces.join(", ");
-    let found = match (
-        interfaces.as_slice(),
-        shared_device(&interfaces, physical_devices),
-    ) {
-        ([], _) => {
-            let found = format!(
-                "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
-            );
-            return Some(Code::links_local_only.found(found));
-        }
-        ([only], _) => {
-            let storage_note = if storage.contains(*only) {
-                ", which also carries storage traffic"
-            } else {
-                ""
-            };
-            format!(
-                "all readings are sent via {only}{storage_note}: if that link fails, this node cannot report ({paths})"
-            )
-        }
-        (_, Some(device)) => {
-            format!(
-                "{names} share the physical link {device}: if it fails, this node cannot report"
-            )
-        }
-        (_, None) => {
-            return Some(Code::links_redundant.found(format!("readings are sent via {names}")));
-        }
-    };
-    Some(Code::links_single.found(found))
+    if let Some(device) = shared_device(&interfaces, physical_devices) {
+        let found = format!(
+            "{names} share the physical link {device}: if it fails, this node cannot report"
+        );
+        return Some(Code::links_single.found(found));
+    }
+    Some(Code::links_redundant.found(format!("readings are sent via {names}")))
 }
 
 /// If all these interfaces depend on a single physical device, returns that device.

@@ -153,15 +153,17 @@ fn check_spools(node: &Node) -> Vec<Diagnosis> {
 
 /// Checks how full the spool in `directory` is, and whether it has corrupt segments. `capacity` is in bytes.
 fn check_spool(directory: PathBuf, capacity: u64) -> Diagnosis {
-    // The outer error means that the disk did not respond in time. The inner error comes from reading the spool.
-    let Used { bytes, damaged } = match within("spool", DISK_TIMEOUT, move || used(&directory)) {
-        Ok(Ok(used)) => used,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {
+    let Ok(usage) = within("spool", DISK_TIMEOUT, move || used(&directory)) else {
+        return Code::spool_disk_hung.found("the disk is not responding");
+    };
+    let Used { bytes, damaged } = match usage {
+        Ok(usage) => usage,
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
             return Code::spool_newer.found(error.to_string());
         }
-        Ok(Err(error)) => return Code::spool_unchecked.found(error.to_string()),
-        Err(_) => return Code::spool_disk_hung.found("the disk is not responding"),
+        Err(error) => return Code::spool_unchecked.found(error.to_string()),
     };
+
     let waiting = bytes.div_ceil(MIB);
     let capacity_mib = capacity / MIB;
     let found =

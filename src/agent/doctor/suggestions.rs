@@ -1,6 +1,9 @@
 //! Suggests probes for shared storage that instances use but that no service or path probe covers.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! A *service probe* connects to a storage server, and a *path probe* reads a file or device. Unlike pings, they detect
+//! a server that is up but hangs. Storage is identified as `KIND:SOURCE`, such as `rbd:vms` or `nfs:filer:/nova`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,29 +48,27 @@ fn probe_advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -
         // No service probe speaks the protocol of such storage.
         return Some("add a device or file on it to `[compute] storage_paths`".to_owned());
     }
-    // `fallback` is suggested as the server if libvirt names none.
-    let (kind, fallback) = match scheme {
+    // `default_server` is suggested if libvirt names none. For NFS it is the real server, and otherwise a hint.
+    let (kind, default_server) = match scheme {
         "rbd" => (ProbeKind::Ceph, "MON_HOST (from ceph.conf)"),
         "iscsi" => (ProbeKind::Iscsi, "PORTAL (from `iscsiadm -m session`)"),
         "nfs" => (ProbeKind::Nfs, export_host?),
         _ => return None,
     };
-    let is_address = |host: &str| address(host).is_some();
-    // A host name and an IP address may refer to the same NFS server.
-    let may_be_same = |host: &str| {
-        host.eq_ignore_ascii_case(fallback) || is_address(host) != is_address(fallback)
-    };
+    let mut probes_of_kind = configured.iter().filter(|name| ProbeKind::of(name) == kind);
     // Any Ceph or iSCSI probe counts, but an NFS probe only if it may be for this server.
-    let is_probed = configured
-        .iter()
-        .filter(|name| ProbeKind::of(name) == kind)
-        .any(|name| kind != ProbeKind::Nfs || server(name).is_some_and(may_be_same));
+    let is_probed = if kind == ProbeKind::Nfs {
+        probes_of_kind
+            .any(|name| server(name).is_some_and(|host| may_be_same_server(host, default_server)))
+    } else {
+        probes_of_kind.next().is_some()
+    };
     if is_probed {
         return None;
     }
     let probe_name = |host: &str| format!("{}{host}", kind.prefix());
     let entries = if servers.is_empty() {
-        probe_name(fallback)
+        probe_name(default_server)
     } else {
         let names: Vec<String> = servers.iter().map(|host| probe_name(host)).collect();
         names.join(", ")
@@ -75,4 +76,10 @@ fn probe_advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -
     Some(format!(
         "append to `[compute] storage_server_address`: {entries}"
     ))
+}
+
+/// Whether two hosts are equal, or cannot be compared because one is a name and the other an IP address.
+fn may_be_same_server(first: &str, second: &str) -> bool {
+    let is_address = |host: &str| address(host).is_some();
+    first.eq_ignore_ascii_case(second) || is_address(first) != is_address(second)
 }

@@ -33,7 +33,7 @@ pub(super) const MAKE_FILES: u32 = 0o3;
 #[derive(Debug, Clone)]
 pub(super) struct AgentUser {
     /// The agent's process ID, if it is running.
-    pub(super) pid: Option<u32>,
+    pid: Option<u32>,
     uid: u32,
     gid: u32,
     name: String,
@@ -77,6 +77,11 @@ impl AgentUser {
             groups,
             capabilities: process::effective_capabilities(&status),
         })
+    }
+
+    /// Whether these are the credentials of a running agent, rather than of the current process.
+    pub(super) fn is_agent_running(&self) -> bool {
+        self.pid.is_some()
     }
 
     /// Runs `task` with this user's identity. Only root can do so for another user.

@@ -1,4 +1,8 @@
 //! Pings the collectors and brokers that this node publishes to, and records which have answered.
+//!
+//! Self-fencing resets a node only if it has lost its storage and every *destination*, which is where one publisher
+//! sends its readings. A destination has one or more hosts, and a host one or more addresses. Each of them has a
+//! *reach*: reachable, lost or unknown, or `None` if it is this node itself. One reachable address is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, ToSocketAddrs};
@@ -130,6 +134,7 @@ impl ReportHosts {
         let addresses: BTreeSet<IpAddr> = self.addresses.values().flatten().copied().collect();
         let attempts = addresses.into_iter().filter_map(|address| {
             let path = routes.path(address, None, None).ok()?;
+            // The attempt's `target` field carries the state of the path.
             Some(Attempt::new(path.state, address, Ok(path)))
         });
         let is_local = |path: LocalPath| path.interface == Some(LOOPBACK);
@@ -150,10 +155,15 @@ impl ReportHosts {
             .map(|attempt| (attempt.address, None))
             .collect();
         for attempt in remote {
-            let Attempt { address, tally, .. } = attempt;
+            let Attempt {
+                target: path_state,
+                address,
+                tally,
+                ..
+            } = attempt;
             let is_silent = tally.is_some_and(|tally| tally.answered == 0);
             let evidence = PingEvidence {
-                path: attempt.target,
+                path: path_state,
                 tally,
                 next_hop_is_silent: is_silent
                     && routes.next_hop_is_silent(address).unwrap_or(false),

@@ -35,7 +35,8 @@ pub(super) struct WatchdogInfo {
 /// Inspects a watchdog for later use, or explains why it cannot be used.
 pub(super) fn check_usable(device: &Path) -> Result<WatchdogInfo, String> {
     let shown = device.display();
-    if !device.try_exists().unwrap_or(true) {
+    let is_missing = matches!(device.try_exists(), Ok(false));
+    if is_missing {
         return Err(format!(
             "{shown} does not exist; load a watchdog driver or softdog (ipmi_watchdog provides only /dev/watchdog)"
         ));
@@ -67,8 +68,15 @@ pub(super) fn start(device: &Path) -> io::Result<File> {
 pub(super) fn stop(mut file: File, device: &Path) -> bool {
     let is_written = file.write_all(b"V").is_ok();
     drop(file);
+    if !is_written {
+        return false;
+    }
     // The write also succeeds if the driver refuses to stop, so check the result in sysfs.
-    is_written && !inspect(device).is_ok_and(|info| info.is_running || !info.can_be_stopped)
+    match inspect(device) {
+        Ok(info) => info.can_be_stopped && !info.is_running,
+        // Without sysfs, the write is the only evidence.
+        Err(_) => true,
+    }
 }
 
 /// Reads a watchdog's properties without opening it. The error is a phrase that follows the device's path in a message.

@@ -25,7 +25,7 @@ use std::time::Duration;
 use ha_app::DaemonError;
 use ha_app::stop::Woken;
 use ha_app::workers::Workers;
-use ha_config::pipeline::Pipeline;
+use ha_config::pipeline::{Pipeline, Source};
 use ha_config::{SelfFencingSettings, Settings, effective_timeout};
 use ha_model::{Sample, Shared, Volume, meters};
 use ha_support::clock;
@@ -38,7 +38,6 @@ use self::judge::{Judge, Observation, Step};
 use self::reachability::HostReach;
 use super::Common;
 use super::health::AgentHealth;
-use crate::pollsters::PollsterEntry;
 use crate::pollsters::pollsters_of;
 use crate::pollsters::storage::VERDICT;
 
@@ -65,11 +64,16 @@ metrics! {
         "Self-fencing stage: 0 idle, 1 node isolated and waiting for reset_after, 2 watchdog counting down");
 }
 
+// The values of the `STAGE` gauge.
+const STAGE_IDLE: u32 = 0;
+const STAGE_WAITING: u32 = 1;
+const STAGE_COUNTING_DOWN: u32 = 2;
+
 /// Runtime state of self-fencing.
 pub(super) struct SelfFencing {
     device: PathBuf,
     /// Time from isolation until the reset: `reset_after` plus the watchdog's own timeout.
-    pub(super) total: Duration,
+    pub(super) time_to_reset: Duration,
     reset_after: Duration,
     judge: Mutex<Judge>,
     watchdog: Mutex<Watchdog>,
@@ -118,17 +122,17 @@ impl SelfFencing {
         if watchdog_info.has_reset {
             tracing::warn!("the last reboot of this node was caused by the watchdog");
         }
-        let total = settings.reset_after + watchdog_info.timeout;
-        STAGE.set(&[], 0_u32);
+        let time_to_reset = settings.reset_after + watchdog_info.timeout;
+        STAGE.set(&[], STAGE_IDLE);
         let name = device.display();
-        let seconds = total.as_secs();
+        let seconds = time_to_reset.as_secs();
         tracing::info!(device = %name, seconds, "self-fencing enabled: this node resets after {seconds} s without storage and without any reachable collector or broker");
         if !watchdog_info.can_be_stopped {
             tracing::warn!(device = %name, "the watchdog cannot be stopped once started (nowayout); a recovery during its countdown will not cancel the reset");
         }
         let fencing = Arc::new(SelfFencing {
             device: device.clone(),
-            total,
+            time_to_reset,
             reset_after: settings.reset_after,
             judge: Mutex::new(Judge::new(settings.reset_after)),
             watchdog: Mutex::new(Watchdog::Closed),
@@ -164,7 +168,7 @@ impl SelfFencing {
     }
 
     /// Records a completed round of the storage pollster, which runs every `interval`.
-    pub(super) fn storage(&self, samples: &[Sample], interval: Duration) {
+    pub(super) fn record_storage_round(&self, samples: &[Sample], interval: Duration) {
         let finding = storage_observation(samples);
         let now = clock::now();
         let mut judge = self.judge.lock();
@@ -180,10 +184,10 @@ impl SelfFencing {
     }
 
     /// Records a skipped storage round.
-    pub(super) fn storage_missed(&self) {
+    pub(super) fn record_missed_storage_round(&self) {
         // Record the round as one without samples, which counts as inconclusive and so cancels a pending reset. The
         // interval only determines how long a loss stays valid, so its value does not matter here.
-        self.storage(&[], Duration::ZERO);
+        self.record_storage_round(&[], Duration::ZERO);
     }
 
     /// Records that the storage probe targets have changed.
@@ -193,13 +197,14 @@ impl SelfFencing {
     }
 
     /// Disarms the watchdog for an orderly shutdown, which must not reset the node.
-    pub(super) fn end(&self) {
+    pub(super) fn disarm_for_shutdown(&self) {
         self.stop_watchdog(Watchdog::Done);
     }
 
     /// Probes the destinations and acts on the results until the agent stops.
     fn watch(&self) {
         let mut hosts = ReportHosts::default();
+        // The last reported list of the destinations that cannot be monitored.
         let mut unmonitored: Option<Vec<String>> = None;
         loop {
             // Run the pending action first, because resolving and probing can block.
@@ -220,7 +225,12 @@ impl SelfFencing {
                 .lock()
                 .record_publishers(finding, clock::now(), PROBE_VALID_FOR);
             if !is_alarmed {
-                self.log_unmonitored(&destinations, &reaches, &mut unmonitored);
+                let current = unmonitored_paths(&destinations, &reaches);
+                let has_changed = unmonitored.as_ref() != Some(&current);
+                if has_changed && !destinations.is_empty() {
+                    self.report_unmonitored(&current);
+                    unmonitored = Some(current);
+                }
             }
             self.run_next_step();
             let has_unmonitored = unmonitored
@@ -233,12 +243,11 @@ impl SelfFencing {
             } else {
                 IDLE_INTERVAL
             };
-            if self
+            let woken = self
                 .common
                 .stop
-                .wait_until_or(now + interval, &self.wake_flag)
-                == Woken::Stop
-            {
+                .wait_until_or(now + interval, &self.wake_flag);
+            if woken == Woken::Stop {
                 return;
             }
         }
@@ -250,7 +259,7 @@ impl SelfFencing {
         match step {
             None => {}
             Some(Step::Count) => {
-                STAGE.set(&[], 1_u32);
+                STAGE.set(&[], STAGE_WAITING);
                 tracing::warn!(
                     seconds = self.reset_after.as_secs(),
                     "self-fencing pending: storage and all publisher destinations are unreachable; the \
@@ -259,7 +268,7 @@ impl SelfFencing {
             }
             Some(Step::Open) => self.start_watchdog(),
             Some(Step::Cancel { was_open }) => {
-                STAGE.set(&[], 0_u32);
+                STAGE.set(&[], STAGE_IDLE);
                 tracing::warn!(
                     was_open,
                     "self-fencing cancelled: connectivity is restored or its loss is no longer certain"
@@ -278,9 +287,9 @@ impl SelfFencing {
         match device::start(&self.device) {
             Ok(device) => {
                 *watchdog = Watchdog::Open(device);
-                STAGE.set(&[], 2_u32);
+                STAGE.set(&[], STAGE_COUNTING_DOWN);
                 tracing::error!(
-                    seconds = (self.total - self.reset_after).as_secs(),
+                    seconds = (self.time_to_reset - self.reset_after).as_secs(),
                     "self-fencing triggered: storage and all publisher destinations are still unreachable; \
                      the watchdog will reset this node"
                 );
@@ -288,7 +297,7 @@ impl SelfFencing {
             Err(error) => {
                 // Make the next decision retry opening the watchdog. This happens every second.
                 self.judge.lock().not_opened();
-                STAGE.set(&[], 1_u32);
+                STAGE.set(&[], STAGE_WAITING);
                 // Rate-limit the message. There is only one watchdog, so the limiter's subject is empty.
                 if let Some(suppressed) = now_and_then("watchdog", "", clock::now()) {
                     tracing::error!(
@@ -314,43 +323,19 @@ impl SelfFencing {
         }
     }
 
-    /// Logs the destinations whose state the probes cannot determine, such as a collector that never answers pings.
-    /// While there is such a destination, the node cannot be sure that it is isolated, and does not reset itself.
-    /// `logged` holds the list that was last logged, so that only changes are logged.
-    fn log_unmonitored(
-        &self,
-        destinations: &[ReportDestination],
-        reaches: &[HostReach],
-        logged: &mut Option<Vec<String>>,
-    ) {
-        let is_known =
-            |reach: &HostReach| matches!(reach, Some(Observation::Reachable | Observation::Lost));
-        let has_known = reaches.iter().any(is_known);
-        let is_unmonitored = |reach: &HostReach| match reach {
-            Some(Observation::Reachable | Observation::Lost) => false,
-            Some(Observation::Unknown) => true,
-            // A local destination is ignored as long as a remote one can be monitored.
-            None => !has_known,
-        };
-        let unmonitored: Vec<String> = destinations
-            .iter()
-            .zip(reaches)
-            .filter(|(_, reach)| is_unmonitored(reach))
-            .map(|(destination, _)| destination.path.clone())
-            .collect();
-        if logged.as_ref() != Some(&unmonitored) && !destinations.is_empty() {
-            self.update_conditions(|conditions| {
-                conditions.monitors_all_destinations = unmonitored.is_empty();
-            });
-            if unmonitored.is_empty() {
-                tracing::info!("self-fencing can monitor all publisher destinations");
-            } else {
-                tracing::warn!(
-                    ways = unmonitored.join(", "),
-                    "self-fencing is inactive: these publisher destinations are local or do not answer pings"
-                );
-            }
-            *logged = Some(unmonitored);
+    /// Logs the destinations that cannot be monitored, and updates the readiness metric. While there is such a
+    /// destination, the node cannot be sure that it is isolated, and does not reset itself.
+    fn report_unmonitored(&self, unmonitored: &[String]) {
+        self.update_conditions(|conditions| {
+            conditions.monitors_all_destinations = unmonitored.is_empty();
+        });
+        if unmonitored.is_empty() {
+            tracing::info!("self-fencing can monitor all publisher destinations");
+        } else {
+            tracing::warn!(
+                ways = unmonitored.join(", "),
+                "self-fencing is inactive: these publisher destinations are local or do not answer pings"
+            );
         }
     }
 
@@ -364,6 +349,26 @@ impl SelfFencing {
     }
 }
 
+/// Returns the paths of the destinations whose state the probes cannot determine, such as a collector that never
+/// answers pings. `reaches` has one probe result per destination.
+fn unmonitored_paths(destinations: &[ReportDestination], reaches: &[HostReach]) -> Vec<String> {
+    let is_known =
+        |reach: &HostReach| matches!(reach, Some(Observation::Reachable | Observation::Lost));
+    let has_known = reaches.iter().any(is_known);
+    let is_unmonitored = |reach: &HostReach| match reach {
+        Some(Observation::Reachable | Observation::Lost) => false,
+        Some(Observation::Unknown) => true,
+        // A local destination is ignored as long as a remote one can be monitored.
+        None => !has_known,
+    };
+    destinations
+        .iter()
+        .zip(reaches)
+        .filter(|(_, reach)| is_unmonitored(reach))
+        .map(|(destination, _)| destination.path.clone())
+        .collect()
+}
+
 /// Reports that self-fencing is configured but unavailable.
 fn report_unavailable(why: String, health: &AgentHealth) {
     READY.set(&[], false);
@@ -373,16 +378,10 @@ fn report_unavailable(why: String, health: &AgentHealth) {
 
 /// Returns the reason why this configuration could never trigger a reset, if there is one.
 fn find_obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
-    // Some source must run the storage pollster at a suitable interval: long enough for a round in which every ping
-    // times out, and short enough to notice a recovery in time.
-    let is_polled = pipeline.sources.iter().any(|source| {
-        let is_storage = |listed: PollsterEntry<'_>| listed.name() == VERDICT;
-        let compute = &settings.compute;
-        let sending = compute.ping_interval * u32::from(compute.ping_count.saturating_sub(1));
-        let round_duration = sending + effective_timeout(source.interval, compute);
-        (round_duration..=INTERVAL_MAX).contains(&source.interval)
-            && pollsters_of(source, settings).any(is_storage)
-    });
+    let is_polled = pipeline
+        .sources
+        .iter()
+        .any(|source| polls_storage_in_time(source, settings));
     if !is_polled {
         return Some(format!(
             "no source polls {VERDICT} at an interval that is long enough for all probes and at most {} s",
@@ -396,6 +395,17 @@ fn find_obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
         return Some("all publishers send to the local host".to_owned());
     }
     None
+}
+
+/// Whether the source runs the storage pollster at a suitable interval: long enough for a round in which every ping
+/// times out, and short enough to notice a recovery in time.
+fn polls_storage_in_time(source: &Source, settings: &Settings) -> bool {
+    let compute = &settings.compute;
+    let sending = compute.ping_interval * u32::from(compute.ping_count.saturating_sub(1));
+    let round_duration = sending + effective_timeout(source.interval, compute);
+    let has_suitable_interval = (round_duration..=INTERVAL_MAX).contains(&source.interval);
+    has_suitable_interval
+        && pollsters_of(source, settings).any(|pollster| pollster.name() == VERDICT)
 }
 
 /// Describes when the node would reset itself, or why it would not; `None` if self-fencing is not configured.

@@ -1,6 +1,9 @@
 //! Counts running instances from the instance pollster's samples, so that shutdown need not wait for libvirt.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! A poll yields one `instance.state` sample per instance, followed by an `instance.round` sample with their number.
+//! Between polls, libvirt's events yield single `instance.state` samples.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +12,9 @@ use ha_model::{Sample, Volume, meters};
 
 /// The IDs of the running instances. `None` until a poll completes, and after a poll fails.
 #[derive(Debug, Default)]
-pub(crate) struct RunningInstances(Option<BTreeSet<String>>);
+pub(crate) struct RunningInstances {
+    ids: Option<BTreeSet<String>>,
+}
 
 impl RunningInstances {
     /// Applies the samples of one poll or of a batch of events.
@@ -22,7 +27,7 @@ impl RunningInstances {
                 // After a failed poll, the count is unknown. The exception is a failure that only reports a lost mount
                 // of Nova's instances directory, which does not affect the list of instances.
                 if !sample.resource_id.ends_with(INSTANCES_PATH) {
-                    self.0 = None;
+                    self.ids = None;
                 }
             } else if sample.meter == meters::INSTANCE_ROUND
                 && let Volume::Int(count) = sample.volume
@@ -31,10 +36,10 @@ impl RunningInstances {
                 // refer to instances that no longer exist.
                 let count = usize::try_from(count).unwrap_or_default();
                 states.drain(..states.len().saturating_sub(count));
-                self.0 = Some(BTreeSet::new());
+                self.ids = Some(BTreeSet::new());
             }
         }
-        let Some(running) = &mut self.0 else {
+        let Some(running) = &mut self.ids else {
             return;
         };
         for state in states {
@@ -49,7 +54,7 @@ impl RunningInstances {
     }
 
     pub(super) fn count(&self) -> Option<u64> {
-        u64::try_from(self.0.as_ref()?.len()).ok()
+        u64::try_from(self.ids.as_ref()?.len()).ok()
     }
 }
 

@@ -193,7 +193,7 @@ impl RunningCommand {
             }
             self.wait_for_output(deadline.saturating_duration_since(now));
         };
-        let is_clean = orphans::end(self.pid);
+        let is_clean = orphans::kill_with_descendants(self.pid);
         // All writers have exited, but output may remain in the pipes.
         self.read();
         let end = match end {

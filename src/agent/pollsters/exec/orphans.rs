@@ -44,7 +44,7 @@ pub(super) fn start(command: &mut Command) -> io::Result<(Child, Pid)> {
 }
 
 /// Kills a command and all its descendants, and discards its exit status. Returns false if a process survives.
-pub(super) fn end(command: Pid) -> bool {
+pub(super) fn kill_with_descendants(command: Pid) -> bool {
     let mut running = RUNNING.lock();
     // Kill the group, and also the process in case it has not yet created its group.
     let _ = killpg(command, Signal::SIGKILL);
@@ -59,12 +59,13 @@ pub(super) fn end(command: Pid) -> bool {
 fn reap(killed: Pid, deadline: Instant) -> bool {
     loop {
         let guard = RUNNING.lock();
-        match waitpid(killed, Some(WaitPidFlag::WNOHANG)) {
-            Ok(status) if status.pid().is_none() => {}
-            // The process has been reaped, either by this call or by a concurrent `sweep`.
-            Ok(_) | Err(_) => return true,
-        }
+        let status = waitpid(killed, Some(WaitPidFlag::WNOHANG));
         drop(guard);
+        // An error means that a concurrent `sweep` has already reaped the process.
+        let is_still_alive = status.is_ok_and(|status| status.pid().is_none());
+        if !is_still_alive {
+            return true;
+        }
         if clock::now() >= deadline {
             return false;
         }

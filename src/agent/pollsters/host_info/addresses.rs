@@ -27,6 +27,7 @@ const NAT_BRIDGES: [&str; 7] = [
 /// The host's addresses, as last read.
 #[derive(Default)]
 pub(super) struct Addresses {
+    /// The addresses that passed [`is_stable`] and are not on a NAT bridge.
     stable: Vec<KernelAddress>,
     ceph: CephSources,
 }
@@ -36,6 +37,7 @@ pub(super) struct Lists {
     /// Each is `ADDRESS/PREFIX`.
     pub(super) addresses: BTreeSet<String>,
     pub(super) ceph_monitors: BTreeSet<String>,
+    /// The local addresses from which the host reaches the Ceph monitors.
     pub(super) ceph_sources: BTreeSet<String>,
 }
 
@@ -46,17 +48,9 @@ impl Addresses {
         let mut current = routes.addresses()?;
         let sources = self.ceph.read(&mut routes, monitors, &current)?;
         current.retain(|address| is_stable(address) && !is_on_nat_bridge(address));
-        // Keep the previous addresses of a link without carrier, because NetworkManager and systemd-networkd remove
-        // them.
-        for previous in &self.stable {
-            let is_present = current
-                .iter()
-                .any(|local| local.address == previous.address);
-            if !is_present && routes.lacks_carrier(previous.interface)? {
-                current.push(*previous);
-            }
-        }
+        self.add_addresses_without_carrier(&mut current, &mut routes)?;
         self.stable.clone_from(&current);
+
         current.extend(sources.values());
         // The Ceph sources sort first, so that the limit drops other addresses.
         current.sort_by_key(|local| {
@@ -82,6 +76,23 @@ impl Addresses {
                 .map(|source| source.address.to_string())
                 .collect(),
         })
+    }
+
+    /// Adds the previous addresses of links without carrier, because NetworkManager and systemd-networkd remove them.
+    fn add_addresses_without_carrier(
+        &self,
+        current: &mut Vec<KernelAddress>,
+        routes: &mut Routes,
+    ) -> io::Result<()> {
+        for previous in &self.stable {
+            let is_present = current
+                .iter()
+                .any(|local| local.address == previous.address);
+            if !is_present && routes.lacks_carrier(previous.interface)? {
+                current.push(*previous);
+            }
+        }
+        Ok(())
     }
 }
 

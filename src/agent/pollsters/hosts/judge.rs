@@ -1,6 +1,10 @@
 //! Evaluates one round's probes of an address, and combines the verdicts of a network or a host.
 //!
 //! Pure: no I/O and no clock.
+//!
+//! The *observer* is the agent that pings other hosts. A *verdict* says whether an address is up, or why that is
+//! unknown. A *witness* is another address on the same network that replied. Without one (`NoWitness`), the observer's
+//! own connection may be what has failed.
 
 use ha_model::{FailReason, GatewayStatus};
 

@@ -134,6 +134,16 @@ impl fmt::Display for HostAddress {
 #[derive(Debug, Clone, Default)]
 pub struct List(Vec<(HostAddress, String)>);
 
+/// A line of the hosts file or a pipeline resource that is parsed, but not yet compared with the list.
+struct ParsedEntry {
+    /// The line number, if the entry is from the hosts file.
+    line: Option<usize>,
+    /// Where the entry is defined, in words.
+    origin: String,
+    /// The entry, or one message for each of its errors.
+    target: Result<HostAddress, Vec<String>>,
+}
+
 impl List {
     /// Parses the text of a hosts file. `path` is used only in messages.
     pub fn read_file(&mut self, path: &Path, text: &str) -> Vec<Problem> {
@@ -145,7 +155,7 @@ impl List {
             );
             return vec![problem(None, Severity::Error, message)];
         }
-        let targets = (1..).zip(text.lines()).filter_map(|(number, line)| {
+        let entries = (1..).zip(text.lines()).filter_map(|(number, line)| {
             let content = line.split('#').next()?.trim();
             let origin = format!("line {number} of {}", path.display());
             let length = line.len();
@@ -158,9 +168,13 @@ impl List {
             } else {
                 HostAddress::from_line(content)
             };
-            Some((Some(number), origin, target))
+            Some(ParsedEntry {
+                line: Some(number),
+                origin,
+                target,
+            })
         });
-        self.read(targets, problem)
+        self.add_entries(entries, problem)
     }
 
     /// Parses the resources of a pipeline source.
@@ -170,11 +184,15 @@ impl List {
         source: &str,
         resources: &[String],
     ) -> Vec<Problem> {
-        let targets = resources.iter().map(|url| {
+        let entries = resources.iter().map(|url| {
             let origin = format!("a resource of source {source}");
-            (None, origin, HostAddress::from_url(url))
+            ParsedEntry {
+                line: None,
+                origin,
+                target: HostAddress::from_url(url),
+            }
         });
-        self.read(targets, |line, severity, message| {
+        self.add_entries(entries, |line, severity, message| {
             let problem = Problem::new(severity, message).in_file(pipeline, line);
             problem.about(format!("source {source}: resources"))
         })
@@ -185,16 +203,20 @@ impl List {
         self.0.iter().map(|(target, _)| target)
     }
 
-    /// Adds the valid entries to the list, and returns the problems with the others. Each item of `targets` holds the
-    /// line number (if the entry is from a file), a description of where it is defined, and the entry or its parse
-    /// errors. `problem` builds a [`Problem`] from a line number, a severity and a message.
-    fn read(
+    /// Adds the valid entries to the list, and returns the problems with the others. `problem` builds a [`Problem`]
+    /// from a line number, a severity and a message.
+    fn add_entries(
         &mut self,
-        targets: impl Iterator<Item = (Option<usize>, String, Result<HostAddress, Vec<String>>)>,
+        entries: impl Iterator<Item = ParsedEntry>,
         problem: impl Fn(Option<usize>, Severity, String) -> Problem,
     ) -> Vec<Problem> {
         let mut problems: Vec<Problem> = Vec::new();
-        for (line, origin, target) in targets {
+        for ParsedEntry {
+            line,
+            origin,
+            target,
+        } in entries
+        {
             match target {
                 Ok(target) => match self.find_conflict(&target) {
                     Some((severity, message)) => problems.push(problem(line, severity, message)),
@@ -219,50 +241,59 @@ impl List {
     /// Returns why `new` cannot be added to the list, if there is a reason. An exact duplicate is only a warning. An
     /// entry that contradicts an earlier one, or exceeds the limit on addresses or networks, is an error.
     fn find_conflict(&self, new: &HostAddress) -> Option<(Severity, String)> {
-        let HostAddress {
-            host,
-            network,
-            address,
-        } = new;
         for (old, origin) in &self.0 {
             if old == new {
+                let HostAddress { host, network, .. } = new;
                 let message =
                     format!("ignoring a duplicate entry for {host} on {network}: see {origin}");
                 return Some((Severity::Warning, message));
             }
-            let message = if old.address == *address {
-                format!(
-                    "duplicate address {address} for {host} on {network}: {origin} assigns it to {} on {}",
-                    old.host, old.network
-                )
-            } else if old.host == *host && old.network == *network {
-                format!(
-                    "{host} has a second address on {network}: {origin} has {}. Use a separate network name \
-                     for each address",
-                    old.address
-                )
-            } else if old.network == *network && old.address.is_ipv4() != address.is_ipv4() {
-                format!(
-                    "network {network} mixes IPv4 and IPv6: {address} and {} ({origin}). Use a separate \
-                     network name, such as {network}6",
-                    old.address
-                )
-            } else {
-                continue;
-            };
+            if let Some(message) = describe_contradiction(new, old, origin) {
+                return Some((Severity::Error, message));
+            }
+        }
+
+        if self.0.len() >= ADDRESSES_MAX {
+            let message = format!("too many addresses: the limit is {ADDRESSES_MAX}");
             return Some((Severity::Error, message));
         }
         let mut networks: BTreeSet<&String> = self.targets().map(|old| &old.network).collect();
-        networks.insert(network);
-        let (what, limit) = if self.0.len() >= ADDRESSES_MAX {
-            ("addresses", ADDRESSES_MAX)
-        } else if networks.len() > NETWORKS_MAX {
-            ("networks", NETWORKS_MAX)
-        } else {
-            return None;
-        };
-        let message = format!("too many {what}: the limit is {limit}");
-        Some((Severity::Error, message))
+        networks.insert(&new.network);
+        if networks.len() > NETWORKS_MAX {
+            let message = format!("too many networks: the limit is {NETWORKS_MAX}");
+            return Some((Severity::Error, message));
+        }
+        None
+    }
+}
+
+/// Returns an error message if `new` contradicts the earlier entry `old`, which is defined at `origin`.
+fn describe_contradiction(new: &HostAddress, old: &HostAddress, origin: &str) -> Option<String> {
+    let HostAddress {
+        host,
+        network,
+        address,
+    } = new;
+    let is_same_network = old.network == *network;
+    if old.address == *address {
+        Some(format!(
+            "duplicate address {address} for {host} on {network}: {origin} assigns it to {} on {}",
+            old.host, old.network
+        ))
+    } else if is_same_network && old.host == *host {
+        Some(format!(
+            "{host} has a second address on {network}: {origin} has {}. Use a separate network name \
+             for each address",
+            old.address
+        ))
+    } else if is_same_network && old.address.is_ipv4() != address.is_ipv4() {
+        Some(format!(
+            "network {network} mixes IPv4 and IPv6: {address} and {} ({origin}). Use a separate \
+             network name, such as {network}6",
+            old.address
+        ))
+    } else {
+        None
     }
 }
 

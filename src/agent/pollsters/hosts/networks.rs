@@ -49,8 +49,8 @@ pub(super) struct Networks {
 
 #[derive(Debug, Default)]
 struct Network {
-    /// When the network was first and last probed.
-    probed: Option<(Instant, Instant)>,
+    first_probed: Option<Instant>,
+    last_probed: Option<Instant>,
     /// The host names of up to two machines that have ever replied on this network. Two are enough for every host to
     /// have a witness other than itself. `None` stands for a router or storage gateway.
     responders: BTreeSet<Option<String>>,
@@ -59,30 +59,29 @@ struct Network {
 }
 
 impl Networks {
-    /// The targets to probe in the round that is due `now`.
+    /// Returns the targets to probe in the round that is due `now`, and records their networks as probed. Forgets the
+    /// networks that no longer have a target.
     pub(super) fn due<'t>(&mut self, targets: &'t [Target], now: Instant) -> Vec<&'t Target> {
-        // Start with every network that has a target, and whether it is configured. Forget the networks that no longer
-        // have one, and then keep only those that are due.
-        let mut due_networks: BTreeMap<&String, bool> = targets
+        let is_configured_by_name: BTreeMap<&String, bool> = targets
             .iter()
             .map(|target| (&target.network, target.is_configured))
             .collect();
         self.networks
-            .retain(|name, _| due_networks.contains_key(name));
-        due_networks.retain(|name, is_configured| {
-            let network = self.networks.entry((*name).clone()).or_default();
-            let (first_probed, last_probed) = network.probed.get_or_insert((now, now));
-            let is_expected_to_reply = *is_configured || !network.responders.is_empty();
-            let is_new = now.saturating_duration_since(*first_probed) <= SETTLE;
-            let is_retry_due = now.saturating_duration_since(*last_probed) >= RETRY_EVERY;
-            let is_due = is_expected_to_reply || is_new || is_retry_due;
-            if is_due {
-                *last_probed = now;
+            .retain(|name, _| is_configured_by_name.contains_key(name));
+
+        let mut due_names = BTreeSet::new();
+        for (name, is_configured) in is_configured_by_name {
+            let network = self.networks.entry(name.clone()).or_default();
+            if is_configured || network.is_due_if_learned(now) {
+                network.first_probed.get_or_insert(now);
+                network.last_probed = Some(now);
+                due_names.insert(name);
             }
-            is_due
-        });
-        let is_due = |target: &&Target| due_networks.contains_key(&target.network);
-        targets.iter().filter(is_due).collect()
+        }
+        targets
+            .iter()
+            .filter(|target| due_names.contains(&target.network))
+            .collect()
     }
 
     /// Whether one reply from this address is enough.
@@ -153,6 +152,19 @@ impl Networks {
 type Verdicts<'t> = Vec<(&'t Target, Option<PingVerdict>)>;
 
 impl Network {
+    /// Whether to probe a learned network now. It is probed in every round if it is new or anything has ever replied on
+    /// it, and otherwise only every [`RETRY_EVERY`].
+    fn is_due_if_learned(&self, now: Instant) -> bool {
+        let has_responders = !self.responders.is_empty();
+        let is_new = self
+            .first_probed
+            .is_none_or(|at| now.saturating_duration_since(at) <= SETTLE);
+        let is_retry_due = self
+            .last_probed
+            .is_some_and(|at| now.saturating_duration_since(at) >= RETRY_EVERY);
+        has_responders || is_new || is_retry_due
+    }
+
     /// Evaluates a round. Addresses are compared only with others that were probed through the same interface.
     fn judge<'t>(
         &mut self,
@@ -191,22 +203,16 @@ impl Network {
     fn best_finding_per_host(&self, verdicts: Verdicts<'_>) -> Vec<Finding> {
         let mut best: BTreeMap<&String, (IpAddr, Option<PingVerdict>)> = BTreeMap::new();
         for (target, verdict) in verdicts {
+            // Routers and storage gateways are only witnesses.
             let Some(host) = &target.host else { continue };
-            // A witness is another machine that has replied on this network, and so has shown that the observer can
-            // reach it.
-            let has_witness = self.responders.iter().any(|other| *other != target.host);
-            let has_local_fault = !self.responders.is_empty()
-                && matches!(verdict, Some(Err(reason)) if reason != FailReason::NoWitness);
-            let is_loss_meaningful = target.is_configured || has_witness;
-            // Report the address if its silence would mean something, if a local fault hit a network that has worked
-            // before, or if it replied. Otherwise the observer may simply have no access to this network.
-            if is_loss_meaningful || has_local_fault || rank(verdict) == Rank::Up {
-                let (best_address, best_verdict) =
-                    best.entry(host).or_insert((target.address, verdict));
-                if rank(verdict) > rank(*best_verdict) {
-                    *best_address = target.address;
-                    *best_verdict = verdict;
-                }
+            if !self.is_reportable(target, verdict) {
+                continue;
+            }
+            let is_best_so_far = best
+                .get(host)
+                .is_none_or(|(_, best_verdict)| rank(verdict) > rank(*best_verdict));
+            if is_best_so_far {
+                best.insert(host, (target.address, verdict));
             }
         }
         best.into_iter()
@@ -216,6 +222,16 @@ impl Network {
                 verdict,
             })
             .collect()
+    }
+
+    /// Whether a target's verdict means anything. It does not if the observer may just lack access to this network.
+    fn is_reportable(&self, target: &Target, verdict: Option<PingVerdict>) -> bool {
+        let has_replied = rank(verdict) == Rank::Up;
+        let has_witness = self.responders.iter().any(|other| *other != target.host);
+        let has_worked_before = !self.responders.is_empty();
+        let is_local_fault =
+            matches!(verdict, Some(Err(reason)) if reason != FailReason::NoWitness);
+        has_replied || target.is_configured || has_witness || (has_worked_before && is_local_fault)
     }
 }
 

@@ -47,6 +47,10 @@ impl Observation {
     fn has_reply(&self) -> bool {
         self.verdict.is_ok_and(|result| result.is_up())
     }
+
+    fn is_silent(&self) -> bool {
+        self.verdict.is_ok_and(|result| !result.is_up())
+    }
 }
 
 /// The recent rounds of one network on one interface.
@@ -71,6 +75,18 @@ struct Silence {
     is_down: bool,
 }
 
+impl Silence {
+    /// Extends the silence by a round with this many unanswered probes, and decides whether the address is now down.
+    /// `loss` is the estimated packet loss.
+    fn add_round(&mut self, lost_probes: u32, interval: Duration, loss: f64) {
+        self.rounds = self.rounds.saturating_add(1);
+        self.probes = self.probes.saturating_add(lost_probes);
+        let has_lasted_long_enough =
+            self.rounds >= ROUNDS_MIN && interval.saturating_mul(self.rounds) >= SETTLE;
+        self.is_down = has_lasted_long_enough && is_significant(self.probes, loss);
+    }
+}
+
 impl SilenceTracker {
     /// Records a round and returns a verdict for each observation, or `None` while its silence is not yet significant.
     pub(super) fn round(
@@ -80,34 +96,28 @@ impl SilenceTracker {
     ) -> Vec<Option<PingVerdict>> {
         let is_witnessed = self.measure_witnesses(observations);
         let previous_silences = std::mem::take(&mut self.silent);
-        observations
-            .iter()
-            .map(|observation| {
-                // A reply or a local fault is reported at once, and ends the address's silence.
-                let is_silent = observation.verdict.is_ok_and(|result| !result.is_up());
-                if !is_silent {
-                    return Some(observation.verdict);
-                }
-                if self.witnesses == 0 {
-                    return Some(Err(FailReason::NoWitness));
-                }
-                let mut silence = previous_silences
-                    .get(&observation.address)
-                    .copied()
-                    .unwrap_or_default();
-                // A round in which nothing replied neither extends the silence nor ends it.
-                if is_witnessed && !silence.is_down {
-                    silence.rounds = silence.rounds.saturating_add(1);
-                    silence.probes = silence.probes.saturating_add(observation.tally.sent);
-                    // The silence must span enough rounds, last long enough, and be too long for packet loss.
-                    silence.is_down = silence.rounds >= ROUNDS_MIN
-                        && interval.saturating_mul(silence.rounds) >= SETTLE
-                        && is_significant(silence.probes, self.loss);
-                }
-                self.silent.insert(observation.address, silence);
-                silence.is_down.then_some(observation.verdict)
-            })
-            .collect()
+        let mut verdicts = Vec::with_capacity(observations.len());
+        for observation in observations {
+            // A reply or a local fault is reported at once, and ends the address's silence.
+            if !observation.is_silent() {
+                verdicts.push(Some(observation.verdict));
+                continue;
+            }
+            if self.witnesses == 0 {
+                verdicts.push(Some(Err(FailReason::NoWitness)));
+                continue;
+            }
+
+            let previous = previous_silences.get(&observation.address);
+            let mut silence = previous.copied().unwrap_or_default();
+            // A round in which nothing replied neither extends the silence nor ends it.
+            if is_witnessed && !silence.is_down {
+                silence.add_round(observation.tally.sent, interval, self.loss);
+            }
+            self.silent.insert(observation.address, silence);
+            verdicts.push(silence.is_down.then_some(observation.verdict));
+        }
+        verdicts
     }
 
     /// Records a reply that arrived in a void (inconclusive) round.
@@ -129,17 +139,7 @@ impl SilenceTracker {
             answered += observation.tally.answered + observation.tally.too_late;
         }
         if witnesses == 0 {
-            // Nothing replied in this round. That may be packet loss, so keep the previous witnesses for now, and add
-            // up the probes that they have missed. Once these are too many for packet loss, the network counts as
-            // unreachable.
-            let probes_per_address = observations
-                .iter()
-                .map(|observation| observation.tally.sent)
-                .max();
-            self.missed_by_witnesses += self.witnesses * probes_per_address.unwrap_or(0);
-            if is_significant(self.missed_by_witnesses, self.loss.max(WITNESS_LOSS_MIN)) {
-                self.witnesses = 0;
-            }
+            self.record_round_without_replies(observations);
             return false;
         }
         let loss = 1.0 - f64::from(answered) / f64::from(sent.max(1));
@@ -152,6 +152,19 @@ impl SilenceTracker {
         self.witnesses = witnesses;
         self.missed_by_witnesses = 0;
         true
+    }
+
+    /// Adds up the probes that the previous witnesses have missed. The witnesses are kept while packet loss can explain
+    /// that. After that, the network counts as unreachable.
+    fn record_round_without_replies(&mut self, observations: &[Observation]) {
+        let probes_per_address = observations
+            .iter()
+            .map(|observation| observation.tally.sent)
+            .max();
+        self.missed_by_witnesses += self.witnesses * probes_per_address.unwrap_or(0);
+        if is_significant(self.missed_by_witnesses, self.loss.max(WITNESS_LOSS_MIN)) {
+            self.witnesses = 0;
+        }
     }
 }
 

@@ -79,6 +79,7 @@ pub(super) fn select(
     });
     let mut targets: Vec<Target> = configured.collect();
     let mut skipped = Vec::new();
+    // The number of addresses that still fit into a round.
     let mut room = observer
         .capacity
         .saturating_sub(targets.len())
@@ -97,26 +98,39 @@ pub(super) fn select(
         }));
     }
 
-    // Add the witnesses that are in a reported subnet and not yet probed, as far as there is room.
     let subnets: BTreeSet<IpNet> = learned.iter().filter_map(|target| target.subnet).collect();
-    let probed_addresses: BTreeSet<IpAddr> = learned
-        .iter()
-        .map(|target| target.address)
-        .chain(targets.iter().map(|target| target.address))
-        .collect();
-    let witnesses = witnesses
+    let learned_addresses = learned.iter().map(|target| target.address);
+    let configured_addresses = targets.iter().map(|target| target.address);
+    let probed_addresses: BTreeSet<IpAddr> =
+        learned_addresses.chain(configured_addresses).collect();
+    let useful_witnesses = witnesses
         .difference(&probed_addresses)
-        .filter_map(|&address| {
-            let subnet = narrowest_subnet(&subnets, address)?;
-            Some(Learned {
-                host: None,
-                address,
-                subnet: Some(subnet),
-            })
-        });
-    learned.extend(witnesses.take(room));
+        .filter_map(|&address| witness_in(&subnets, address));
+    learned.extend(useful_witnesses.take(room));
 
-    let mut network_names = BTreeMap::new();
+    targets.extend(assign_networks(learned, &subnets, &observer.configured));
+    Selection { targets, skipped }
+}
+
+/// Returns a router or storage gateway as a target, if it is in one of the reported `subnets`.
+fn witness_in(subnets: &BTreeSet<IpNet>, address: IpAddr) -> Option<Learned<'static>> {
+    let subnet = narrowest_subnet(subnets, address)?;
+    Some(Learned {
+        host: None,
+        address,
+        subnet: Some(subnet),
+    })
+}
+
+/// Turns learned addresses into targets by naming the network of each. `subnets` holds all reported subnets.
+fn assign_networks(
+    learned: Vec<Learned<'_>>,
+    subnets: &BTreeSet<IpNet>,
+    configured: &[HostAddress],
+) -> Vec<Target> {
+    // Each name is derived only once per subnet and address family.
+    let mut names: BTreeMap<(Option<IpNet>, bool), NetworkName> = BTreeMap::new();
+    let mut targets = Vec::with_capacity(learned.len());
     for Learned {
         host,
         address,
@@ -124,19 +138,18 @@ pub(super) fn select(
     } in learned
     {
         // An address without a shared subnet of its own, such as a /32, joins a reported subnet that contains it.
-        let subnet = subnet.or_else(|| narrowest_subnet(&subnets, address));
-        let (network, is_configured) = network_names
+        let subnet = subnet.or_else(|| narrowest_subnet(subnets, address));
+        let network = names
             .entry((subnet, address.is_ipv4()))
-            .or_insert_with(|| network_name(subnet, address, &observer.configured))
-            .clone();
+            .or_insert_with(|| network_name(subnet, address, configured));
         targets.push(Target {
             host: host.map(str::to_owned),
-            network,
+            network: network.name.clone(),
             address,
-            is_configured,
+            is_configured: network.is_configured,
         });
     }
-    Selection { targets, skipped }
+    targets
 }
 
 /// Returns why a reported host is not probed, if `room` more addresses fit into a round.
@@ -211,27 +224,35 @@ fn parse_reported_address(text: &str) -> Option<Reported> {
     Some((subnet.addr(), is_shared.then(|| subnet.trunc())))
 }
 
-/// Returns the network name for an address, and whether that name is configured. A configured name is used if a
-/// configured address is in the same subnet. Otherwise the name is derived from the subnet, such as `10.0.0.0_24`, or
-/// is `routed-ipv4` or `routed-ipv6` for an address without a subnet.
-fn network_name(
-    subnet: Option<IpNet>,
-    address: IpAddr,
-    configured: &[HostAddress],
-) -> (String, bool) {
+struct NetworkName {
+    name: String,
+    /// Whether the operator chose the name, rather than this module.
+    is_configured: bool,
+}
+
+/// Returns the network name for an address. A configured name is used if a configured address is in the same subnet.
+/// Otherwise the name is derived from the subnet, such as `10.0.0.0_24`, or is `routed-ipv4` or `routed-ipv6` for an
+/// address without a subnet.
+fn network_name(subnet: Option<IpNet>, address: IpAddr, configured: &[HostAddress]) -> NetworkName {
     let Some(subnet) = subnet else {
         let family = if address.is_ipv4() { 4 } else { 6 };
-        return (format!("routed-ipv{family}"), false);
+        return NetworkName {
+            name: format!("routed-ipv{family}"),
+            is_configured: false,
+        };
     };
     match configured
         .iter()
         .find(|entry| subnet.contains(&entry.address))
     {
-        Some(entry) => (entry.network.clone(), true),
-        None => (
-            format!("{}_{}", subnet.network(), subnet.prefix_len()),
-            false,
-        ),
+        Some(entry) => NetworkName {
+            name: entry.network.clone(),
+            is_configured: true,
+        },
+        None => NetworkName {
+            name: format!("{}_{}", subnet.network(), subnet.prefix_len()),
+            is_configured: false,
+        },
     }
 }
 

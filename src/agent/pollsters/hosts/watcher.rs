@@ -1,5 +1,9 @@
 //! Reloads the probe targets from the file that the collector writes. Runs on a separate thread, so that disk I/O never
 //! delays a probe.
+//!
+//! Compute hosts report their addresses to a collector, which lists them in the targets file. This agent pings those
+//! addresses and the configured ones. It also pings routers and storage gateways as *witnesses*: their replies show
+//! that a network works, so that a host's silence on it can be trusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -86,8 +90,15 @@ struct Reader {
     path: PathBuf,
     gateways: BTreeSet<IpAddr>,
     list: Shared<TargetList>,
-    /// The inputs from which the current list was built: the file contents, and the router and gateway addresses.
-    last: Option<(Option<String>, BTreeSet<IpAddr>)>,
+    /// The inputs from which the current list was built.
+    last: Option<Inputs>,
+}
+
+#[derive(PartialEq)]
+struct Inputs {
+    /// The contents of the targets file; `None` if it does not exist.
+    text: Option<String>,
+    witnesses: BTreeSet<IpAddr>,
 }
 
 impl Reader {
@@ -107,17 +118,11 @@ impl Reader {
 
     /// Reads the targets file and the routing table, and rebuilds the target list if either has changed.
     fn try_refresh(&mut self) -> io::Result<()> {
-        let text = match File::open(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            file => Some(io::read_to_string(file?.take(TARGETS_BYTES_MAX))?),
-        };
-        let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
-        let witnesses = parse_routers(&table).chain(self.gateways.iter().copied());
-        let inputs = (text, witnesses.collect());
+        let inputs = self.read_inputs()?;
         if self.last.as_ref() == Some(&inputs) {
             return Ok(());
         }
-        let (text, witnesses) = &inputs;
+        let Inputs { text, witnesses } = &inputs;
         let hosts = match text {
             Some(text) => parse_targets_file(text)?,
             None => BTreeMap::new(),
@@ -125,17 +130,7 @@ impl Reader {
         let mut routes = Routes::open()?;
         let is_local = |address| routes.is_ours(address).unwrap_or(false);
         let selection = select(&self.observer, &hosts, witnesses, is_local);
-        if !selection.skipped.is_empty() {
-            let named: Vec<_> = selection
-                .skipped
-                .iter()
-                .take(LOGGED_HOSTS_MAX)
-                .map(|(host, why)| format!("{host} ({why})"))
-                .collect();
-            let count = selection.skipped.len();
-            let hosts = named.join(", ");
-            tracing::warn!(count, hosts, "some hosts cannot be probed");
-        }
+        log_skipped_hosts(&selection.skipped);
         if selection.targets != self.list.get().targets {
             let addresses = selection.targets.len();
             tracing::info!(addresses, "probe targets changed");
@@ -147,6 +142,34 @@ impl Reader {
         self.last = Some(inputs);
         Ok(())
     }
+
+    fn read_inputs(&self) -> io::Result<Inputs> {
+        let text = match File::open(&self.path) {
+            Ok(file) => Some(io::read_to_string(file.take(TARGETS_BYTES_MAX))?),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+        let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
+        let witnesses = parse_routers(&table)
+            .chain(self.gateways.iter().copied())
+            .collect();
+        Ok(Inputs { text, witnesses })
+    }
+}
+
+/// Logs the hosts that are not probed, if there are any. Each is paired with the reason.
+fn log_skipped_hosts(skipped: &[(String, &str)]) {
+    if skipped.is_empty() {
+        return;
+    }
+    let named: Vec<_> = skipped
+        .iter()
+        .take(LOGGED_HOSTS_MAX)
+        .map(|(host, why)| format!("{host} ({why})"))
+        .collect();
+    let count = skipped.len();
+    let hosts = named.join(", ");
+    tracing::warn!(count, hosts, "some hosts cannot be probed");
 }
 
 /// Parses the targets file, and returns the reported addresses of each host.

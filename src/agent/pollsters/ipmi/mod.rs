@@ -43,8 +43,12 @@ pub struct Ipmi {
     last_failure: Option<FailReason>,
 }
 
-/// The failure reason (`None` on agent shutdown) and ipmitool's stderr output.
-type IpmiFailure = (Option<FailReason>, String);
+/// An ipmitool run that gave no usable output.
+struct IpmiFailure {
+    /// `None` if ipmitool was killed because the agent is shutting down.
+    reason: Option<FailReason>,
+    stderr: String,
+}
 
 impl Ipmi {
     /// Creates a pollster for this node's BMC.
@@ -104,7 +108,10 @@ impl Pollster for Ipmi {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let mut samples = Vec::new();
         let result = self.query(clock::now() + self.time, &mut samples);
-        let (failure, errors) = result.err().unwrap_or_default();
+        let (failure, errors) = match result {
+            Ok(()) => (None, String::new()),
+            Err(IpmiFailure { reason, stderr }) => (reason, stderr),
+        };
         if is_device_absent(&errors) {
             static LOGGED: Once = Once::new();
             LOGGED.call_once(|| {
@@ -130,26 +137,26 @@ fn parse_report<T>(
     report: &CommandReport,
     read: impl Fn(&str) -> Option<T>,
 ) -> Result<T, IpmiFailure> {
-    let failure = match report.end {
-        CommandEnd::Exited(status) => {
-            let parsed = read(&String::from_utf8_lossy(&report.output));
-            // Empty output is a valid sensor list, but not if ipmitool has failed.
-            let failed_without_output = status != 0 && report.output.is_empty();
-            if let Some(parsed) = parsed
-                && !failed_without_output
-            {
-                return Ok(parsed);
-            }
-            if status == 0 {
-                Some(FailReason::PluginGarbage)
-            } else {
-                Some(FailReason::BmcSilent)
-            }
-        }
-        CommandEnd::TimedOut => Some(FailReason::BmcSilent),
-        other => other.failure(),
+    let failure = |reason| IpmiFailure {
+        reason,
+        stderr: report.errors.clone(),
     };
-    Err((failure, report.errors.clone()))
+    let status = match report.end {
+        CommandEnd::Exited(status) => status,
+        CommandEnd::TimedOut => return Err(failure(Some(FailReason::BmcSilent))),
+        other => return Err(failure(other.failure())),
+    };
+
+    let has_failed = status != 0;
+    // Empty output is a valid sensor list, but not if ipmitool has failed.
+    if has_failed && report.output.is_empty() {
+        return Err(failure(Some(FailReason::BmcSilent)));
+    }
+    match read(&String::from_utf8_lossy(&report.output)) {
+        Some(parsed) => Ok(parsed),
+        None if has_failed => Err(failure(Some(FailReason::BmcSilent))),
+        None => Err(failure(Some(FailReason::PluginGarbage))),
+    }
 }
 
 /// Whether the node has no IPMI device. A device that exists but cannot be opened is a failure instead.

@@ -53,7 +53,7 @@ pub(super) struct Sensors {
 /// Disabled and discrete sensors are ignored. Returns `None` for non-empty output without any sensor line.
 pub(super) fn sensors(text: &str) -> Option<Sensors> {
     let mut is_sensor_list = text.trim().is_empty();
-    let mut seen_ids = BTreeSet::new();
+    let mut seen_ids: BTreeSet<String> = BTreeSet::new();
     let mut sensors = Sensors::default();
     for line in text.lines() {
         // Split from the right, because a name may contain `|`.
@@ -68,21 +68,19 @@ pub(super) fn sensors(text: &str) -> Option<Sensors> {
         let Some((value, unit)) = parse_reading(reading) else {
             continue;
         };
-        let sensor = build_sensor(name, number, value, unit).and_then(|sensor| {
-            if sensors.measured.len() >= SENSORS_MAX {
-                Err("too many sensors")
-            } else if !seen_ids.insert(sensor.id.clone()) {
-                Err("duplicate sensor name and number")
-            } else {
-                Ok(sensor)
+        let why_skipped = match build_sensor(name, number, value, unit) {
+            Err(why) => why,
+            Ok(_) if sensors.measured.len() >= SENSORS_MAX => "too many sensors",
+            Ok(sensor) if seen_ids.contains(&sensor.id) => "duplicate sensor name and number",
+            Ok(sensor) => {
+                seen_ids.insert(sensor.id.clone());
+                sensors.measured.push(sensor);
+                continue;
             }
-        });
-        match sensor {
-            Ok(sensor) => sensors.measured.push(sensor),
-            Err(why) => sensors
-                .left_out
-                .push(format!("{name}: {value} {unit}, {why}")),
-        }
+        };
+        sensors
+            .left_out
+            .push(format!("{name}: {value} {unit}, {why_skipped}"));
     }
     is_sensor_list.then_some(sensors)
 }

@@ -4,7 +4,8 @@
 //! therefore always reflects the state after the last event.
 //!
 //! A *complete round* lists all instances. It runs at every poll, and also in between if events may have been lost or
-//! an instance has disappeared.
+//! an instance has disappeared. A *domain* is libvirt's term for an instance, and its *definition* is its XML. This
+//! module talks to libvirt, and [`Inventory`] remembers the answers and builds the samples.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
 use super::report::{DomainEvent, Event};
-use super::sys::{EventListener, LibvirtConnection};
+use super::sys::{EventListener, LibvirtConnection, LibvirtFailure};
 
 /// The pollster's name.
 pub const NAME: &str = "instances";
@@ -64,10 +65,18 @@ pub struct Instances {
     /// Instances that have migrated away, and when to re-query each.
     leaving: BTreeMap<Uuid, Instant>,
     /// The time of an extra complete round, if one is needed before the next scheduled round.
-    round_at: Option<Instant>,
+    extra_round_at: Option<Instant>,
     last_round: Option<Instant>,
     /// Why the last round failed; `None` if it succeeded.
-    failed: Option<FailReason>,
+    last_failure: Option<FailReason>,
+}
+
+/// What libvirt returned about one domain's configuration.
+struct FetchedDefinition {
+    uuid: Uuid,
+    /// `None` if the domain was removed after the domains were listed.
+    xml: Option<String>,
+    autostart: bool,
 }
 
 impl Instances {
@@ -111,9 +120,9 @@ impl Instances {
             events,
             has_lost_events,
             leaving: BTreeMap::new(),
-            round_at: None,
+            extra_round_at: None,
             last_round: None,
-            failed: None,
+            last_failure: None,
         }
     }
 
@@ -123,9 +132,9 @@ impl Instances {
         self.last_round = Some(now);
         let states = self.link.ask(LibvirtConnection::states);
         // After a lost connection, run an extra round as soon as the link may reconnect.
-        self.round_at = self.link.retry_at;
+        self.extra_round_at = self.link.retry_at;
         let states = states?;
-        self.failed = None;
+        self.last_failure = None;
         self.inventory.replace(&states);
         self.memory
             .retain_ceph_fsids(|uuid| self.inventory.contains(uuid));
@@ -187,25 +196,22 @@ impl Instances {
             if uuids.is_empty() {
                 return;
             }
-            let definitions = self.link.ask(move |connection| {
-                let read = uuids.iter().map(|uuid| {
-                    let xml = connection.xml_of(*uuid)?;
-                    // The autostart flag is used only for a warning, so failing to read it must not discard the
-                    // definition.
-                    let autostart = matches!(connection.autostart_of(*uuid), Ok(Some(true)));
-                    Ok((*uuid, xml, autostart))
-                });
-                read.collect::<Result<Vec<_>, _>>()
-            });
+            let definitions = self
+                .link
+                .ask(move |connection| fetch_definitions(connection, &uuids));
             let Ok(definitions) = definitions else {
                 // No events arrive until a lost connection is reopened, so schedule a round that reconnects.
-                self.round_at = self.round_at.or(self.link.retry_at);
+                self.extra_round_at = self.extra_round_at.or(self.link.retry_at);
                 return;
             };
             let directory = self.config_directory.as_deref();
             let clusters = KnownClusters::read(directory, &self.container, &self.memory);
-            // A domain has no XML if it was removed after the domains were listed.
-            for (uuid, xml, autostart) in definitions {
+            for FetchedDefinition {
+                uuid,
+                xml,
+                autostart,
+            } in definitions
+            {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
                     let mut disks = resolver.report(&definition);
                     disks.rbd_fsids = clusters.fsids(&definition.uuid, &disks.rbd_monitors);
@@ -242,13 +248,13 @@ impl Instances {
         if self.has_lost_events.swap(false, Ordering::SeqCst) {
             self.schedule_round();
         } else if !touched.is_empty() {
-            samples.extend(self.verify(&touched));
+            samples.extend(self.query_again(&touched));
         }
         samples
     }
 
     /// Queries the instances that events have touched, and returns samples for what has changed.
-    fn verify(&mut self, touched: &BTreeSet<Uuid>) -> Vec<Sample> {
+    fn query_again(&mut self, touched: &BTreeSet<Uuid>) -> Vec<Sample> {
         let Ok(mut states) = self.link.ask(LibvirtConnection::states) else {
             self.schedule_round();
             return Vec::new();
@@ -275,15 +281,33 @@ impl Instances {
         let earliest = self
             .last_round
             .map_or(now, |last| now.max(last + ROUND_SPACING_MIN));
-        self.round_at.get_or_insert(earliest);
+        self.extra_round_at.get_or_insert(earliest);
     }
 
     /// Remembers why a round failed, and returns the `pollster.failed` sample for it.
     fn record_failure(&mut self, reason: FailReason) -> Sample {
-        self.failed = Some(reason);
+        self.last_failure = Some(reason);
         let meter = meters::INSTANCE_ROUND;
         failed(&self.host, &meter.name, reason, clock::utc())
     }
+}
+
+fn fetch_definitions(
+    connection: &LibvirtConnection,
+    uuids: &[Uuid],
+) -> Result<Vec<FetchedDefinition>, LibvirtFailure> {
+    let mut definitions = Vec::new();
+    for &uuid in uuids {
+        let xml = connection.xml_of(uuid)?;
+        // The autostart flag is used only for a warning, so failing to read it must not discard the definition.
+        let autostart = matches!(connection.autostart_of(uuid), Ok(Some(true)));
+        definitions.push(FetchedDefinition {
+            uuid,
+            xml,
+            autostart,
+        });
+    }
+    Ok(definitions)
 }
 
 /// Whether a libvirt URI has a host part, unlike `qemu:///system`.
@@ -308,11 +332,11 @@ impl Pollster for Instances {
             self.schedule_round();
         }
         let mut samples = self.take_events();
-        if self.round_at.is_some_and(|at| at <= clock::now()) {
+        if self.extra_round_at.is_some_and(|at| at <= clock::now()) {
             match self.round() {
                 Ok(round) => samples.extend(round),
                 // Report only a new failure here. The scheduled rounds report it again while it lasts.
-                Err(reason) if self.failed != Some(reason) => {
+                Err(reason) if self.last_failure != Some(reason) => {
                     samples.push(self.record_failure(reason));
                 }
                 Err(_) => {}
@@ -322,6 +346,10 @@ impl Pollster for Instances {
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        self.leaving.values().copied().chain(self.round_at).min()
+        self.leaving
+            .values()
+            .copied()
+            .chain(self.extra_round_at)
+            .min()
     }
 }

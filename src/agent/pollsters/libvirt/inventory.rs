@@ -109,13 +109,16 @@ impl Inventory {
     pub fn round(&mut self, now: Instant, at: UtcTime) -> Vec<Sample> {
         let uuids: Vec<Uuid> = self.instances.keys().copied().collect();
         let mut samples = self.changes(uuids, now, at);
-        let change_count = samples.len();
         for instance in self.instances.values_mut() {
             instance.has_new_disks = false;
         }
-        let states = self.instances.values();
-        samples.extend(states.filter_map(|instance| instance.state_sample(&self.host, None, at)));
-        let count = i64::try_from(samples.len() - change_count).unwrap_or(i64::MAX);
+        let states: Vec<Sample> = self
+            .instances
+            .values()
+            .filter_map(|instance| instance.state_sample(&self.host, None, at))
+            .collect();
+        let count = i64::try_from(states.len()).unwrap_or(i64::MAX);
+        samples.extend(states);
         samples.push(self.round_sample(count, at));
         samples
     }
@@ -184,8 +187,12 @@ impl Inventory {
         let is_unmounted = previous_disks.is_some_and(DiskReport::is_in_shared_directory)
             && !disks.is_in_shared_directory();
         let has_restarted = std::mem::take(&mut instance.has_restarted);
-        if has_restarted || !is_unmounted {
-            instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
+        if is_unmounted && !has_restarted {
+            return;
+        }
+
+        if instance.disks.as_ref() != Some(&disks) {
+            instance.has_new_disks = true;
             instance.disks = Some(disks);
         }
     }
@@ -242,8 +249,12 @@ impl Inventory {
                 if matches!(name, "defined" | "started") {
                     instance.read_at = None;
                 }
-                instance.has_restarted |= name == "started";
-                instance.state = state.or(instance.state);
+                if name == "started" {
+                    instance.has_restarted = true;
+                }
+                if state.is_some() {
+                    instance.state = state;
+                }
                 (name, detail)
             }
             DomainEvent::Named(name, detail) => (name, detail),
@@ -266,7 +277,8 @@ impl Inventory {
         let uuid = seen.uuid;
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
         let state = Some((seen.state, seen.reason));
-        let has_changed = std::mem::take(&mut instance.has_new_disks) || instance.state != state;
+        let has_changed = instance.has_new_disks || instance.state != state;
+        instance.has_new_disks = false;
         instance.state = state;
         if !has_changed {
             return None;

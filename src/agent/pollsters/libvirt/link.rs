@@ -49,12 +49,25 @@ metrics! {
         "Threads connected to libvirt, including those blocked in a call");
 }
 
-/// A libvirt request for the worker thread, which calls it with the connection or with the error from connecting.
-///
-/// Normally the job sends its response to the caller and returns true. If the `bool` argument is true and the
-/// connection turns out to be dead, the job instead sends nothing and returns false. The worker then reconnects and
-/// calls the job again.
-type Job = Box<dyn FnMut(&Result<LibvirtConnection, LibvirtFailure>, bool) -> bool + Send>;
+/// A libvirt request for the worker thread, which calls it with the connection or with the error from connecting. The
+/// job sends its response to the caller itself.
+type Job =
+    Box<dyn FnMut(&Result<LibvirtConnection, LibvirtFailure>, IfDisconnected) -> JobOutcome + Send>;
+
+/// What a job does if the connection turns out to be dead.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfDisconnected {
+    /// Send the failure to the caller.
+    Fail,
+    /// Send nothing, so that the worker can reconnect and call the job again.
+    Retry,
+}
+
+#[derive(PartialEq, Eq)]
+enum JobOutcome {
+    Responded,
+    NeedsRetry,
+}
 
 /// A client for one libvirt URI that reconnects and enforces timeouts.
 #[derive(Default)]
@@ -74,8 +87,7 @@ pub struct LibvirtLink {
     abandoned: u32,
     /// The longest response time since the last round.
     slowest: Option<Duration>,
-    /// The number of connection attempts not yet added to the metric. This field also serves to count the worker
-    /// threads: each holds a clone of the `Arc`, so their number is the strong count minus this link's own reference.
+    /// The number of connection attempts not yet added to the metric. Also used by [`Self::thread_count`].
     connects: Arc<AtomicU64>,
 }
 
@@ -107,7 +119,7 @@ impl LibvirtLink {
     pub fn record(&mut self, labels: [&str; 2]) {
         CONNECTS.add(&labels, self.connects.swap(0, Ordering::Relaxed));
         ABANDONED.add(&labels, std::mem::take(&mut self.abandoned));
-        THREADS.set(&labels, Arc::strong_count(&self.connects).saturating_sub(1));
+        THREADS.set(&labels, self.thread_count());
         if let Some(slowest) = self.slowest.take() {
             ANSWER.observe(&labels, slowest);
         }
@@ -129,17 +141,18 @@ impl LibvirtLink {
         mut request: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
     ) -> Result<Pending<T>, FailReason> {
         let (sender, answer) = channel();
-        let job: Job = Box::new(move |connection, may_be_repeated| {
+        let job: Job = Box::new(move |connection, if_disconnected| {
             let connection = connection.as_ref().map_err(Clone::clone);
             let result = connection.and_then(&mut request);
             let is_disconnect =
                 |failure: &LibvirtFailure| failure.reason == FailReason::HypervisorSilent;
-            if may_be_repeated && result.as_ref().is_err_and(is_disconnect) {
-                return false;
+            if if_disconnected == IfDisconnected::Retry && result.as_ref().is_err_and(is_disconnect)
+            {
+                return JobOutcome::NeedsRetry;
             }
             // The receiver is gone if the request has timed out.
             let _ = sender.send(result);
-            true
+            JobOutcome::Responded
         });
         let sent_at = clock::now();
         let pending = Pending { answer, sent_at };
@@ -200,14 +213,18 @@ impl LibvirtLink {
         self.jobs = None;
     }
 
+    /// Returns the number of live worker threads. Each holds a clone of `connects`, and so does this link.
+    fn thread_count(&self) -> usize {
+        Arc::strong_count(&self.connects).saturating_sub(1)
+    }
+
     /// Starts a worker thread, which connects and then runs `job`.
     fn start_worker(&mut self, job: Job) -> Result<(), FailReason> {
         if self.retry_at.is_some_and(|at| clock::now() < at) {
             let last = self.last_failure.as_ref();
             return Err(last.map_or(FailReason::HypervisorSilent, |failure| failure.reason));
         }
-        // The count includes this link's own reference, so this means that `THREADS_MAX` threads are still alive.
-        if Arc::strong_count(&self.connects) > THREADS_MAX {
+        if self.thread_count() >= THREADS_MAX {
             let text = "not reconnecting: too many threads are blocked in libvirt calls";
             return Err(
                 self.record_failure(LibvirtFailure::new(FailReason::HypervisorSilent, text))
@@ -285,20 +302,17 @@ fn run_worker(
         Ok(connection)
     };
     let mut connection = open();
-    let mut has_answered = false;
+    let mut if_disconnected = IfDisconnected::Fail;
     while let Ok(mut job) = jobs.recv() {
-        // `has_answered` allows the job one retry on a new connection. A connection that has served an earlier job may
-        // have closed only because libvirtd was restarted.
-        let is_done = job(&connection, has_answered);
-        if !is_done {
+        if job(&connection, if_disconnected) == JobOutcome::NeedsRetry {
             connection = open();
-            let may_be_repeated = false;
-            job(&connection, may_be_repeated);
+            job(&connection, IfDisconnected::Fail);
         }
         if connection.is_err() {
             return;
         }
-        has_answered = true;
+        // A connection that has served a job may die just because libvirtd restarts, so later jobs get one retry.
+        if_disconnected = IfDisconnected::Retry;
     }
 }
 

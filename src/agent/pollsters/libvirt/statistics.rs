@@ -70,21 +70,30 @@ impl Statistics {
         let answer = self
             .link
             .finish(&pending, clock::now() + self.guest_timeout);
-        if let Some(answer) = answer {
-            return Ok(match answer? {
-                Some((xml, counters)) => self.samples(guest, &xml, &counters),
-                None => Vec::new(),
-            });
+        let Some(answer) = answer else {
+            self.give_up_on_guest(uuid, pending)?;
+            return Err(FailReason::InstanceSilent);
+        };
+        match answer? {
+            Some((xml, counters)) => Ok(self.samples(guest, &xml, &counters)),
+            None => Ok(Vec::new()),
         }
-        // The query has timed out. Keep its request, whose late response shows when the guest has recovered.
+    }
+
+    /// Records a guest whose query has timed out as hung, and reconnects. Fails if libvirtd does not respond either.
+    fn give_up_on_guest(
+        &mut self,
+        uuid: Uuid,
+        pending: Pending<GuestAnswer>,
+    ) -> Result<(), FailReason> {
         self.link.abandon();
+        // Keep the request, whose late response shows when the guest has recovered.
         self.hung_guests.insert(uuid, pending);
-        if !self.has_too_many_hung_guests() {
-            // Reconnect now, so that the time to connect does not count against the next guest's timeout. The ping also
-            // shows whether it is libvirtd that hangs, rather than the guest.
-            self.link.ask(LibvirtConnection::ping)?;
+        if self.has_too_many_hung_guests() {
+            return Ok(());
         }
-        Err(FailReason::InstanceSilent)
+        // Reconnect now, so that the time to connect does not count against the next guest's timeout.
+        self.link.ask(LibvirtConnection::ping)
     }
 
     fn samples(&self, guest: &DomainState, xml: &str, counters: &Counters) -> Vec<Sample> {

@@ -55,6 +55,22 @@ nix::getsockopt_impl!(
     sockopt::GetStruct<[u32; 9]>
 );
 
+/// A packet, or an entry of the error queue.
+struct Received<'b> {
+    /// The packet or, for an error, the probe that caused it.
+    bytes: &'b [u8],
+    /// The packet's sender or, for an error, the probe's target.
+    address: Option<IpAddr>,
+    control_messages: Vec<ControlMessageOwned>,
+}
+
+/// Whether to go on reading from one of the socket's two queues.
+#[derive(PartialEq, Eq)]
+enum QueueState {
+    MayHaveMore,
+    Drained,
+}
+
 /// An open ICMP socket.
 pub struct IcmpSocket {
     pub(super) socket: OwnedFd,
@@ -145,12 +161,12 @@ impl IcmpSocket {
     /// Reads all pending errors and then all pending packets, with their arrival times.
     pub fn drain(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) {
         for _ in 0..DRAIN_MAX {
-            if !self.read_error(replies) {
+            if self.read_error(replies) == QueueState::Drained {
                 break;
             }
         }
         for _ in 0..DRAIN_MAX {
-            if !self.read_packet(replies) {
+            if self.read_packet(replies) == QueueState::Drained {
                 break;
             }
         }
@@ -225,70 +241,68 @@ impl IcmpSocket {
         has_polled && events.is_some_and(|events| events.contains(PollFlags::POLLERR))
     }
 
-    /// Reads one packet, and appends it to `replies` if it answers one of this socket's probes. Returns false if there
-    /// is nothing more to read.
-    fn read_packet(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
+    /// Reads one packet, and appends it to `replies` if it answers one of this socket's probes.
+    fn read_packet(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> QueueState {
         let mut buffer = [0u8; PACKET_MAX];
-        let (bytes, from, control_messages) = match self.receive(&mut buffer, MsgFlags::empty()) {
-            Ok(message) => message,
+        let packet = match self.receive(&mut buffer, MsgFlags::empty()) {
+            Ok(packet) => packet,
+            Err(Errno::EAGAIN) => return QueueState::Drained,
             // Any other error belongs to an earlier probe. This call cleared it, and the error queue has a copy.
-            Err(errno) => return errno != Errno::EAGAIN,
+            Err(_) => return QueueState::MayHaveMore,
         };
+
         let mut stamp = None;
-        for control_message in control_messages {
+        for control_message in packet.control_messages {
             match control_message {
                 ControlMessageOwned::ScmTimestampns(at) => stamp = Some(Duration::from(at)),
                 ControlMessageOwned::RxqOvfl(count) => self.dropped = self.dropped.max(count),
                 _ => {}
             }
         }
-        if let Some(from) = from
+
+        if let Some(from) = packet.address
             && let Some(reply) = icmp::read(
                 self.family,
                 self.kind,
                 self.ident,
                 &self.cookie,
                 from,
-                bytes,
+                packet.bytes,
             )
         {
             replies.push((reply, arrival_time(self.last_read, stamp)));
         }
-        true
+        QueueState::MayHaveMore
     }
 
-    /// Reads one entry of the error queue, which includes the failed probe. Returns false if the queue is empty.
-    fn read_error(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
+    /// Reads one entry of the error queue, and appends it to `replies` if it is an error of this socket's probes.
+    fn read_error(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> QueueState {
         let mut buffer = [0u8; PACKET_MAX];
-        let (request, target, control_messages) =
-            match self.receive(&mut buffer, MsgFlags::MSG_ERRQUEUE) {
-                Ok(message) => message,
-                Err(errno) => return errno == Errno::EINTR,
-            };
-        let error = queued_error(self.family, control_messages);
+        let entry = match self.receive(&mut buffer, MsgFlags::MSG_ERRQUEUE) {
+            Ok(entry) => entry,
+            Err(Errno::EINTR) => return QueueState::MayHaveMore,
+            Err(_) => return QueueState::Drained,
+        };
+
         // Use the error queue only on a datagram socket. A raw socket's queue holds the errors of all pings on this
         // host, and a raw socket also receives its own errors as packets.
         if self.kind == SocketKind::Datagram
-            && error.is_some()
-            && let Some(address) = target
-            && let Some(seq) = icmp::sequence_of_request(request)
+            && let Some(status) = queued_error(self.family, entry.control_messages)
+            && let Some(address) = entry.address
+            && let Some(seq) = icmp::sequence_of_request(entry.bytes)
         {
             let reply = ProbeReply {
                 seq,
                 address,
-                error,
+                error: Some(status),
             };
             replies.push((reply, clock::now()));
         }
-        true
+        QueueState::MayHaveMore
     }
 
-    /// Receives one message, and returns its bytes, address and control messages.
-    fn receive<'b>(
-        &mut self,
-        buffer: &'b mut [u8],
-        flags: MsgFlags,
-    ) -> nix::Result<(&'b [u8], Option<IpAddr>, Vec<ControlMessageOwned>)> {
+    /// Receives one message into `buffer`, without blocking.
+    fn receive<'b>(&mut self, buffer: &'b mut [u8], flags: MsgFlags) -> nix::Result<Received<'b>> {
         let (length, address, control_messages) = {
             let mut parts = [IoSliceMut::new(buffer)];
             let fd = self.socket.as_raw_fd();
@@ -299,11 +313,11 @@ impl IcmpSocket {
             let control_messages = message.cmsgs().into_iter().flatten().collect();
             (message.bytes, address, control_messages)
         };
-        Ok((
-            buffer.get(..length).unwrap_or_default(),
+        Ok(Received {
+            bytes: buffer.get(..length).unwrap_or_default(),
             address,
             control_messages,
-        ))
+        })
     }
 }
 

@@ -106,16 +106,9 @@ fn parse_performance_value(
     if value == "U" {
         return Ok(None);
     }
-    // Take the longest prefix that parses as a number, because a unit may begin with `E`.
-    let split = |end| {
-        let (number, unit) = value.split_at_checked(end)?;
-        Some((number.parse().ok()?, unit))
-    };
-    let (number, unit) = (0..=value.len().min(DIGITS_MAX))
-        .rev()
-        .find_map(split)
-        .unwrap_or((f64::NAN, ""));
-    let volume = Volume::measured(number).ok_or("performance data has no numeric value")?;
+    let no_number = "performance data has no numeric value";
+    let (number, unit) = split_number(value).ok_or(no_number)?;
+    let volume = Volume::measured(number).ok_or(no_number)?;
     // Convert to ASCII: both forms of the micro sign become `u`, and degree signs are dropped.
     let unit = unit
         .replace(['\u{b5}', '\u{3bc}'], "u")
@@ -137,6 +130,16 @@ fn parse_performance_value(
         resource: None,
         metadata: metadata([("label", Value::from(label))]),
     }))
+}
+
+/// Splits a value such as `1.5ms` into its number and unit. The number is the longest prefix that parses, because a
+/// unit may begin with `E`, like an exponent.
+fn split_number(value: &str) -> Option<(f64, &str)> {
+    let longest = value.len().min(DIGITS_MAX);
+    (0..=longest).rev().find_map(|end| {
+        let (number, unit) = value.split_at_checked(end)?;
+        Some((number.parse().ok()?, unit))
+    })
 }
 
 fn is_unit_char(c: char) -> bool {

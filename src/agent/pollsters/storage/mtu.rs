@@ -2,6 +2,9 @@
 //!
 //! A switch that drops jumbo frames lets small pings through while storage I/O hangs. This pollster has its own thread
 //! and sockets, so it neither delays nor changes the storage verdict.
+//!
+//! A *gateway* is an address or host name on the storage network that the agent pings. Its reading is 1 if it answers
+//! full-size pings, and 0 if it repeatedly answers only small ones. Otherwise it has no reading.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -46,6 +49,20 @@ struct Target<'a> {
     mtu: u32,
 }
 
+/// The conclusive result for one target.
+struct MtuResult<'a> {
+    target: &'a Target<'a>,
+    /// True if full-size packets get through, and false if only small ones do.
+    passes: bool,
+}
+
+/// The targets of one attempt, by result. A target is in neither list if a local fault may explain its missing reply.
+#[derive(Default)]
+struct Pinged<'a> {
+    answered: Vec<&'a Target<'a>>,
+    silent: Vec<&'a Target<'a>>,
+}
+
 impl MtuPollster {
     pub(crate) fn new(context: &Context) -> Self {
         MtuPollster {
@@ -83,57 +100,61 @@ impl MtuPollster {
         })
     }
 
-    /// Checks whether full-size packets reach each of these targets, which all have the same MTU. Returns each target
-    /// with true if they do, and false if only small packets do. Targets with an inconclusive result are omitted.
-    fn check_full_size<'t, 'a>(
-        &self,
-        mut suspects: Vec<&'t Target<'a>>,
-    ) -> Vec<(&'t Target<'a>, bool)> {
-        let mtu = suspects.first().map(|target| target.mtu);
+    /// Checks whether packets of `mtu` bytes reach each target. Targets with an inconclusive result are omitted.
+    fn check_full_size<'a>(&self, mtu: u32, targets: &'a [Target<'a>]) -> Vec<MtuResult<'a>> {
+        let mut results = Vec::new();
         // A target stays a suspect while it misses the full-size pings but answers small ones. Only a target that does
         // so in every attempt fails the check.
-        let mut results = Vec::new();
+        let mut suspects: Vec<&Target<'a>> = targets.iter().collect();
         for _ in 0..ATTEMPTS {
-            let mut unanswered = Vec::new();
-            for (target, answer) in self.ping(mtu, &suspects) {
-                match answer {
-                    Some(true) => results.push((target, true)),
-                    Some(false) => unanswered.push(target),
-                    None => {}
-                }
+            let full_size = self.ping(Some(mtu), &suspects);
+            for target in full_size.answered {
+                results.push(MtuResult {
+                    target,
+                    passes: true,
+                });
             }
             // A gateway that ignores small pings too is down, which says nothing about the MTU.
-            suspects = self
-                .ping(None, &unanswered)
-                .into_iter()
-                .filter(|(_, answer)| *answer == Some(true))
-                .map(|(target, _)| target)
-                .collect();
+            let small = self.ping(None, &full_size.silent);
+            suspects = small.answered;
         }
-        // Skip targets whose route has changed. An ICMP "packet too big" message from a router lowers the route's MTU.
-        // That is not a fault, and the next poll uses the new MTU.
-        suspects.retain(|old| {
-            let new = self.probe_target_for(old.gateway, old.probe.address);
-            new.is_some_and(|new| new.mtu == old.mtu && new.probe == old.probe)
-        });
-        results.extend(suspects.into_iter().map(|target| (target, false)));
+
+        // An ICMP "packet too big" message from a router lowers the route's MTU. That is not a fault, and the next poll
+        // uses the new MTU.
+        for target in suspects {
+            if self.has_same_route(target) {
+                results.push(MtuResult {
+                    target,
+                    passes: false,
+                });
+            }
+        }
         results
     }
 
-    /// Pings the targets with packets of `packet_bytes`, or with small packets if it is `None`. Returns whether each
-    /// target answered, or `None` for it if the result is inconclusive.
-    fn ping<'t, 'a>(
-        &self,
-        packet_bytes: Option<u32>,
-        targets: &[&'t Target<'a>],
-    ) -> Vec<(&'t Target<'a>, Option<bool>)> {
+    /// Whether the target's route still has the interface and the MTU with which it was probed.
+    fn has_same_route(&self, probed: &Target<'_>) -> bool {
+        let current = self.probe_target_for(probed.gateway, probed.probe.address);
+        current.is_some_and(|current| current.mtu == probed.mtu && current.probe == probed.probe)
+    }
+
+    /// Pings the targets with packets of `packet_bytes`, or with small packets if it is `None`.
+    fn ping<'a>(&self, packet_bytes: Option<u32>, targets: &[&'a Target<'a>]) -> Pinged<'a> {
+        let mut pinged = Pinged::default();
         if targets.is_empty() || self.context.ending.load(Ordering::Relaxed) {
-            return Vec::new();
+            return pinged;
         }
         let probes = targets.iter().map(|target| target.probe).collect();
         let sources = &self.context.settings.compute.storage_source_address;
         let answers = mtu::answers(packet_bytes, PLAN, probes, sources);
-        targets.iter().copied().zip(answers).collect()
+        for (&target, has_answered) in targets.iter().zip(answers) {
+            match has_answered {
+                Some(true) => pinged.answered.push(target),
+                Some(false) => pinged.silent.push(target),
+                None => {}
+            }
+        }
+        pinged
     }
 
     fn sample(&self, target: &Target<'_>, passes: bool) -> Sample {
@@ -164,17 +185,20 @@ impl Pollster for MtuPollster {
                 by_mtu.entry(target.mtu).or_default().push(target);
             }
         }
-        let groups = by_mtu.values().flat_map(|targets| targets.chunks(AT_ONCE));
-        let mut results: Vec<_> = groups
-            .flat_map(|group| self.check_full_size(group.iter().collect()))
-            .collect();
+        let mut results = Vec::new();
+        for (mtu, targets) in &by_mtu {
+            for batch in targets.chunks(AT_ONCE) {
+                results.extend(self.check_full_size(*mtu, batch));
+            }
+        }
+
         // A gateway with several addresses fails if any of them does: false sorts before true, and the deduplication
         // keeps each gateway's first result.
-        results.sort_by_key(|(target, passes)| (target.gateway, *passes));
-        results.dedup_by_key(|(target, _)| target.gateway);
+        results.sort_by_key(|result| (result.target.gateway, result.passes));
+        results.dedup_by_key(|result| result.target.gateway);
         results
             .into_iter()
-            .map(|(target, passes)| self.sample(target, passes))
+            .map(|result| self.sample(result.target, result.passes))
             .collect()
     }
 }

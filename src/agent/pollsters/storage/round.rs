@@ -16,7 +16,7 @@ use ha_config::ComputeSettings;
 use ha_model::FailReason;
 
 use super::super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
-use super::super::ping::path::{Directness, LocalPath, PathState, SourceNetwork};
+use super::super::ping::path::{Directness, LocalPath, PathState, Route, SourceNetwork};
 use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::ProbeTarget;
 use super::super::ping::verdict::PingVerdict;
@@ -101,18 +101,18 @@ impl Rounds {
         let mut attempts = Vec::new();
         for (gateway, name) in self.settings.storage_server_address.iter().enumerate() {
             for address in self.memory.addresses_of(name) {
-                let mut add = |is_unpinned, path| {
-                    let target = GatewayRoute {
-                        gateway,
-                        is_unpinned,
-                    };
-                    attempts.push(Attempt::new(target, address, path));
-                };
                 let path = network.path(address, interface);
-                // The first argument is `is_unpinned`.
-                add(false, path);
+                let by_settings = GatewayRoute {
+                    gateway,
+                    is_unpinned: false,
+                };
+                attempts.push(Attempt::new(by_settings, address, path));
                 if let Some(unpinned_path) = self.unpinned_path(address, path, network) {
-                    add(true, Ok(unpinned_path));
+                    let unpinned = GatewayRoute {
+                        gateway,
+                        is_unpinned: true,
+                    };
+                    attempts.push(Attempt::new(unpinned, address, Ok(unpinned_path)));
                 }
             }
         }
@@ -181,16 +181,18 @@ impl Rounds {
         let own_attempts = attempts
             .iter()
             .filter(|attempt| attempt.target.gateway == index);
-        let judged: Vec<GatewayVerdict> = own_attempts
-            .clone()
-            .filter(|attempt| !attempt.target.is_unpinned)
-            .map(|attempt| {
-                let unpinned = own_attempts
-                    .clone()
-                    .find(|other| other.target.is_unpinned && other.address == attempt.address);
-                self.judge_address(attempt, unpinned, network)
-            })
-            .collect();
+        let mut judged = Vec::new();
+        for attempt in own_attempts.clone() {
+            if attempt.target.is_unpinned {
+                // It is judged together with the regular attempt for the same address.
+                continue;
+            }
+            let unpinned = own_attempts
+                .clone()
+                .find(|other| other.target.is_unpinned && other.address == attempt.address);
+            judged.push(self.judge_address(attempt, unpinned, network));
+        }
+
         let unresolved = GatewayVerdict {
             address: None,
             verdict: Err(FailReason::NameUnresolved),
@@ -221,14 +223,9 @@ impl Rounds {
             && let Some(route) = route
             && recorded.is_none_or(|best| best.compare(&route) == Compared::Better)
         {
-            let route = BestRoute {
-                directness: route.directness,
-                subnet: network.subnet_of(route.from),
-            };
-            let key = gateway_key(address, &self.settings);
-            self.memory.answered(key, route);
-            self.memory.remove_legacy_interface(address);
+            self.save_best_route(address, route, network);
         }
+
         if let Some(unpinned) = unpinned {
             verdict =
                 judge::without_interface(verdict, self.judge_attempt(unpinned, best.as_ref()));
@@ -238,6 +235,17 @@ impl Rounds {
             verdict,
             has_answered: best.is_some() || verdict.is_ok(),
         }
+    }
+
+    /// Saves `route` as the address's best route, which replaces any entry from a state file in format 1.
+    fn save_best_route(&self, address: IpAddr, route: Route, network: &mut impl Network) {
+        let best = BestRoute {
+            directness: route.directness,
+            subnet: network.subnet_of(route.from),
+        };
+        let key = gateway_key(address, &self.settings);
+        self.memory.answered(key, best);
+        self.memory.remove_legacy_interface(address);
     }
 
     fn judge_attempt(

@@ -144,15 +144,7 @@ impl BlockDevices {
             return Some(Backing::Unknown("fc".to_owned()));
         }
         let is_local = if name.starts_with("nvme") {
-            // With native multipath, the parent is a subsystem that links to its controllers.
-            let parent = device.parent()?;
-            let controllers = list_directory(parent)
-                .into_iter()
-                .chain([parent.to_owned()]);
-            let transports: Vec<String> = controllers
-                .filter_map(|controller| read_attribute(&controller.join("transport")))
-                .collect();
-            !transports.is_empty() && transports.iter().all(|transport| transport == "pcie")
+            is_pcie_nvme(device.parent()?)
         } else {
             // Any other disk is local, unless it is a virtual device (such as a loop device) or is attached through SRP
             // (SCSI over RDMA).
@@ -161,6 +153,18 @@ impl BlockDevices {
         };
         is_local.then(|| Backing::Local(name.to_owned()))
     }
+}
+
+/// Whether an NVMe disk is attached only through PCIe, and not over a network. `parent` is the disk's parent in sysfs:
+/// its controller or, with native multipath, a subsystem that links to its controllers.
+fn is_pcie_nvme(parent: &Path) -> bool {
+    let controllers = list_directory(parent)
+        .into_iter()
+        .chain([parent.to_owned()]);
+    let transports: Vec<String> = controllers
+        .filter_map(|controller| read_attribute(&controller.join("transport")))
+        .collect();
+    !transports.is_empty() && transports.iter().all(|transport| transport == "pcie")
 }
 
 /// Returns the paths in a directory, or nothing if it cannot be read.

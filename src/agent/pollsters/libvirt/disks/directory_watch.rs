@@ -74,10 +74,9 @@ impl DirectoryWatch {
         let mut directories = self.watched.directories.lock();
         directories.retain(|path, _| paths.contains(path));
         for path in paths {
-            directories
-                .entry(path.clone())
-                // 0 levels up means the directory itself.
-                .or_insert_with(|| Directory::default().with_stores(resolver.directory(path, 0)));
+            directories.entry(path.clone()).or_insert_with(|| {
+                Directory::default().with_stores(resolver.directory_storage(path))
+            });
         }
         drop(directories);
         if self.thread.is_none() && !paths.is_empty() {
@@ -161,8 +160,7 @@ impl Directory {
     /// Checks the mount table and whether the shared mount responds, and returns the directory's new state. This may
     /// block for [`TIMEOUT`].
     fn check_mount(&self, path: &Path, resolver: &Resolver) -> Self {
-        // Look up the storage of the directory itself (0 levels above `path`).
-        let mut next = self.with_stores(resolver.directory(path, 0));
+        let mut next = self.with_stores(resolver.directory_storage(path));
         let is_mounted_share = next.share.is_some() && next.fault.is_none();
         if is_mounted_share
             && let Some(located) = resolver.locate(path)

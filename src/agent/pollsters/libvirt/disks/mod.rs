@@ -207,6 +207,18 @@ fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
     kept.into_iter().collect()
 }
 
+/// What one component of a path turns out to be.
+enum PathEntry {
+    /// Anything that exists on a local disk and is not a symlink.
+    Plain,
+    /// A symlink on a local disk, with its target.
+    Symlink(PathBuf),
+    /// It is not known to be on a local disk, or permission is denied.
+    Inaccessible,
+    /// It does not exist, or another error occurred.
+    Missing,
+}
+
 /// Resolves disks against one snapshot of the mount table.
 pub(super) struct Resolver {
     mounts: OnceCell<Vec<Mount>>,
@@ -302,7 +314,6 @@ impl Resolver {
     /// libvirt may run in a container, where the same path refers to a different file, so calling it local could be
     /// wrong.
     fn resolve_symlinks(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
-        let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
         let mut walked = PathBuf::new();
         let mut components = path.components();
         while let Some(component) = components.next() {
@@ -312,56 +323,68 @@ impl Resolver {
                 return self.resolve_symlinks(&parent.join(components), links_left);
             }
             walked.push(component);
-            // Only a local path is inspected, because remote storage may hang.
-            let metadata = if is_local(&walked) {
-                match fs::symlink_metadata(&walked) {
-                    Ok(metadata) => Some(metadata),
-                    Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
-                    Err(_) => break,
+
+            match self.inspect(&walked) {
+                PathEntry::Plain => {
+                    // Existing on a local disk proves nothing below `NOVA_MOUNTS`, where a volume may just not be
+                    // mounted at the moment.
+                    if walked == path && !walked.starts_with(NOVA_MOUNTS) {
+                        return Some(walked);
+                    }
                 }
-            } else {
-                None
-            };
-            let Some(metadata) = metadata else {
-                // The path cannot be inspected, because it is remote or permission is denied. Only root may search a
-                // container engine's volumes, so a path below `container_mounts` is accepted as it is.
-                if self.is_in_container_mount(path) {
+                PathEntry::Symlink(target) if links_left > 0 => {
+                    walked.pop();
+                    let resolved = self.follow_link(&walked, target.join(components));
+                    return self.resolve_symlinks(&resolved, links_left - 1);
+                }
+                // Only root may search a container engine's volumes, so a path below `container_mounts` is accepted as
+                // it is.
+                PathEntry::Inaccessible if self.is_in_container_mount(path) => {
                     return Some(path.to_owned());
                 }
-                break;
-            };
-            if metadata.is_symlink() {
-                let Ok(target) = fs::read_link(&walked) else {
-                    break;
-                };
-                let Some(left) = links_left.checked_sub(1) else {
-                    break;
-                };
-                walked.pop();
-                let mut target = target.join(components);
-                // A link inside a container's mount names its target as the container sees it.
-                if self
-                    .container
-                    .iter()
-                    .any(|mount| walked.starts_with(&mount.host))
-                {
-                    target = ContainerMount::host_path(&self.container, &target);
-                }
-                return self.resolve_symlinks(&walked.join(target), left);
-            }
-            // The whole path exists on a local disk. That proves nothing below `NOVA_MOUNTS`, where a volume may just
-            // not be mounted at the moment.
-            if walked == path && !walked.starts_with(NOVA_MOUNTS) {
-                return Some(walked);
+                PathEntry::Symlink(_) | PathEntry::Inaccessible | PathEntry::Missing => break,
             }
         }
-        // The loop stopped without confirming that the file exists. If the mount table places the path on storage that
-        // is not local, accept it anyway, because such a path is never inspected. Otherwise its location is unknown.
-        if is_local(path) {
+
+        // The file's existence is unconfirmed. That is normal for remote storage, which is never inspected.
+        if self.is_on_local_disk(path) {
             None
         } else {
             Some(path.to_owned())
         }
+    }
+
+    /// Returns what is at `path`, without following a final symlink or touching remote storage.
+    fn inspect(&self, path: &Path) -> PathEntry {
+        if !self.is_on_local_disk(path) {
+            return PathEntry::Inaccessible;
+        }
+        match fs::symlink_metadata(path) {
+            Ok(metadata) if metadata.is_symlink() => match fs::read_link(path) {
+                Ok(target) => PathEntry::Symlink(target),
+                Err(_) => PathEntry::Missing,
+            },
+            Ok(_) => PathEntry::Plain,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => PathEntry::Inaccessible,
+            Err(_) => PathEntry::Missing,
+        }
+    }
+
+    /// Returns the host's path for the `target` of a symlink in `directory`.
+    fn follow_link(&self, directory: &Path, mut target: PathBuf) -> PathBuf {
+        // A link inside a container's mount names its target as the container sees it.
+        if self
+            .container
+            .iter()
+            .any(|mount| directory.starts_with(&mount.host))
+        {
+            target = ContainerMount::host_path(&self.container, &target);
+        }
+        directory.join(target)
+    }
+
+    fn is_on_local_disk(&self, path: &Path) -> bool {
+        self.file_system(path).iter().all(Backing::is_local)
     }
 
     /// Whether `container_mounts` says that libvirt sees this path of the host.

@@ -2,6 +2,8 @@
 //! compared.
 //!
 //! An evacuation keeps such a disk only if the new host has the same RBD pool or the same shared directory.
+//!
+//! A *storage location*, or *store*, is a string such as `rbd:vms`, `nfs:filer:/nova/instances` or `local:sda`.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
@@ -31,7 +33,7 @@ impl Resolver {
         if stores.is_empty() {
             stores = match config.as_ref().map(|config| &config.backend) {
                 Some(ImageBackend::Rbd { pool }) => vec![Backing::Rbd(pool.clone()).text()],
-                Some(ImageBackend::Files(directory)) => self.directory(directory, 0),
+                Some(ImageBackend::Files(directory)) => self.directory_storage(directory),
                 Some(ImageBackend::Lvm) => vec![Backing::Local("lvm".to_owned()).text()],
                 None => Vec::new(),
             };
@@ -54,7 +56,7 @@ impl Resolver {
         match disk {
             DiskSource::File(path) => {
                 let path = Path::new(path);
-                self.directory(path, depth(path, uuid))
+                self.ancestor_storage(path, depth(path, uuid))
             }
             DiskSource::Block(_) => self.resolve(disk).iter().map(describe_as_local).collect(),
             DiskSource::Network { .. } | DiskSource::Other(_) => {
@@ -63,8 +65,13 @@ impl Resolver {
         }
     }
 
+    /// Returns the storage locations of a directory.
+    pub(super) fn directory_storage(&self, directory: &Path) -> Vec<String> {
+        self.ancestor_storage(directory, 0)
+    }
+
     /// Returns the storage locations of the directory `levels` above `path`.
-    pub(super) fn directory(&self, path: &Path, levels: usize) -> Vec<String> {
+    fn ancestor_storage(&self, path: &Path, levels: usize) -> Vec<String> {
         let Some(path) = self.locate(path) else {
             return Backing::unknown("file").iter().map(Backing::text).collect();
         };

@@ -1,4 +1,8 @@
 //! Derives the storage services that a host depends on from its configuration and its guests' disks.
+//!
+//! A *service* is a Ceph monitor, an NFS server or an iSCSI portal. It is identified by its *probe name*, which
+//! consists of its kind, host and port. Monitors come from three sources: Nova's `ceph.conf`, Cinder's files in the
+//! `ceph` directory next to the agent's configuration, and the guests' XML.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -104,43 +108,38 @@ fn merge_services(
     cinder_clusters: &[Vec<String>],
     disks: &Disks,
 ) -> Services {
-    let configured_monitors = || cinder_clusters.iter().flatten().chain(nova_monitors);
-    // Returns the first configured name for the same monitor, which may have the monitor's other standard port.
-    let preferred_name = |name: &String| {
-        let on_other_port = match (server(name), other_port(name)) {
-            (Some(host), Some(port)) => Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix())),
-            _ => None,
-        };
-        configured_monitors()
-            .find(|monitor| *monitor == name || Some(*monitor) == on_other_port.as_ref())
-    };
-    let mut used: BTreeSet<String> = nova_monitors
+    let configured: Vec<&String> = cinder_clusters
         .iter()
-        .filter_map(preferred_name)
-        .cloned()
+        .flatten()
+        .chain(nova_monitors)
         .collect();
+    let preferred_names = |monitors: &[String]| -> BTreeSet<String> {
+        let names = monitors
+            .iter()
+            .filter_map(|name| find_same_monitor(&configured, name));
+        names.cloned().collect()
+    };
+
+    let mut used = preferred_names(nova_monitors);
     let mut unused = BTreeSet::new();
-    for name in disks
+
+    let disk_services = disks
         .iter()
-        .flat_map(|(disk, servers)| disk_probe_names(disk, servers))
-    {
-        if ProbeKind::of(&name) != ProbeKind::Ceph || configured_monitors().next().is_none() {
+        .flat_map(|(disk, servers)| disk_probe_names(disk, servers));
+    for name in disk_services {
+        let is_monitor = ProbeKind::of(&name) == ProbeKind::Ceph;
+        if !is_monitor || configured.is_empty() {
             used.insert(name);
-            continue;
-        }
-        // A guest's XML has the port of Ceph's older protocol (v1), which need not be the standard one. If no
-        // configured name matches, fall back to a configured monitor on the same host.
-        let on_same_host =
-            || configured_monitors().find(|monitor| server(monitor) == server(&name));
-        match preferred_name(&name).or_else(on_same_host) {
-            Some(configured) => used.insert(configured.clone()),
+        } else if let Some(monitor) = find_guest_monitor(&configured, &name) {
+            used.insert(monitor.clone());
+        } else {
             // A guest's XML is as old as the guest, so a monitor that no file lists may no longer exist.
-            None => unused.insert(name),
-        };
+            unused.insert(name);
+        }
     }
+
     for cluster in cinder_clusters {
-        let monitors: BTreeSet<String> =
-            cluster.iter().filter_map(preferred_name).cloned().collect();
+        let monitors = preferred_names(cluster);
         // If any monitor of a cluster is in use, all of them are.
         if monitors.is_disjoint(&used) {
             unused.extend(monitors);
@@ -150,6 +149,25 @@ fn merge_services(
     }
     unused.retain(|name| !used.contains(name));
     Services { used, unused }
+}
+
+/// Returns the first configured name for the monitor `name`, which may have the monitor's other standard port.
+fn find_same_monitor<'a>(configured: &[&'a String], name: &str) -> Option<&'a String> {
+    let on_other_port = match (server(name), other_port(name)) {
+        (Some(host), Some(port)) => Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix())),
+        _ => None,
+    };
+    configured
+        .iter()
+        .copied()
+        .find(|monitor| monitor.as_str() == name || Some(*monitor) == on_other_port.as_ref())
+}
+
+/// Returns the configured name for a monitor in a guest's XML. The XML has the port of Ceph's older protocol (v1),
+/// which need not be the standard one, so this falls back to any configured monitor on the same host.
+fn find_guest_monitor<'a>(configured: &[&'a String], name: &str) -> Option<&'a String> {
+    let is_on_same_host = |monitor: &&String| server(monitor) == server(name);
+    find_same_monitor(configured, name).or_else(|| configured.iter().copied().find(is_on_same_host))
 }
 
 /// Returns the probe names of a disk's servers.

@@ -47,13 +47,13 @@ struct PathState {
     /// The file that the last successful read opened, and its backing storage.
     last_success: Option<(Opened, PathLocation)>,
     /// The read that has timed out and may still be blocked.
-    stuck: Option<StuckRead>,
+    stuck: Option<RunningRead>,
     /// The threads of reads that hang on mounts that have since been replaced.
     abandoned: Vec<JoinHandle<()>>,
 }
 
-/// A read that has timed out, and the mount on which it was started.
-struct StuckRead {
+/// A read that runs in its own thread, and the mount on which it was started.
+struct RunningRead {
     thread: JoinHandle<()>,
     result: Receiver<io::Result<Opened>>,
     mount: Option<Mount>,
@@ -102,56 +102,42 @@ impl PathState {
     /// Accesses the path in a new thread, and waits up to `timeout` for the result.
     fn probe(&mut self, access: Access, path: &Path, timeout: Duration) -> ReadResult {
         // Prefer the path that the last read resolved, because a symbolic link may lead to another mount.
-        let resolved = self
-            .last_success
-            .as_ref()
-            .map_or(path, |(file, _)| &file.path);
-        let mount = mount_of(resolved);
-        if let Some(stuck) = self.stuck.take()
-            && matches!(stuck.result.try_recv(), Err(TryRecvError::Empty))
+        let mount = match &self.last_success {
+            Some((file, _)) => mount_of(&file.path),
+            None => mount_of(path),
+        };
+
+        if let Some(earlier) = self.stuck.take()
+            && earlier.is_blocked()
         {
-            // The earlier read still hangs. Unless the mount was replaced, a new one would only block another thread.
-            if mount.is_none() || mount == stuck.mount {
-                self.stuck = Some(stuck);
+            let is_mount_replaced = mount.is_some() && mount != earlier.mount;
+            if !is_mount_replaced {
+                // A new read would only block another thread.
+                self.stuck = Some(earlier);
                 return ReadResult::TimedOut;
             }
-            self.abandoned.push(stuck.thread);
+            self.abandoned.push(earlier.thread);
         }
         self.abandoned.retain(|thread| !thread.is_finished());
         if self.abandoned.len() >= ABANDONED_READS_MAX {
             return ReadResult::Inconclusive("too many reads hang on earlier mounts".to_owned());
         }
-        let (sender, result) = mpsc::channel();
-        let path = path.to_owned();
-        let thread_mount = mount.clone();
+
         let started = clock::now();
-        let attempt = move || {
-            let outcome = match access {
-                Access::Read => read_on_mount(&path, thread_mount.as_ref()),
-                Access::Stat | Access::Recheck => stat_mount(&path),
-            };
-            // The receiver is gone if this attempt was abandoned.
-            let _ = sender.send(outcome);
-        };
-        let thread = match thread::Builder::new().spawn(attempt) {
-            Ok(thread) => thread,
+        let read = match RunningRead::start(access, path, mount) {
+            Ok(read) => read,
             Err(error) => return ReadResult::Inconclusive(error.to_string()),
         };
-        let step = timeout / TIMEOUT_STEPS;
-        match (0..TIMEOUT_STEPS).find_map(|_| result.recv_timeout(step).ok()) {
-            Some(Ok(file)) => self.record_success(file, clock::now() - started),
-            Some(Err(error)) if self.is_storage_failure(access, &error) => {
+        let Some(result) = read.wait(timeout) else {
+            self.stuck = Some(read);
+            return ReadResult::TimedOut;
+        };
+        match result {
+            Ok(file) => self.record_success(file, clock::now() - started),
+            Err(error) if self.is_storage_failure(access, &error) => {
                 ReadResult::IoError(error.to_string())
             }
-            Some(Err(error)) => ReadResult::Inconclusive(error.to_string()),
-            None => {
-                self.stuck = Some(StuckRead {
-                    thread,
-                    result,
-                    mount,
-                });
-                ReadResult::TimedOut
-            }
+            Err(error) => ReadResult::Inconclusive(error.to_string()),
         }
     }
 
@@ -176,6 +162,38 @@ impl PathState {
         };
         self.last_success = Some((file, location.clone()));
         ReadResult::Done(took, location)
+    }
+}
+
+impl RunningRead {
+    fn start(access: Access, path: &Path, mount: Option<Mount>) -> io::Result<Self> {
+        let (sender, result) = mpsc::channel();
+        let path = path.to_owned();
+        let thread_mount = mount.clone();
+        let thread = thread::Builder::new().spawn(move || {
+            let outcome = match access {
+                Access::Read => read_on_mount(&path, thread_mount.as_ref()),
+                Access::Stat | Access::Recheck => stat_mount(&path),
+            };
+            // The receiver is gone if this read was abandoned.
+            let _ = sender.send(outcome);
+        })?;
+        Ok(RunningRead {
+            thread,
+            result,
+            mount,
+        })
+    }
+
+    /// Waits for the result. Returns `None` after `timeout`.
+    fn wait(&self, timeout: Duration) -> Option<io::Result<Opened>> {
+        let step = timeout / TIMEOUT_STEPS;
+        (0..TIMEOUT_STEPS).find_map(|_| self.result.recv_timeout(step).ok())
+    }
+
+    /// Whether the read has still not returned. A late result is discarded.
+    fn is_blocked(&self) -> bool {
+        matches!(self.result.try_recv(), Err(TryRecvError::Empty))
     }
 }
 

@@ -33,6 +33,7 @@ static HELPER: Mutex<Option<Helper>> = Mutex::new(None);
 /// The result channel of each pending request, keyed by request ID. `None` once the helper's output has ended.
 type PendingRequests = Arc<Mutex<Option<BTreeMap<u64, Sender<ReadResult>>>>>;
 
+/// The agent's handle to the helper process.
 struct Helper {
     child: Child,
     waiting: PendingRequests,
@@ -87,10 +88,13 @@ fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Rece
         Some(helper) => helper,
         None => slot.insert(Helper::start()?),
     };
-    let sent = helper
-        .send(access, path, timeout)
-        .inspect_err(|_| helper.kill());
-    Ok((helper.child.id(), sent?))
+    match helper.send(access, path, timeout) {
+        Ok(result) => Ok((helper.child.id(), result)),
+        Err(error) => {
+            helper.kill();
+            Err(error)
+        }
+    }
 }
 
 /// Passes each response to the request that waits for it, until the helper's output ends or is invalid.
@@ -156,17 +160,13 @@ impl Helper {
             timeout,
         };
         let line = serde_json::to_string(&request)? + "\n";
-        let is_alive = match self.waiting.lock().as_mut() {
-            Some(senders) => {
-                senders.insert(id, sender);
-                true
-            }
-            None => false,
+        let still_exiting = || io::Error::other("the previous one has not exited");
+        match self.waiting.lock().as_mut() {
+            Some(senders) => senders.insert(id, sender),
+            // The helper was killed, or its output has ended.
+            None => return Err(still_exiting()),
         };
-        let input = match &mut self.child.stdin {
-            Some(input) if is_alive => input,
-            _ => return Err(io::Error::other("the previous one has not exited")),
-        };
+        let input = self.child.stdin.as_mut().ok_or_else(still_exiting)?;
         input.write_all(line.as_bytes())?;
         Ok(receiver)
     }

@@ -9,6 +9,9 @@
 //! A *service probe* connects to a storage server, such as a Ceph monitor. A *path probe* reads a file or block device
 //! from `storage_paths`. A target is *lost* if it has answered before and its latest probe failed. A probe is *stalled*
 //! while its connection request has gone unanswered for unusually long, but has not yet timed out.
+//!
+//! A round calls [`Probes::begin`], sends its pings, and then calls [`Probes::finish`]. Each address of a service, and
+//! each path, is probed by a thread of its own, its *worker*.
 
 mod connect;
 mod path;
@@ -94,24 +97,33 @@ impl Probes {
 
     /// Starts any missing workers and schedules their probes. Call this before the pings of a round.
     pub(crate) fn begin(&mut self, started: Instant) {
+        // The entries are moved out, so that `self` can be borrowed while they change.
         let mut entries = std::mem::take(&mut self.entries);
         for entry in &mut entries {
-            let addresses = self.worker_keys(&entry.name);
-            let workers = &mut entry.workers;
-            workers.retain(|address, worker| addresses.contains(address) && worker.is_ok());
-            for address in addresses {
-                let start = || self.start_worker(&entry.name, address);
-                workers.entry(address).or_insert_with(start);
-            }
+            self.update_workers(entry);
         }
         self.entries = entries;
+
         for worker in self.workers() {
             worker.schedule(Some(started + PING_HEAD_START));
         }
     }
 
-    /// Returns the probe reports. Call this after the pings, and pass the ping verdict. Waits until `deadline` for the
-    /// results that the storage verdict depends on.
+    /// Gives an entry one worker for each of its current addresses, and retries those whose thread failed to start.
+    fn update_workers(&self, entry: &mut Entry) {
+        let addresses = self.worker_keys(&entry.name);
+        let workers = &mut entry.workers;
+        workers.retain(|address, worker| addresses.contains(address) && worker.is_ok());
+        for address in addresses {
+            let start = || self.start_worker(&entry.name, address);
+            workers.entry(address).or_insert_with(start);
+        }
+    }
+
+    /// Returns the probe reports. Call this after the pings. Waits until `deadline` for the results that the storage
+    /// verdict depends on.
+    ///
+    /// `pings` is whether enough gateways answered the round's pings, or the reason why that is unknown.
     pub(crate) fn finish(
         &mut self,
         pings: Result<bool, FailReason>,
@@ -120,31 +132,31 @@ impl Probes {
     ) -> Vec<ProbeReport> {
         let now = clock::now();
         let pings_are_up = pings == Ok(true);
-        match pings {
-            Ok(true) => self.pings_lost_at = None,
-            Ok(false) if self.pings_lost_at.is_none() => {
-                // Date the loss no later than the start of this round's probes, so that a reply to one of them counts
-                // as having arrived since the pings started failing.
-                self.pings_lost_at = Some(now.min(started + PING_HEAD_START));
-            }
-            _ => {}
+        let pings_are_lost = pings == Ok(false);
+        if pings_are_up {
+            self.pings_lost_at = None;
+        } else if pings_are_lost && self.pings_lost_at.is_none() {
+            // Date the loss no later than the start of this round's probes, so that a reply to one of them counts as
+            // having arrived since the pings started failing.
+            self.pings_lost_at = Some(now.min(started + PING_HEAD_START));
         }
+
+        // Start each probe that `begin` scheduled at once if it is needed, and cancel it otherwise.
         for worker in self.workers() {
             let progress = worker.progress();
             let has_started = progress.started.is_some_and(|at| at >= started);
-            let is_due = !pings_are_up || self.is_due(&progress, now);
-            // Start the probe that `begin` scheduled at once if it is needed, and cancel it otherwise.
-            let start = if is_due && !has_started {
-                Some(now)
+            let is_needed = !pings_are_up || self.is_due(&progress, now);
+            if is_needed && !has_started {
+                worker.schedule(Some(now));
             } else {
-                None
-            };
-            worker.schedule(start);
+                worker.schedule(None);
+            }
         }
-        let is_first_round = std::mem::take(&mut self.is_first_round);
-        if is_first_round || !pings_are_up {
+
+        if self.is_first_round || !pings_are_up {
             self.wait_for_results(deadline);
         }
+        self.is_first_round = false;
         self.build_reports(pings_are_up)
     }
 
@@ -303,11 +315,17 @@ impl Probes {
             error: outcome.error,
             is_pending,
             is_local: outcome.is_local,
-            // `None` compares as less than any time, so while the pings succeed, any contact counts.
-            is_reached: progress.contact.is_some() && progress.contact >= self.pings_lost_at,
+            is_reached: progress
+                .contact
+                .is_some_and(|at| self.is_since_ping_loss(at)),
             is_unused: self.unused.contains(name),
             storage: Vec::new(),
         }
+    }
+
+    /// Whether `at` is no earlier than the time at which the pings started failing. True if they are not failing.
+    fn is_since_ping_loss(&self, at: Instant) -> bool {
+        self.pings_lost_at.is_none_or(|lost_at| at >= lost_at)
     }
 
     /// Merges the reports of a service's addresses into one. Uses the same rule as for a gateway with several
@@ -322,7 +340,14 @@ impl Probes {
         let chosen = addresses
             .into_iter()
             .find(|report| Some(&report.result) == representative);
-        let mut report = chosen.unwrap_or_else(|| ProbeReport {
+        let mut report = chosen.unwrap_or_else(|| self.unresolved_report(name));
+        report.storage = self.lost_storage_entries(name);
+        report
+    }
+
+    /// Returns the report for a service whose host name has no known address.
+    fn unresolved_report(&self, name: &str) -> ProbeReport {
+        ProbeReport {
             name: name.to_owned(),
             result: GatewayVerdict {
                 address: None,
@@ -335,9 +360,7 @@ impl Probes {
             is_reached: false,
             is_unused: self.unused.contains(name),
             storage: Vec::new(),
-        });
-        report.storage = self.lost_storage_entries(name);
-        report
+        }
     }
 
     /// Returns what to list in the verdict's `lost_storage` metadata if this service or path is lost. The entries

@@ -1,13 +1,14 @@
 //! Probes one address of a storage service over a new TCP connection.
 //!
-//! The route is checked as it is for pings, so a reply that arrives through another network does not hide an outage.
+//! A probe chooses a route, connects, sends one request in the service's protocol and waits for the reply. The route is
+//! checked too, so that a reply that arrives through another network does not hide an outage.
 //!
 //! For each address, the agent saves the *best route*: the most direct one over which the service has ever answered.
 //! Suppose that the storage link fails, and the kernel falls back to the default route on the management network. The
 //! server may still answer over that *detour*, but the probe reports it as lost.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use ha_config::ComputeSettings;
@@ -33,6 +34,8 @@ const LOGOUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The error of an unanswered connection request.
 pub(super) const NO_CONNECTION: &str = "connection timed out";
+/// The error of a connection request that the server refused.
+const CONNECTION_REFUSED: &str = "connection refused";
 
 /// One address of a service.
 pub(super) struct ServiceProbe {
@@ -48,27 +51,55 @@ pub(super) struct ServiceProbe {
     pub(super) memory: SharedMemory,
 }
 
+/// The route that one probe takes.
+struct ChosenRoute<'a> {
+    /// The interface to bind to. With `None`, the kernel chooses it.
+    interface: Option<&'a str>,
+    route: Route,
+    /// Whether the service runs on this node.
+    is_local: bool,
+    /// How the route compares with the best route. `None` if the service is local or has never answered.
+    compared: Option<Compared>,
+}
+
+impl ChosenRoute<'_> {
+    /// Whether a response over this route shows that the usual network works.
+    fn crosses_usual_network(&self) -> bool {
+        let is_detour = matches!(self.compared, Some(Compared::Around | Compared::Changed));
+        !self.is_local && !is_detour
+    }
+}
+
+/// Why a probe got no valid reply.
 enum Failure {
-    /// A failure of the server or the network.
+    /// A failure of the server or the network, with the status and the error message to report.
     Remote(GatewayStatus, &'static str),
     /// A failure on this node.
     Local(io::Error),
 }
 
+impl Failure {
+    fn is_refusal(&self) -> bool {
+        matches!(self, Failure::Remote(_, CONNECTION_REFUSED))
+    }
+}
+
 const NO_ROUTE: Failure = Failure::Remote(GatewayStatus::LocalPathLost, "no route or link");
 const NO_REPLY: Failure = Failure::Remote(GatewayStatus::Silent, "connected, but no reply");
 const CLOSED: Failure = Failure::Remote(GatewayStatus::Unreachable, "closed without a reply");
+const TIMED_OUT: Failure = Failure::Remote(GatewayStatus::Silent, NO_CONNECTION);
+const PROHIBITED: Failure = Failure::Remote(GatewayStatus::Prohibited, "connection prohibited");
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         let unreachable = |text| Failure::Remote(GatewayStatus::Unreachable, text);
         match errno(&error) {
-            Errno::ECONNREFUSED => unreachable("connection refused"),
+            Errno::ECONNREFUSED => unreachable(CONNECTION_REFUSED),
             Errno::EHOSTUNREACH | Errno::EHOSTDOWN | Errno::ENETUNREACH => {
                 unreachable("no route to host")
             }
             Errno::ECONNRESET | Errno::EPIPE => CLOSED,
-            Errno::ETIMEDOUT => Failure::Remote(GatewayStatus::Silent, NO_CONNECTION),
+            Errno::ETIMEDOUT => TIMED_OUT,
             Errno::ENETDOWN => NO_ROUTE,
             _ => Failure::Local(error),
         }
@@ -76,85 +107,111 @@ impl From<io::Error> for Failure {
 }
 
 impl ServiceProbe {
-    /// Runs the probe once. The timeout applies separately to connecting and to waiting for the reply.
+    /// Runs the probe once, and reports its progress to `attempt`. The timeout applies separately to connecting and to
+    /// waiting for the reply.
     pub(super) fn run(&self, attempt: &Attempt) -> Outcome {
         let best = self.memory.best_route(&self.key);
+        let has_answered_before = best.is_some();
         match self.probe(attempt, best) {
             Ok(outcome) => outcome,
-            Err(Failure::Remote(status, error)) => Outcome::failed(status, error, best.is_some()),
+            Err(Failure::Remote(status, error)) => {
+                Outcome::failed(status, error, has_answered_before)
+            }
             Err(Failure::Local(error)) => {
-                let reason = match errno(&error) {
-                    Errno::EPERM | Errno::EACCES => FailReason::OutputBlocked,
-                    Errno::EMFILE | Errno::ENFILE => FailReason::DescriptorLimit,
-                    Errno::ENOBUFS | Errno::ENOMEM => FailReason::NoBuffers,
-                    _ => FailReason::SystemError,
-                };
-                Outcome::unknown(reason, &error.to_string())
+                Outcome::unknown(local_reason(&error), &error.to_string())
             }
         }
     }
 
-    /// Connects to the service, exchanges one request, and judges the result by its route. `best` is the most direct
-    /// route over which the service has responded before.
+    /// Connects to the service, exchanges one request, and judges the result by its route. Saves the route if it is
+    /// more direct than `best`.
     fn probe(&self, attempt: &Attempt, best: Option<BestRoute>) -> Result<Outcome, Failure> {
+        let chosen = self.choose_route(attempt, best)?;
+
+        let started = clock::now();
+        let connection = self.connect(chosen.interface, attempt);
+        let has_server_responded = match &connection {
+            Ok(_) => true,
+            Err(failure) => failure.is_refusal(),
+        };
+        // Reaching the server can override failed pings, so it must show that the usual network works.
+        attempt.reached(has_server_responded && chosen.crosses_usual_network());
+        let reply = connection.and_then(|socket| self.exchange(&socket, started));
+
+        let goes_through_another_network = chosen.compared == Some(Compared::Around);
+        let rtt = match reply {
+            Ok(rtt) => rtt,
+            // The kernel takes such a route only if the link of the best route is down.
+            Err(Failure::Remote(..)) if goes_through_another_network => return Err(NO_ROUTE),
+            Err(failure) => return Err(failure),
+        };
+        // A reply counts only if its route is as good as the best one.
+        if goes_through_another_network {
+            let error = "responds only through another network";
+            return Err(Failure::Remote(GatewayStatus::CameAround, error));
+        }
+        if chosen.compared == Some(Compared::Changed) {
+            let error = "responds over another route than before";
+            return Ok(Outcome::unknown(FailReason::PathChanged, error));
+        }
+
+        if best.is_none() || chosen.compared == Some(Compared::Better) {
+            self.save_best_route(chosen.route);
+        }
+        Ok(Outcome::up(rtt, chosen.is_local))
+    }
+
+    /// Chooses the route and compares it with `best`. If none is usable, tells `attempt` that the server was not
+    /// reached.
+    fn choose_route(
+        &self,
+        attempt: &Attempt,
+        best: Option<BestRoute>,
+    ) -> Result<ChosenRoute<'_>, Failure> {
         let ip = self.address.ip();
         let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
-        let (interface, route) = if is_local {
-            // The service is on this node, so there is no route to check. Save it with the least direct route type: if
-            // it is a virtual IP that later moves to another host, the real route will then not look like a detour.
-            (None, local_route(ip))
-        } else {
-            self.choose_route()
-                .inspect_err(|_| attempt.reached(false))?
-        };
-        let compared = if is_local {
-            None
-        } else {
-            best.map(|best| best.compare(&route))
-        };
-        let is_detour = matches!(compared, Some(Compared::Around | Compared::Changed));
-        let started = clock::now();
-        let socket = self.connect(interface, attempt);
-        let is_reached = match &socket {
-            Ok(connected) => connected.is_ok(),
-            // A refusal comes from the server, so the network works.
-            Err(error) => error.kind() == ErrorKind::ConnectionRefused,
-        };
-        // Reaching the server can override failed pings, so it counts only if it shows that the usual network works. A
-        // server on this node or behind a detour does not show that.
-        attempt.reached(is_reached && !is_local && !is_detour);
-        let exchanged = match socket {
-            Ok(Ok(socket)) => self.exchange(&socket, started),
-            Ok(Err(failure)) => Err(failure),
-            Err(error) => Err(Failure::from(error)),
-        };
-        // The route affects the result. A reply counts only if its route is as good as the best one. A failure on a
-        // route through another network means that the link of the best route is down.
-        let rtt = match (exchanged, compared) {
-            (Ok(_), Some(Compared::Around)) => {
-                let error = "responds only through another network";
-                return Err(Failure::Remote(GatewayStatus::CameAround, error));
-            }
-            (Ok(_), Some(Compared::Changed)) => {
-                let error = "responds over another route than before";
-                return Ok(Outcome::unknown(FailReason::PathChanged, error));
-            }
-            (Err(Failure::Remote(..)), Some(Compared::Around)) => return Err(NO_ROUTE),
-            (exchanged, _) => exchanged?,
-        };
-        if best.is_none() || compared == Some(Compared::Better) {
-            let best = BestRoute {
-                directness: route.directness,
-                subnet: subnet_of(route.from),
+        if is_local {
+            // There is no route to check. Use the least direct route type: if the address is a virtual IP that later
+            // moves to another host, the real route will then not look like a detour.
+            let route = Route {
+                directness: Directness::DefaultRoute,
+                from: ip,
             };
-            self.memory.answered(self.key.clone(), best);
+            return Ok(ChosenRoute {
+                interface: None,
+                route,
+                is_local,
+                compared: None,
+            });
         }
-        Ok(Outcome::up(rtt, is_local))
+        match self.find_usable_route() {
+            Ok((interface, route)) => {
+                let compared = best.map(|best| best.compare(&route));
+                Ok(ChosenRoute {
+                    interface,
+                    route,
+                    is_local,
+                    compared,
+                })
+            }
+            Err(failure) => {
+                attempt.reached(false);
+                Err(failure)
+            }
+        }
+    }
+
+    fn save_best_route(&self, route: Route) {
+        let best = BestRoute {
+            directness: route.directness,
+            subnet: subnet_of(route.from),
+        };
+        self.memory.answered(self.key.clone(), best);
     }
 
     /// Returns the interface to bind to and the route to use. If `storage_interface` no longer has a route to the
     /// address, for example after a rename or bonding, the kernel chooses the route.
-    fn choose_route(&self) -> Result<(Option<&str>, Route), Failure> {
+    fn find_usable_route(&self) -> Result<(Option<&str>, Route), Failure> {
         let ip = self.address.ip();
         let source = self.settings.source_for(ip);
         let mut routes = Routes::open()?;
@@ -175,45 +232,42 @@ impl ServiceProbe {
         Ok((None, route))
     }
 
-    /// Connects to the service. The outer error is an operating system error. The inner error is a timeout or a
-    /// rejection by a firewall on the path.
-    fn connect(
-        &self,
-        interface: Option<&str>,
-        attempt: &Attempt,
-    ) -> io::Result<Result<Socket, Failure>> {
+    /// Connects to the service. If that takes longer than [`STALLED_AFTER`], marks `attempt` as stalled.
+    fn connect(&self, interface: Option<&str>, attempt: &Attempt) -> Result<Socket, Failure> {
         let mut requests = Requests::default();
-        requests
-            .pending
-            .push(self.start_connecting(interface, self.address.port())?);
+        let first_request = self.start_connecting(interface, self.address.port())?;
+        requests.pending.push(first_request);
+        let mut started = clock::now();
+
         // If the service has a second possible port, give the first port `NEXT_PORT_AFTER` to accept the connection.
         // After that, try both at once and use whichever connects first.
-        let mut started = clock::now();
         if let Some(port) = self.other_port {
             if let Some(socket) = requests.wait(started + NEXT_PORT_AFTER)? {
-                return Ok(Ok(socket));
+                return Ok(socket);
             }
-            requests
-                .pending
-                .push(self.start_connecting(interface, port)?);
+            let second_request = self.start_connecting(interface, port)?;
+            requests.pending.push(second_request);
             // The deadlines below count from `started`. If the agent was paused during the wait above, move `started`
             // forward, so that the second request does not time out immediately.
             started = started.max(clock::now() - NEXT_PORT_AFTER);
         }
-        let mut connected = requests.wait(started + STALLED_AFTER)?;
-        if connected.is_none() && !requests.pending.is_empty() {
-            attempt.stalled();
-            connected = requests.wait(started + self.timeout)?;
+
+        if let Some(socket) = requests.wait(started + STALLED_AFTER)? {
+            return Ok(socket);
         }
-        match (connected, requests.errors.into_iter().next()) {
-            (Some(socket), _) => Ok(Ok(socket)),
-            (None, None) => Ok(Err(Failure::Remote(GatewayStatus::Silent, NO_CONNECTION))),
-            // At this point `EACCES` comes from an ICMPv6 error, not from a local rule.
-            (None, Some(error)) if errno(&error) == Errno::EACCES => {
-                let error = "connection prohibited";
-                Ok(Err(Failure::Remote(GatewayStatus::Prohibited, error)))
+        if !requests.pending.is_empty() {
+            attempt.stalled();
+            if let Some(socket) = requests.wait(started + self.timeout)? {
+                return Ok(socket);
             }
-            (None, Some(error)) => Err(error),
+        }
+
+        let first_error = requests.errors.into_iter().next();
+        match first_error {
+            None => Err(TIMED_OUT),
+            // At this point `EACCES` comes from an ICMPv6 error, not from a local rule.
+            Some(error) if errno(&error) == Errno::EACCES => Err(PROHIBITED),
+            Some(error) => Err(error.into()),
         }
     }
 
@@ -276,9 +330,14 @@ impl ServiceProbe {
     }
 }
 
-fn local_route(from: IpAddr) -> Route {
-    let directness = Directness::DefaultRoute;
-    Route { directness, from }
+/// Returns the reason to report for a failure on this node.
+fn local_reason(error: &io::Error) -> FailReason {
+    match errno(error) {
+        Errno::EPERM | Errno::EACCES => FailReason::OutputBlocked,
+        Errno::EMFILE | Errno::ENFILE => FailReason::DescriptorLimit,
+        Errno::ENOBUFS | Errno::ENOMEM => FailReason::NoBuffers,
+        _ => FailReason::SystemError,
+    }
 }
 
 fn errno(error: &io::Error) -> Errno {
