@@ -63,17 +63,53 @@ pub async fn set_up(
     is_dry_run: bool,
 ) -> Result<Vec<String>, AccountError> {
     check_urls(admin, accounts)?;
-    let database = &admin.database;
     let mut server = information_schema_target(admin)
         .connect(Access::Migrate)
         .await?;
     for (_, account) in accounts {
         refuse_if_used_elsewhere(&mut server, account).await?;
     }
+    let target = DbTarget::mysql(admin.clone());
+    let mut changes = set_up_schema(&mut server, &admin.database, &target, is_dry_run).await?;
+
+    // The switch to the quiet layout, in which unchanged readings are not written, renames three tables; see
+    // `schema::layout`. Whether it is due can be read only from a migrated database, and a dry run has skipped any
+    // migration that it listed above.
+    let has_skipped_migration = is_dry_run && !changes.is_empty();
+    let is_switch_due =
+        !has_skipped_migration && switch::inspect(&target).await? == SwitchState::Due;
+    if is_switch_due {
+        changes.push("switch to the quiet layout".to_owned());
+        if !is_dry_run {
+            // Privileges are granted by table name, and only on tables that exist. Running collectors need them on the
+            // new names from the moment of the switch, so create empty tables under those names and grant first.
+            switch::reserve_names(&target).await?;
+            changes.extend(set_up_accounts(&mut server, accounts, is_dry_run).await?);
+            switch::to_quiet(&target).await?;
+        }
+    }
+
+    // The accounts may already have been set up for the switch. A change that occurs twice is reported once.
+    for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
+        if !changes.contains(&change) {
+            changes.push(change);
+        }
+    }
+    server.close().await;
+    Ok(changes)
+}
+
+/// Creates the database if it is missing, and migrates its tables. Returns one line for each change.
+async fn set_up_schema(
+    server: &mut DbSession,
+    database: &str,
+    target: &DbTarget,
+    is_dry_run: bool,
+) -> Result<Vec<String>, StoreError> {
     let mut changes = Vec::new();
     let text = "SELECT count(*) FROM information_schema.schemata WHERE schema_name = ?";
     let schema_count: i64 = server
-        .fetch_one(READ_OPERATION, text, values![database.clone()])
+        .fetch_one(READ_OPERATION, text, values![database])
         .await?;
     let exists = schema_count > 0;
     if !exists {
@@ -85,35 +121,13 @@ pub async fn set_up(
                 .await?;
         }
     }
-    let target = DbTarget::mysql(admin.clone());
-    if !exists || !is_schema_current(&target).await? {
+    let is_current = exists && is_schema_current(target).await?;
+    if !is_current {
         changes.push("create or migrate the tables".to_owned());
         if !is_dry_run {
-            schema::dbsync(&target).await?;
+            schema::dbsync(target).await?;
         }
     }
-    // The switch to the quiet layout, in which unchanged readings are not written, renames three tables; see
-    // `schema::layout`. Whether it is due can be read only from a migrated database, and a dry run has skipped any
-    // migration that it listed above.
-    let can_inspect_layout = !is_dry_run || changes.is_empty();
-    let is_switch_due = can_inspect_layout && switch::inspect(&target).await? == SwitchState::Due;
-    if is_switch_due {
-        changes.push("switch to the quiet layout".to_owned());
-        if !is_dry_run {
-            // Privileges are granted by table name, and only on tables that exist. Running collectors need them on the
-            // new names from the moment of the switch, so create empty tables under those names and grant first.
-            switch::reserve_names(&target).await?;
-            changes.extend(set_up_accounts(&mut server, accounts, is_dry_run).await?);
-            switch::to_quiet(&target).await?;
-        }
-    }
-    // The accounts may already have been set up for the switch. A change that occurs twice is reported once.
-    for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
-        if !changes.contains(&change) {
-            changes.push(change);
-        }
-    }
-    server.close().await;
     Ok(changes)
 }
 
@@ -307,26 +321,11 @@ async fn plan_account_changes(
     let user = &account.user;
     let name = grantee(account);
     let mut changes = Vec::new();
-    // A successful login shows that the user exists and already has this password.
-    match information_schema_target(account)
-        .connect(Access::Read)
-        .await
-    {
-        Ok(session) => session.close().await,
-        Err(_) => {
-            // The password is escaped for an SQL string by doubling backslashes and quotes. That is correct because our
-            // sessions never have the SQL mode NO_BACKSLASH_ESCAPES.
-            let password = account.password.as_ref().map_or("", Secret::expose);
-            let login = format!(
-                "{name} IDENTIFIED BY '{}'",
-                password.replace('\\', "\\\\").replace('\'', "''")
-            );
-            let statements = format!("CREATE USER IF NOT EXISTS {login}; ALTER USER {login}");
-            changes.push((
-                format!("create the user {user}, or set its password"),
-                Secret::new(statements),
-            ));
-        }
+    if !can_log_in(account).await {
+        changes.push((
+            format!("create the user {user}, or set its password"),
+            password_statements(account),
+        ));
     }
     let held: BTreeSet<Grant> = read_privileges(server, account)
         .await?
@@ -352,6 +351,27 @@ async fn plan_account_changes(
         ));
     }
     Ok(changes)
+}
+
+/// Whether the user exists and already has its password.
+async fn can_log_in(account: &MysqlConnection) -> bool {
+    let target = information_schema_target(account);
+    let Ok(session) = target.connect(Access::Read).await else {
+        return false;
+    };
+    session.close().await;
+    true
+}
+
+/// The statements that create the user if it is missing, and set its password.
+fn password_statements(account: &MysqlConnection) -> Secret {
+    let password = account.password.as_ref().map_or("", Secret::expose);
+    // Doubling backslashes and quotes is correct because our sessions never have the SQL mode NO_BACKSLASH_ESCAPES.
+    let escaped = password.replace('\\', "\\\\").replace('\'', "''");
+    let login = format!("{} IDENTIFIED BY '{escaped}'", grantee(account));
+    Secret::new(format!(
+        "CREATE USER IF NOT EXISTS {login}; ALTER USER {login}"
+    ))
 }
 
 /// Checks that the account can write the journal if it is the decider's, and cannot otherwise.

@@ -31,19 +31,22 @@ macro_rules! with_reader {
     }};
 }
 
-/// Runs an operation in its own write transaction. The transaction is rolled back if the second argument, which marks a
-/// dry run, is true.
+/// Runs an operation in its own write transaction, and commits it. A dry run is rolled back instead.
 ///
-/// Example: `with_writer!(self, dry_run, |transaction| transaction.reset_identity(host))`.
+/// Examples: `with_writer!(self, |transaction| transaction.store_states(readings))` and
+/// `with_writer!(self, dry_run: is_dry, |transaction| transaction.reset_identity(host))`.
 macro_rules! with_writer {
-    ($database:ident, $is_dry:expr, |$transaction:ident| $done:expr) => {{
+    ($database:ident, |$transaction:ident| $done:expr) => {
+        with_writer!($database, dry_run: false, |$transaction| $done)
+    };
+    ($database:ident, dry_run: $is_dry:expr, |$transaction:ident| $done:expr) => {{
         let mut writer = $database.writer()?.await;
         let mut $transaction = writer.begin().await?;
         let result = $done.await;
         if $is_dry {
-            writer.undo($transaction, result).await
+            writer.roll_back($transaction, result).await
         } else {
-            writer.end($transaction, result).await
+            writer.commit_or_roll_back($transaction, result).await
         }
     }};
 }
@@ -63,7 +66,9 @@ pub struct Database {
     pub(super) recent_reader: Mutex<(ManagedConnection, Instant)>,
     history: Shared<HistorySettings>,
     is_history_sparse: Shared<bool>,
+    /// What a collector has received on each path, from which it proves that it was listening.
     pub(super) receptions: Arc<parking_lot::Mutex<Receptions>>,
+    /// The unchanged datagrams that a collector keeps in memory instead of storing them.
     pub(super) quiet_frames: Arc<parking_lot::Mutex<QuietFrames>>,
 }
 

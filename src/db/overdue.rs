@@ -69,8 +69,8 @@ impl OverdueSearch {
         Ok(layout)
     }
 
-    /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint, and finds
-    /// none without the quiet layout.
+    /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint, and
+    /// finds none without the quiet layout.
     pub async fn late(&self, session: &mut DbSession, now: i64) -> Result<Vec<String>, StoreError> {
         let Some(candidates) = &self.candidates else {
             return Ok(Vec::new());
@@ -96,8 +96,8 @@ impl OverdueSearch {
     }
 
     /// Runs a query that selects only agents that are overdue, dated in the future or in a name conflict. The last two
-    /// may be found up to [`TIMEOUT_MICROS_MIN`] late. The query must end in a `WHERE` clause that is a conjunction, and
-    /// have `ha_observer` under the alias `agent`.
+    /// may be found up to [`TIMEOUT_MICROS_MIN`] late. The query must end in a `WHERE` clause that is a conjunction,
+    /// and have `ha_observer` under the alias `agent`.
     pub async fn fetch<T: FromRow>(
         &self,
         session: &mut DbSession,

@@ -49,20 +49,7 @@ pub async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
     let variables = ServerValues::read(&mut session, VARIABLES).await?;
     let mut binary = None;
     if variables.text("log_bin") == Some("ON") {
-        let (before, _) = ServerValues::read(&mut session, COUNTERS)
-            .await?
-            .logged_bytes();
-        let started = clock::now();
-        tokio::time::sleep(SAMPLE_TIME).await;
-        let (after, is_estimate) = ServerValues::read(&mut session, COUNTERS)
-            .await?
-            .logged_bytes();
-        binary = Some(BinaryLog {
-            bytes_per_second: (after - before).max(0.0) / (clock::now() - started).as_secs_f64(),
-            is_estimate,
-            retention_seconds: variables.retention_seconds(),
-            bytes_max: variables.positive_number("binlog_space_limit"),
-        });
+        binary = Some(measure_binary_log(&mut session, &variables).await?);
     }
     session.close().await;
     // With 0 or 2, InnoDB syncs its redo log about once a second instead of at each commit.
@@ -71,6 +58,30 @@ pub async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
         syncs_commits: !matches!(flush_mode, Some("0" | "2")),
         binary,
     })
+}
+
+/// Watches the binary log grow for [`SAMPLE_TIME`].
+async fn measure_binary_log(
+    session: &mut DbSession,
+    variables: &ServerValues,
+) -> Result<BinaryLog, StoreError> {
+    let before = ServerValues::read(session, COUNTERS).await?.logged();
+    let started = clock::now();
+    tokio::time::sleep(SAMPLE_TIME).await;
+    let after = ServerValues::read(session, COUNTERS).await?.logged();
+    let growth = (after.bytes - before.bytes).max(0.0);
+    Ok(BinaryLog {
+        bytes_per_second: growth / (clock::now() - started).as_secs_f64(),
+        is_estimate: after.is_estimate,
+        retention_seconds: variables.retention_seconds(),
+        bytes_max: variables.positive_number("binlog_space_limit"),
+    })
+}
+
+/// How much a server has written to its binary log since it started.
+struct Logged {
+    bytes: f64,
+    is_estimate: bool,
 }
 
 /// Variables or counters by name. Each server version has only some of them.
@@ -106,15 +117,20 @@ impl ServerValues {
             .or(from_days)
     }
 
-    /// Returns the bytes logged since the server started, and whether that is an estimate.
-    fn logged_bytes(&self) -> (f64, bool) {
+    fn logged(&self) -> Logged {
         if let Some(bytes) = self.number("Binlog_bytes_written") {
-            return (bytes, false);
+            return Logged {
+                bytes,
+                is_estimate: false,
+            };
         }
         let changed_rows: f64 = ["inserted", "updated", "deleted"]
             .iter()
             .filter_map(|change| self.number(&format!("Innodb_rows_{change}")))
             .sum();
-        (changed_rows * BYTES_PER_ROW, true)
+        Logged {
+            bytes: changed_rows * BYTES_PER_ROW,
+            is_estimate: true,
+        }
     }
 }

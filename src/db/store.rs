@@ -1,7 +1,7 @@
 //! The [`Database`] methods that write readings, collector heartbeats and Nova notifications.
 //!
-//! The second argument of `with_writer!` says whether the transaction is a dry run, which none of these is. The *quiet
-//! route* keeps unchanged frames in memory, and records only their arrival, in rows called *watermarks*.
+//! A *frame* is a datagram with the readings of one poll. The *quiet route* keeps unchanged frames in memory, and
+//! records only their arrival, in rows called *watermarks*.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -60,8 +60,7 @@ impl Database {
     /// History and deduplication records are untouched, so each reading can still be stored once
     /// with [`Database::store`]. Older readings of a state establish how long its value has held.
     pub async fn store_states(&self, readings: &[Arc<Received>]) -> Result<u64, StoreError> {
-        with_writer!(self, false, |transaction| transaction
-            .store_states(readings))
+        with_writer!(self, |transaction| transaction.store_states(readings))
     }
 
     /// Records a collector heartbeat, which shows that the collector was receiving until it was
@@ -85,12 +84,12 @@ impl Database {
             let reception = heartbeat::read_reception(&mut session, listener).await;
             connection.put_back(session, reception).await?
         };
-        if !reception.is_of(listener) {
+        if !reception.is_from_database_of(listener) {
             self.close().await;
-            listener.forget();
+            listener.forget_last_heartbeat();
             return Err(StoreError::Elsewhere);
         }
-        with_writer!(self, false, |transaction| {
+        with_writer!(self, |transaction| {
             transaction.prove_listening(listener, reception, heartbeat)
         })
     }
@@ -103,7 +102,7 @@ impl Database {
         if corrections.is_empty() {
             return Ok(corrections.has_suspect_hosts);
         }
-        with_writer!(self, false, |transaction| transaction.correct(corrections))?;
+        with_writer!(self, |transaction| transaction.correct(corrections))?;
         Ok(true)
     }
 
@@ -112,13 +111,13 @@ impl Database {
         &self,
         notifications: &[NovaNotification],
     ) -> Result<(), StoreError> {
-        with_writer!(self, false, |transaction| transaction
+        with_writer!(self, |transaction| transaction
             .store_notifications(notifications))
     }
 
     /// Acquires or renews the Gnocchi export lease and records `sent`, the last exported sample ID.
     /// Returns the last exported ID, or `None` if another collector holds the lease.
     pub async fn claim_gnocchi(&self, sent: Option<i64>) -> Result<Option<i64>, StoreError> {
-        with_writer!(self, false, |transaction| transaction.claim_gnocchi(sent))
+        with_writer!(self, |transaction| transaction.claim_gnocchi(sent))
     }
 }

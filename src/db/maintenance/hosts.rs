@@ -24,7 +24,8 @@ use crate::schema;
 use crate::schema::conditions::later;
 use crate::schema::layout::Layout;
 use crate::session::{OnConflict, SqlTable, table, values};
-use crate::write::transaction::{RETIRED, Transaction, decode_seen};
+use crate::write::deduplication::{RETIRED, decode_seen};
+use crate::write::transaction::Transaction;
 
 /// A host seen within this many seconds counts as active: if it were removed, its next reading would recreate it. The
 /// value equals four polls at 15 s, Ceilometer's shortest usual interval. If two epochs of a host were both seen within
@@ -138,6 +139,26 @@ struct KnownEpoch {
     retired_seq: i64,
 }
 
+/// Which of a host's readings to retire.
+#[derive(Clone, Copy)]
+enum Retirement {
+    /// In each epoch, those up to the highest known sequence number. Later readings can update current state again.
+    KnownReadings,
+    /// All past and future readings of every known epoch except this one.
+    AllEpochsExcept(i64),
+}
+
+impl Retirement {
+    /// The sequence number up to which an epoch's readings are retired; 0 for none.
+    fn up_to(self, epoch: i64, known: KnownEpoch) -> i64 {
+        match self {
+            Retirement::KnownReadings => known.last,
+            Retirement::AllEpochsExcept(kept) if kept == epoch => 0,
+            Retirement::AllEpochsExcept(_) => RETIRED,
+        }
+    }
+}
+
 /// What current state holds about a host.
 struct HostTraces {
     /// The observer that last reported for or about the host, and when. None if the host is unknown.
@@ -177,7 +198,7 @@ impl Transaction {
 
         self.record_silent_period(host).await?;
         // Retire the known readings, so that replaying them through `store` or `store_states` cannot restore the host.
-        self.retire_epochs(host, |_, last| last).await?;
+        self.retire_epochs(host, Retirement::KnownReadings).await?;
         self.delete_from("ha_host_key", host).await?;
         let mut forgotten = Forgotten {
             last_heard_seconds: age_seconds,
@@ -320,22 +341,22 @@ impl Transaction {
             let nearest = similar_names(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
-        // `epoch` is the one that reported last, and `newest` the one with the highest number.
-        let (&newest, newest_known) = epochs.last_key_value().unwrap_or((&epoch, known));
+        // `epoch` is the one that reported last.
+        let (&highest, highest_known) = epochs.last_key_value().unwrap_or((&epoch, known));
         let age_seconds = self.age_in_seconds(known.seen_at);
-        let age_of_newest = self.age_in_seconds(newest_known.seen_at);
-        if epoch == newest {
+        let age_of_highest = self.age_in_seconds(highest_known.seen_at);
+        if epoch == highest {
             return Ok(Resetting::NotNeeded { epoch, age_seconds });
         }
-        if age_of_newest < RECENTLY_SEEN_SECONDS {
+        if age_of_highest < RECENTLY_SEEN_SECONDS {
             return Ok(Resetting::StillThere {
-                epoch: newest,
-                age_seconds: age_of_newest,
+                epoch: highest,
+                age_seconds: age_of_highest,
             });
         }
-        // Retire nothing of the chosen epoch, and all readings of every other one.
-        let up_to = |other, _| if other == epoch { 0 } else { RETIRED };
-        let retired = self.retire_epochs(host, up_to).await?;
+        let retired = self
+            .retire_epochs(host, Retirement::AllEpochsExcept(epoch))
+            .await?;
         // States of higher epochs would outrank every reading of the new current epoch.
         let states = self.delete_from("ha_state", host).await?;
         for table in ["ha_path", "ha_round", "ha_instance_round", "ha_observer"] {
@@ -344,7 +365,7 @@ impl Transaction {
         Ok(Resetting::Reset(Reset {
             epoch,
             age_seconds,
-            was_epoch: newest,
+            was_epoch: highest,
             retired,
             states,
         }))
@@ -419,17 +440,16 @@ impl Transaction {
         Ok(epochs)
     }
 
-    /// Retires each of an observer's epochs up to `up_to(epoch, highest sequence number)`: those readings never update
-    /// current state again. The deduplication records are kept, so that duplicates are still detected. Returns the
-    /// number of epochs whose limit was raised.
+    /// Retires readings of an observer, so that they never update current state again. The deduplication records are
+    /// kept, so that duplicates are still detected. Returns the number of epochs whose limit was raised.
     async fn retire_epochs(
         &mut self,
         observer: &str,
-        up_to: impl Fn(i64, i64) -> i64,
+        retirement: Retirement,
     ) -> Result<usize, StoreError> {
         let mut rows = Vec::new();
         for (epoch, known) in self.read_epochs(observer).await? {
-            let up_to = up_to(epoch, known.last);
+            let up_to = retirement.up_to(epoch, known);
             if up_to > known.retired_seq {
                 rows.push(vec![
                     ("observer", observer.into()),

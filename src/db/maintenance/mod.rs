@@ -26,7 +26,7 @@ impl Database {
         let deleted = if sweep.is_dry || step.is_empty() {
             step.found
         } else {
-            with_writer!(self, false, |transaction| transaction.delete(step))?
+            with_writer!(self, |transaction| transaction.delete(step))?
         };
         *sweep = next;
         Ok(deleted)
@@ -39,14 +39,14 @@ impl Database {
         options: ForgetOptions,
     ) -> Result<Forgetting, StoreError> {
         let ForgetOptions { force, dry_run } = options;
-        with_writer!(self, dry_run, |transaction| transaction
+        with_writer!(self, dry_run: dry_run, |transaction| transaction
             .forget_host(host, force))
     }
 
     /// Makes a host's most recently seen agent epoch the current one, even if a higher epoch
     /// exists.
     pub async fn reset_identity(&self, host: &str, dry_run: bool) -> Result<Resetting, StoreError> {
-        with_writer!(self, dry_run, |transaction| transaction
+        with_writer!(self, dry_run: dry_run, |transaction| transaction
             .reset_identity(host))
     }
 
@@ -57,7 +57,7 @@ impl Database {
         host: &str,
         window: Option<&ha_model::Maintenance>,
     ) -> Result<windows::MaintenanceChange, StoreError> {
-        with_writer!(self, false, |transaction| transaction
+        with_writer!(self, |transaction| transaction
             .set_maintenance(host, window))
     }
 
@@ -83,6 +83,6 @@ impl Database {
     /// Deletes the given quarantined messages, or all of them; returns the IDs deleted.
     pub async fn purge_quarantine(&self, ids: Option<Vec<i64>>) -> Result<Vec<i64>, StoreError> {
         let ids = ids.as_deref();
-        with_writer!(self, false, |transaction| transaction.purge_quarantine(ids))
+        with_writer!(self, |transaction| transaction.purge_quarantine(ids))
     }
 }

@@ -1,7 +1,8 @@
 //! Deletes expired data in small steps.
 //!
-//! Each step scans a bounded number of rows on the reader connection, and opens a short write
-//! transaction only if it found something to delete.
+//! A *pass* ([`Sweep`]) goes through the tables in *stages*, and each stage takes one or more *steps*. [`plan_step`]
+//! scans a bounded number of rows on the reader connection. Only if it finds something to delete does
+//! [`Transaction::delete`] run, in a short write transaction.
 
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
 use crate::session::{DbSession, SqlValue, values};
+use crate::write::deduplication::MESSAGE_HORIZON_MICROS;
 use crate::write::history::METADATA;
-use crate::write::transaction::{MESSAGE_HORIZON_MICROS, Transaction};
+use crate::write::transaction::Transaction;
 
 /// The number of rows that a retention pass deleted, by kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -203,7 +205,8 @@ impl Sweep {
 
 /// One step of a pass: the planned deletions and the progress afterwards.
 pub(crate) struct Step {
-    /// The `DELETE` statements. Each rechecks its condition, because rows may have been added since the scan.
+    /// The `DELETE` statements with their parameters. Each rechecks its condition, because rows may have been added
+    /// since the scan.
     deletes: Vec<(String, Vec<SqlValue>)>,
     /// The number of rows to delete, as counted by the scan.
     pub(crate) found: Expired,
@@ -326,7 +329,10 @@ async fn scan_samples(
         step.deletes.push((text, values![sweep.after, end, cutoff]));
     }
     step.found.samples = expired.unsigned_abs();
-    sweep.is_at_floor &= scanned == expired;
+    let keeps_some = expired != scanned;
+    if keeps_some {
+        sweep.is_at_floor = false;
+    }
 
     // IDs grow with the recording time, so only a full scan continues past a chunk without expired samples.
     if expired == 0 && sweep.reach != Reach::Whole {

@@ -13,7 +13,13 @@
 //!                        state ── value changed? ──yes──► change
 //! ```
 //!
-//! Frequent meters are downsampled for history; see [`Downsampling`].
+//! An *observer* is a host whose agent reports readings. Each start of the agent begins an *epoch*, in which its
+//! readings have increasing sequence numbers. A *state* is the newest reading of one meter and resource from one
+//! observer, and a *path* is the publisher URL over which a reading arrived. *History* is the table of past samples;
+//! frequent meters are downsampled for it, see [`Downsampling`].
+//!
+//! The writer calls [`deduplicate`], groups the result with [`ByState::of`], and then calls [`Readings::change`] for
+//! each state.
 //!
 //! Pure: no I/O and no clock.
 
@@ -64,21 +70,23 @@ pub(crate) struct Deduplicated<'a> {
 /// Separates new rows from duplicates, and marks them as seen in `windows`. Readings that an operator has retired are
 /// marked as history only.
 ///
-/// A message from a plain Ceilometer sender is new if its ID is in `fresh`. The ID is then removed, so a second copy is
-/// a duplicate. A message without an ID is always new.
+/// A message from a plain Ceilometer sender is new if its ID is in `new_ids`. The ID is then removed, so a second copy
+/// is a duplicate. A message without an ID is always new.
 pub(crate) fn deduplicate<'a>(
     rows: Vec<Row<'a>>,
     windows: &mut Windows<'a>,
-    fresh: &mut HashSet<String>,
+    new_ids: &mut HashSet<String>,
 ) -> Deduplicated<'a> {
-    let mut sorted = Deduplicated::default();
-    sorted.new.reserve(rows.len());
+    let mut deduplicated = Deduplicated::default();
+    deduplicated.new.reserve(rows.len());
     for mut row in rows {
         let is_new = match &row.reading {
             Some(reading) => {
                 let window = windows.get_mut(&(reading.observer, reading.order.epoch));
                 let Some(Some(window)) = window else {
-                    sorted.refused.push((row.index, RowRefusal::EpochForgotten));
+                    deduplicated
+                        .refused
+                        .push((row.index, RowRefusal::EpochForgotten));
                     continue;
                 };
                 if reading.order.seq <= window.retired_seq {
@@ -88,16 +96,16 @@ pub(crate) fn deduplicate<'a>(
             }
             None => {
                 let id = &row.received.message_id;
-                id.is_empty() || fresh.remove(id)
+                id.is_empty() || new_ids.remove(id)
             }
         };
         if is_new {
-            sorted.new.push(row);
+            deduplicated.new.push(row);
         } else {
-            sorted.duplicates.push(row);
+            deduplicated.duplicates.push(row);
         }
     }
-    sorted
+    deduplicated
 }
 
 /// Bounds the size of the deduplication records. Each lost reading leaves a gap in its record's sequence numbers. If a
@@ -279,13 +287,19 @@ enum Role {
 
 impl<'r, 'a> ByState<'r, 'a> {
     /// Groups a batch's readings by state, skipping those for which `is_done` returns true.
-    pub(crate) fn of(sorted: &'r Deduplicated<'a>, is_done: impl Fn(&Row<'_>) -> bool) -> Self {
-        let new = sorted.new.iter().filter_map(|row| match row.held_back {
-            None => Some((row, Role::New)),
-            Some(HeldBack::Backlog) => Some((row, Role::Backlog)),
-            Some(_) => None,
-        });
-        let duplicates = sorted
+    pub(crate) fn of(
+        deduplicated: &'r Deduplicated<'a>,
+        is_done: impl Fn(&Row<'_>) -> bool,
+    ) -> Self {
+        let new = deduplicated
+            .new
+            .iter()
+            .filter_map(|row| match row.held_back {
+                None => Some((row, Role::New)),
+                Some(HeldBack::Backlog) => Some((row, Role::Backlog)),
+                Some(_) => None,
+            });
+        let duplicates = deduplicated
             .duplicates
             .iter()
             .filter(|row| row.held_back.is_none())
@@ -297,7 +311,7 @@ impl<'r, 'a> ByState<'r, 'a> {
                 let reading = row.reading.as_ref()?;
                 Some(StateReading { row, reading, role })
             });
-        let mut by_state = Vec::with_capacity(sorted.new.len());
+        let mut by_state = Vec::with_capacity(deduplicated.new.len());
         for (_, mut of_observer) in grouped(candidates, |candidate| candidate.reading.observer) {
             // The sort is stable, so each state's readings keep their order.
             of_observer.sort_by_key(|candidate| {
@@ -326,9 +340,9 @@ impl<'r, 'a> ByState<'r, 'a> {
 /// demand for samples, so every deferred sample is eventually written.
 const HISTORY_BUDGET: usize = 1000;
 
-/// The readings of a batch that are selected for history, and the remaining sample budgets.
+/// The readings of a batch that are selected for history, and how many more samples the transaction may write.
 #[derive(Debug)]
-pub(crate) struct HistoryPart {
+pub(crate) struct HistorySelection {
     /// The indexes of the readings.
     pub(crate) rows: BTreeSet<usize>,
     /// The budget for the first samples of states.
@@ -351,7 +365,7 @@ impl Budget {
     }
 }
 
-impl HistoryPart {
+impl HistorySelection {
     /// Computes the budgets for a transaction with these readings. `firsts` is the number of states that may write
     /// their first history sample.
     pub(crate) fn of(readings: &[Row<'_>], downsampling: Downsampling, firsts: usize) -> Self {
@@ -364,7 +378,7 @@ impl HistoryPart {
         // The budget is inversely proportional to the size of a large batch: 1,000 samples for up to 1,000 readings,
         // but 250 for 4,000 readings.
         let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.len().max(HISTORY_BUDGET);
-        HistoryPart {
+        HistorySelection {
             rows: BTreeSet::new(),
             first_samples: Budget::new(firsts),
             later_samples: Budget::new(budget.max(2 * needed)),
@@ -440,7 +454,7 @@ pub(crate) struct StateChange<'r, 'a> {
     /// adds a path. None if the batch only shortened the duration of the value or added a history sample.
     pub(crate) shown: Option<(&'r Row<'a>, &'r AgentReading<'a>)>,
     /// Whether the state advanced to a newer reading.
-    pub(crate) is_moved: bool,
+    pub(crate) has_advanced: bool,
     /// Whether the state's [`ValueRun`] is unchanged.
     pub(crate) is_same_run: bool,
     /// The readings that changed the value, or that ended a period without valid readings. Each is paired with the
@@ -450,7 +464,7 @@ pub(crate) struct StateChange<'r, 'a> {
 
 impl<'r, 'a> Readings<'_, 'r, 'a> {
     /// Counts the new readings that arrived after a newer one, and are therefore history only.
-    pub(crate) fn late(&self, stored: Option<&KnownState>) -> usize {
+    pub(crate) fn count_late(&self, stored: Option<&KnownState>) -> usize {
         let mut newest = stored.map(|stored| stored.run.order);
         let mut late = 0;
         for candidate in &*self.0 {
@@ -473,67 +487,101 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
         self,
         stored: Option<&KnownState>,
         downsampling: Downsampling,
-        history: &mut HistoryPart,
+        history: &mut HistorySelection,
     ) -> Option<StateChange<'r, 'a>> {
         self.0.sort_by_key(|candidate| candidate.reading.order);
-        let mut state = stored.cloned();
-        let mut shown = None;
-        let mut is_moved = false;
-        let mut changes = Vec::new();
+        let mut effect = Effect {
+            state: stored.cloned(),
+            shown: None,
+            has_advanced: false,
+            changes: Vec::new(),
+        };
         for &candidate in &*self.0 {
-            let StateReading { row, reading, role } = candidate;
-            let previous_run = state.as_ref().map(|state| state.run);
-            let has_new_value = previous_run.is_some_and(|run| run.differs_from(reading));
-            let order = match previous_run {
-                Some(run) => reading.order.cmp(&run.order),
-                None => Ordering::Greater,
-            };
-            match (order, role, &mut state) {
-                // An older reading cannot replace the value, but may show that the value began later than recorded.
-                (Ordering::Less, _, Some(state)) => state.run = state.run.after_late(reading),
-                // A copy of the current reading can only add the path over which it arrived.
-                (Ordering::Equal, Role::New | Role::Duplicate, Some(state)) => {
-                    if let Some(path) = &row.received.path
-                        && state.add_path(path)
-                    {
-                        shown = Some((row, reading));
-                    }
-                }
-                (Ordering::Greater, Role::New, _) => {
-                    let (advanced, is_change) = KnownState::advance(state.take(), row, reading);
-                    if is_change {
-                        changes.push((*reading, previous_run));
-                    }
-                    state = Some(advanced);
-                    shown = Some((row, reading));
-                    is_moved = true;
-                }
-                // Only a new reading may advance a state, and one from a backlog adds no path.
-                _ => {}
-            }
-            history.offer(candidate, state.as_mut(), has_new_value, downsampling);
+            let has_new_value = effect
+                .state
+                .as_ref()
+                .is_some_and(|state| state.run.differs_from(candidate.reading));
+            effect.apply(candidate);
+            history.offer(
+                candidate,
+                effect.state.as_mut(),
+                has_new_value,
+                downsampling,
+            );
         }
 
-        let state = state?;
-        if shown.is_none() && stored == Some(&state) {
+        let state = effect.state?;
+        let is_unchanged = effect.shown.is_none() && stored == Some(&state);
+        if is_unchanged {
             return None;
         }
         Some(StateChange {
             is_same_run: stored.is_some_and(|stored| stored.run == state.run),
             state,
-            shown,
-            is_moved,
-            changes,
+            shown: effect.shown,
+            has_advanced: effect.has_advanced,
+            changes: effect.changes,
         })
+    }
+}
+
+/// A [`StateChange`] while the readings are applied one by one.
+struct Effect<'r, 'a> {
+    /// None while the state does not exist.
+    state: Option<KnownState>,
+    shown: Option<(&'r Row<'a>, &'r AgentReading<'a>)>,
+    has_advanced: bool,
+    changes: Vec<(AgentReading<'a>, Option<ValueRun>)>,
+}
+
+impl<'r, 'a> Effect<'r, 'a> {
+    fn apply(&mut self, candidate: StateReading<'r, 'a>) {
+        let StateReading { row, reading, role } = candidate;
+        let Some(state) = &mut self.state else {
+            self.advance_if_new(candidate);
+            return;
+        };
+        match reading.order.cmp(&state.run.order) {
+            Ordering::Greater => self.advance_if_new(candidate),
+            // A copy of the current reading can only add the path over which it arrived, unless it is from a backlog.
+            Ordering::Equal => {
+                if role != Role::Backlog
+                    && let Some(path) = &row.received.path
+                {
+                    let is_path_added = state.add_path(path);
+                    if is_path_added {
+                        self.shown = Some((row, reading));
+                    }
+                }
+            }
+            // An older reading cannot replace the value, but may show that the value began later than recorded.
+            Ordering::Less => state.run = state.run.after_late(reading),
+        }
+    }
+
+    /// Makes the reading the current one, unless it is a duplicate or comes from a backlog.
+    fn advance_if_new(&mut self, candidate: StateReading<'r, 'a>) {
+        let StateReading { row, reading, role } = candidate;
+        if role != Role::New {
+            return;
+        }
+        let previous_run = self.state.as_ref().map(|state| state.run);
+        let (advanced, is_change) = KnownState::advance(self.state.take(), row, reading);
+        if is_change {
+            self.changes.push((*reading, previous_run));
+        }
+        self.state = Some(advanced);
+        self.shown = Some((row, reading));
+        self.has_advanced = true;
     }
 }
 
 /// The newest reading per observer and path. Duplicates count, because they show that the path works.
 pub(crate) fn newest_by_path<'a>(
-    sorted: &Deduplicated<'a>,
+    deduplicated: &Deduplicated<'a>,
 ) -> Vec<((&'a str, &'a str), AgentReading<'a>)> {
     let mut newest = HashMap::default();
-    for row in sorted.new.iter().chain(&sorted.duplicates) {
+    for row in deduplicated.new.iter().chain(&deduplicated.duplicates) {
         if let Some(reading) = row.live()
             && let Some(path) = &row.received.path
         {

@@ -16,8 +16,8 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
 use ha_model::{as_count, meters};
 
-use super::batch::{Deduplicated, HistoryPart, KnownState, ReceivePaths, StateKey, grouped};
-use super::history::downsampling::{Downsampling, NewestSample};
+use super::batch::{Deduplicated, HistorySelection, KnownState, ReceivePaths, StateKey, grouped};
+use super::history::downsampling::{Downsampling, NewestSample, SampleNeed};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
 
 /// A summary of a host's newest instance poll. It exists only if the poll was complete and each of its readings updated
@@ -77,6 +77,14 @@ pub(crate) struct InstancePoll<'r, 'a> {
     paths: ReceivePaths,
 }
 
+/// Whether a transaction looks for polls that repeat the stored one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RepeatDetection {
+    On,
+    /// Every poll is written row by row. This is for readings that are not known to be new.
+    Off,
+}
+
 /// Whether a state belongs to its host's instance list, or reports that polling the instances failed.
 pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
     let round_meter = &*meters::INSTANCE_ROUND.name;
@@ -87,30 +95,29 @@ pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
 }
 
 /// Lists the hosts whose instance states the batch may change. A host's poll is included only if the batch contains
-/// exactly one new, complete poll and no other reading about that host's instances. Unless `deduplicated` is set, no
-/// reading is known to be new, so no poll is included.
+/// exactly one new, complete poll and no other reading about that host's instances. With [`RepeatDetection::Off`], no
+/// poll is included.
 pub(crate) fn polls<'r, 'a>(
-    sorted: &'r Deduplicated<'a>,
-    deduplicated: bool,
+    deduplicated: &'r Deduplicated<'a>,
+    detection: RepeatDetection,
 ) -> Vec<(&'a str, Option<InstancePoll<'r, 'a>>)> {
-    let new = sorted
+    let new = deduplicated
         .new
         .iter()
         .filter(|row| matches!(row.held_back, None | Some(HeldBack::Backlog)))
-        .filter_map(|row| Arrival::of(row, true));
-    let duplicates = sorted
+        .filter_map(|row| Arrival::of(row, Novelty::New));
+    let duplicates = deduplicated
         .duplicates
         .iter()
         .filter(|row| row.held_back.is_none())
-        .filter_map(|row| Arrival::of(row, false));
+        .filter_map(|row| Arrival::of(row, Novelty::Duplicate));
     let by_host = grouped(new.chain(duplicates), |arrival| arrival.reading.observer);
     by_host
         .into_iter()
         .map(|(host, arrivals)| {
-            let poll = if deduplicated {
-                InstancePoll::of(arrivals)
-            } else {
-                None
+            let poll = match detection {
+                RepeatDetection::On => InstancePoll::of(arrivals),
+                RepeatDetection::Off => None,
             };
             (host, poll)
         })
@@ -121,12 +128,18 @@ pub(crate) fn polls<'r, 'a>(
 struct Arrival<'r, 'a> {
     row: &'r Row<'a>,
     reading: &'r AgentReading<'a>,
-    /// Whether the reading is new rather than a duplicate.
-    is_new: bool,
+    novelty: Novelty,
+}
+
+/// Whether a reading was seen before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Novelty {
+    New,
+    Duplicate,
 }
 
 impl<'r, 'a> Arrival<'r, 'a> {
-    fn of(row: &'r Row<'a>, is_new: bool) -> Option<Self> {
+    fn of(row: &'r Row<'a>, novelty: Novelty) -> Option<Self> {
         if !concerns_list(&row.received.meter.name, &row.received.resource_id) {
             return None;
         }
@@ -134,7 +147,7 @@ impl<'r, 'a> Arrival<'r, 'a> {
         Some(Arrival {
             row,
             reading,
-            is_new,
+            novelty,
         })
     }
 
@@ -143,7 +156,7 @@ impl<'r, 'a> Arrival<'r, 'a> {
         let Arrival {
             row,
             reading,
-            is_new,
+            novelty,
         } = *self;
         let meter = &row.received.meter.name;
         let has_expected_meter = if seq == round.order.seq {
@@ -151,7 +164,7 @@ impl<'r, 'a> Arrival<'r, 'a> {
         } else {
             *meter == meters::INSTANCE_STATE.name
         };
-        let updates_state = is_new && row.held_back.is_none();
+        let updates_state = novelty == Novelty::New && row.held_back.is_none();
         let is_of_poll = reading.order == ReadingOrder { seq, ..round.order }
             && reading.observed_at == round.observed_at
             && reading.interval == round.interval;
@@ -208,12 +221,12 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
         })
     }
 
-    pub(crate) fn readings(&self) -> usize {
+    pub(crate) fn reading_count(&self) -> usize {
         self.rows.len()
     }
 
     /// Builds the list after every row of this poll has been written. `state` looks up a state that the batch changed.
-    pub(crate) fn stored<'s>(
+    pub(crate) fn to_list<'s>(
         &self,
         state: impl Fn(StateKey<'a>) -> Option<&'s KnownState>,
     ) -> Option<InstanceList> {
@@ -297,14 +310,17 @@ impl InstanceList {
 
     /// Whether a poll has the same content as this list, and arrived before the list expired.
     ///
-    /// `is_quiet` means that the collector uses the quiet route (see [`super::quiet`]), which discards the copies of a
-    /// poll from other paths. The paths are then not compared. Otherwise the poll must also have come over the same
-    /// paths.
-    pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>, is_quiet: bool) -> bool {
+    /// The poll must also have come over the same paths, unless the collector uses the quiet route (see
+    /// [`super::quiet`]), which discards the copies of a poll from other paths.
+    pub(crate) fn is_repeated_by(
+        &self,
+        poll: &InstancePoll<'_, '_>,
+        uses_quiet_route: bool,
+    ) -> bool {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
         let first = poll.rows.first().and_then(|row| row.reading);
-        let is_same = poll.digest == self.digest && (is_quiet || poll.paths == self.paths);
+        let is_same = poll.digest == self.digest && (uses_quiet_route || poll.paths == self.paths);
         let is_later = round.order.epoch == self.order.epoch
             && first.is_some_and(|first| first.order > self.order)
             && round.observed_at.unix_micros() > self.observed_at;
@@ -315,39 +331,45 @@ impl InstanceList {
     /// Records a poll that repeats this list, and adds its readings that become history samples to `history`.
     ///
     /// Returns None if the poll must be stored in full after all. That happens when history samples are due and the
-    /// budget allows them, because each state's own row records its latest sample. With the quiet route (`is_quiet`),
-    /// only first samples need that: the `instance.round` row records the time of later ones for all instances.
-    pub(crate) fn repeat(
+    /// budget allows them, because each state's own row records its latest sample. With the quiet route, only first
+    /// samples need that: the `instance.round` row records the time of later ones for all instances.
+    pub(crate) fn record_repeat(
         &mut self,
         poll: &InstancePoll<'_, '_>,
         downsampling: Downsampling,
-        is_quiet: bool,
-        history: &mut HistoryPart,
+        uses_quiet_route: bool,
+        history: &mut HistorySelection,
     ) -> Option<Repeat> {
         let round = &poll.round;
         let (round_row, instances) = poll.rows.split_last()?;
-        let parts = [
+        let by_meter = [
             (&meters::INSTANCE_STATE, instances, self.instance_sample),
             (&meters::INSTANCE_ROUND, &[*round_row], self.round_sample),
         ];
-        let mut kept = Vec::new();
+        let mut samples = Vec::new();
         let mut sampled_at = None;
-        for (meter, rows, newest) in parts {
-            match downsampling.is_due(&meter.name, round, newest) {
-                // The meter is not downsampled, so no row tracks its samples.
-                None => kept.extend(rows.iter().map(|row| row.index)),
-                // A later sample is due, and the `instance.round` row can record it.
-                Some(true) if is_quiet && newest.is_some() => {
-                    kept.extend(rows.iter().map(|row| row.index));
+        for (meter, rows, newest_sample) in by_meter {
+            let indexes = rows.iter().map(|row| row.index);
+            let is_first_sample = newest_sample.is_none();
+            match downsampling.sample_need(&meter.name, round, newest_sample) {
+                SampleNeed::NotDue => {}
+                // No row tracks the samples of a meter that is not downsampled.
+                SampleNeed::EveryReading => samples.extend(indexes),
+                // The `instance.round` row can record this sample.
+                SampleNeed::Due if uses_quiet_route && !is_first_sample => {
+                    samples.extend(indexes);
                     sampled_at = Some(round.observed_at.unix_micros());
                 }
-                // A sample is due and fits the budget, so the rows of the states must be rewritten.
-                Some(true) if history.reserve(newest.is_none(), rows.len()) => return None,
-                // No sample is due, or it is deferred for lack of budget.
-                Some(_) => {}
+                // Only the states' own rows can record this sample. It is deferred if the budget is used up.
+                SampleNeed::Due => {
+                    let has_budget = history.reserve(is_first_sample, rows.len());
+                    if has_budget {
+                        return None;
+                    }
+                }
             }
         }
-        history.rows.extend(kept);
+        history.rows.extend(samples);
         if let Some(at) = sampled_at {
             if let Some(sample) = &mut self.instance_sample {
                 sample.at = at;

@@ -1,5 +1,8 @@
 //! Reduces writes by letting the unchanged states of a polling round share one row.
 //!
+//! A *state* is the newest reading of one meter and resource from one *observer*, the reporting host. A *round* is a
+//! row of `ha_round` for a group of states that are polled together. [`plan_round`] decides what to write for a group.
+//!
 //! Most polls repeat the previous values. States that arrive together therefore share a row that
 //! records when they were last seen, and a state's own row is written only when something else
 //! changes. Readers use whichever of the two rows is newer.
@@ -75,7 +78,12 @@ impl SharedRound {
 
     /// Returns whether this round's row can represent the state, so that the state's own row need not be written.
     /// `position` is the state's position in the previous poll. A changed measurement is stored in `volumes`.
-    fn try_absorb(&mut self, state: &Moved<'_>, before: &KnownState, position: RoundPlace) -> bool {
+    fn try_absorb(
+        &mut self,
+        state: &UpdatedState<'_>,
+        before: &KnownState,
+        position: RoundPlace,
+    ) -> bool {
         let run = state.after.run;
         let is_unchanged = run.began == position.began
             && run.since == before.run.since
@@ -124,7 +132,7 @@ impl SharedRound {
 
 /// A state that a batch updates, as one of a group of states that were polled together.
 #[derive(Debug)]
-pub(crate) struct Moved<'s> {
+pub(crate) struct UpdatedState<'s> {
     /// The state before the batch.
     pub(crate) before: Option<&'s KnownState>,
     /// The state after the batch.
@@ -138,7 +146,7 @@ pub(crate) struct Moved<'s> {
     pub(crate) is_own_row_queried: bool,
 }
 
-impl Moved<'_> {
+impl UpdatedState<'_> {
     /// The state's position before the batch, if it was in this round.
     fn place_in(&self, round: i64) -> Option<RoundPlace> {
         self.before?.place.filter(|place| place.round == round)
@@ -216,8 +224,8 @@ pub(crate) fn may_span(first: i64, last: i64) -> bool {
 ///
 /// A round is reused only if all of its states are present, because its row applies to each of them. States that arrive
 /// without the others move to a new round.
-pub(crate) fn write_round(
-    group: &[Moved<'_>],
+pub(crate) fn plan_round(
+    group: &[UpdatedState<'_>],
     is_heartbeat: bool,
     rounds: &HashMap<i64, SharedRound>,
     members: &BTreeMap<i64, usize>,
@@ -235,25 +243,20 @@ pub(crate) fn write_round(
     {
         round
     } else {
-        // An unused round may still have a stale row. Reuse its number only if that row is older than the states in
-        // this group.
-        free.find(|round| {
-            let stored = rounds.get(round);
-            stored.is_none_or(|stored| stored.order(FIRST_PLACE) < earliest.reading.order)
-        })?
+        find_reusable_round(free, rounds, earliest.reading.order)?
     };
     let stored_count = rounds.get(&round).map_or(0, |stored| stored.count);
     let mut row = next_row(group, earliest, round, stored_count);
 
-    // The previous content of each state that the row can represent.
-    let carried: Vec<Option<&KnownState>> = group
-        .iter()
-        .map(|state| {
-            let before = state.before?;
-            let place = state.place_in(round)?;
-            row.try_absorb(state, before, place).then_some(before)
-        })
-        .collect();
+    // For each state, its previous content if the row can represent it.
+    let mut carried: Vec<Option<&KnownState>> = Vec::with_capacity(group.len());
+    for state in group {
+        let is_absorbed = match (state.before, state.place_in(round)) {
+            (Some(before), Some(place)) => row.try_absorb(state, before, place),
+            _ => false,
+        };
+        carried.push(if is_absorbed { state.before } else { None });
+    }
     let is_written = is_heartbeat || carried.iter().any(Option::is_some);
     if !is_written {
         // The positions below must refer to the count that stays in the database.
@@ -275,10 +278,23 @@ pub(crate) fn write_round(
     })
 }
 
+/// Takes the number of an unused round from `free`. Such a round may still have a stale row, so its number is reused
+/// only if that row is older than the reading `earliest`.
+fn find_reusable_round(
+    free: &mut impl Iterator<Item = i64>,
+    rounds: &HashMap<i64, SharedRound>,
+    earliest: ReadingOrder,
+) -> Option<i64> {
+    free.find(|round| {
+        let stored = rounds.get(round);
+        stored.is_none_or(|stored| stored.order(FIRST_PLACE) < earliest)
+    })
+}
+
 /// Builds a round's row after the group's poll, without the changed measurements.
 fn next_row(
-    group: &[Moved<'_>],
-    earliest: &Moved<'_>,
+    group: &[UpdatedState<'_>],
+    earliest: &UpdatedState<'_>,
     round: i64,
     stored_count: i64,
 ) -> SharedRound {
@@ -321,7 +337,7 @@ fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
 }
 
 /// The round to which most of these states belong, and how many of them do.
-fn most_common_round(group: &[Moved<'_>]) -> Option<(i64, usize)> {
+fn most_common_round(group: &[UpdatedState<'_>]) -> Option<(i64, usize)> {
     let mut votes: BTreeMap<i64, usize> = BTreeMap::new();
     for place in group.iter().filter_map(|state| state.before?.place) {
         *votes.entry(place.round).or_default() += 1;

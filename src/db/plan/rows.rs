@@ -1,6 +1,9 @@
 //! Validates a received message and converts it to table rows.
 //!
-//! `meter`, `resource`, `sample` and `metadata_*` are filled as Ceilometer's collector would.
+//! A message is either a *reading* from the agent of a host, its *observer*, or a sample from a plain Ceilometer
+//! sender. Both become *history*, for which `meter`, `resource`, `sample` and `metadata_*` are filled as Ceilometer's
+//! collector would. A reading also updates *current state*, the newest value of each meter and resource, unless it is
+//! *held back*. [`rows_of`] is the entry point.
 //!
 //! Pure: no I/O and no clock.
 
@@ -237,20 +240,23 @@ impl Hash for ResourceOf<'_> {
 /// Rejects the rows that contain NaN or infinity, for an engine that cannot store them.
 pub(crate) fn retain_finite(rows: &mut Vec<Row<'_>>, refused: &mut Vec<(usize, RowRefusal)>) {
     rows.retain(|row| {
-        let refusal = if row
-            .received
-            .volume
-            .is_some_and(|volume| !volume.is_finite())
-        {
-            RowRefusal::VolumeNotFinite
-        } else if !is_finite(&row.received.metadata) {
-            RowRefusal::MetadataNotFinite
-        } else {
+        let Some(refusal) = non_finite_refusal(row.received) else {
             return true;
         };
         refused.push((row.index, refusal));
         false
     });
+}
+
+/// The reason to reject a message that contains NaN or infinity. None if it has neither.
+fn non_finite_refusal(received: &Received) -> Option<RowRefusal> {
+    if received.volume.is_some_and(|volume| !volume.is_finite()) {
+        return Some(RowRefusal::VolumeNotFinite);
+    }
+    if !is_finite(&received.metadata) {
+        return Some(RowRefusal::MetadataNotFinite);
+    }
+    None
 }
 
 /// Flattens metadata into (table, `meta_key`, value) rows for the `metadata_*` tables, sorted by key at each level.
@@ -341,9 +347,14 @@ fn validate_message(received: &Received) -> Result<(), RowRefusal> {
     if received.timestamp.is_some_and(|at| !is_in_calendar(at)) {
         return Err(RowRefusal::TimestampOutOfRange);
     }
-    // The 0 below is the length of the flattened key, which is empty at the top level.
+    let top_level_key_chars = 0;
     let mut values_left = MAX_METADATA_VALUES;
-    check_value(&received.metadata, 0, MAX_METADATA_DEPTH, &mut values_left)?;
+    check_value(
+        &received.metadata,
+        top_level_key_chars,
+        MAX_METADATA_DEPTH,
+        &mut values_left,
+    )?;
     // The cheap upper bound spares nearly all messages the serialization.
     let is_too_long = json::length_max(&received.metadata) > MAX_METADATA_BYTES
         && json::write(&received.metadata, NonFinite::AsPython).len() > MAX_METADATA_BYTES;

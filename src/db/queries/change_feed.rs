@@ -1,5 +1,9 @@
 //! Finds the hosts whose state may have changed, without evaluating `ha_present`.
 //!
+//! That view is expensive for a large fleet. Each [`ChangeFeed::poll`] therefore looks in two cheaper places. The table
+//! `ha_change` has a row for each changed value, and is searched from the last ID that was seen. A host's *condition*,
+//! such as silence, changes without such a row, so it is compared with that of the previous poll.
+//!
 //! The results are only hints on what to read: the views alone decide a host's state.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +30,13 @@ const CHANGES: &str = "SELECT observer, max(id), \
      max(CASE WHEN meter = 'storage_connectivity' AND (volume = 0 OR before_volume = 0) THEN id ELSE 0 END) \
      FROM ha_change WHERE id > ? AND id <= ? GROUP BY observer";
 
+/// The codes by which [`conditions_query`] reports a host's condition. They only need to differ.
+const NO_CONDITION: i64 = 0;
+const NAME_CONFLICT: i64 = 1;
+const DATED_IN_FUTURE: i64 = 2;
+const PROVEN_SILENT: i64 = 3;
+const OVERDUE_WHILE_LISTENING: i64 = 4;
+
 /// Reports which hosts have changed since the previous poll.
 #[derive(Debug, Default)]
 pub struct ChangeFeed {
@@ -33,14 +44,21 @@ pub struct ChangeFeed {
     floor: Option<i64>,
     /// The highest ID at each recent poll, oldest first.
     recent: VecDeque<(UtcTime, i64)>,
-    /// The previous result of [`CHANGES`]: for each host, the IDs of its latest change and of its latest storage loss
-    /// or recovery.
-    reported: BTreeMap<String, (i64, i64)>,
+    /// The previous result of [`CHANGES`], by host.
+    reported: BTreeMap<String, LatestChanges>,
     /// The previous result of [`conditions_query`].
     conditions: BTreeMap<String, i64>,
     overdue: OverdueSearch,
     /// When the list of agents and collectors was last read.
     listed_at: Option<UtcTime>,
+}
+
+/// The IDs of a host's latest rows in `ha_change`; 0 if it has none.
+#[derive(Debug, Clone, Copy, Default)]
+struct LatestChanges {
+    any: i64,
+    /// The latest loss or recovery of storage.
+    urgent: i64,
 }
 
 /// The result of one poll.
@@ -117,7 +135,7 @@ impl ChangeFeed {
     fn compare_conditions(&mut self, rows: Vec<(String, i64)>, changed: &mut ChangedHosts) {
         let current = rows
             .into_iter()
-            .filter(|(_, condition)| *condition != 0)
+            .filter(|(_, condition)| *condition != NO_CONDITION)
             .collect();
         let before = std::mem::replace(&mut self.conditions, current);
         for host in before.keys().chain(self.conditions.keys()) {
@@ -130,14 +148,15 @@ impl ChangeFeed {
     /// Adds the hosts with changes that were not yet reported.
     fn compare_changes(&mut self, rows: Vec<(String, i64, i64)>, changed: &mut ChangedHosts) {
         let before = std::mem::take(&mut self.reported);
-        for (host, latest, urgent) in rows {
-            let (reported_latest, reported_urgent) = before.get(&host).copied().unwrap_or_default();
-            if urgent > reported_urgent {
+        for (host, any, urgent) in rows {
+            let latest = LatestChanges { any, urgent };
+            let reported = before.get(&host).copied().unwrap_or_default();
+            if latest.urgent > reported.urgent {
                 changed.urgent.push(host.clone());
-            } else if latest > reported_latest {
+            } else if latest.any > reported.any {
                 changed.others.push(host.clone());
             }
-            self.reported.insert(host, (latest, urgent));
+            self.reported.insert(host, latest);
         }
     }
 
@@ -155,32 +174,8 @@ impl ChangeFeed {
         let agents = fleet::agents(session).await?;
         let collectors = fleet::collectors(session).await?;
         let layout = Layout::read(session).await?;
-        // The query lists the hosts with an expiry time, `received_at + believed_for`, between the previous roster and
-        // now. It checks polling rounds and paths, and in the quiet layout also the unchanged frames, whose arrival is
-        // recorded in a watermark or in their own row of `ha_steady`.
-        let paths = layout.name("ha_path");
-        let mut text = format!(
-            "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \
-             UNION SELECT path.observer FROM {paths} AS path LEFT JOIN ha_round AS heartbeat \
-             ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
-             WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
-        );
-        let since = self.listed_at.replace(now).unwrap_or(now);
-        let from = since.unix_micros();
-        let to = now.unix_micros();
-        let mut values = values![from, to, to, from, to];
-        if layout == Layout::Quiet {
-            text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
-                 ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ? \
-                 UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
-                 ON mark.id = steady.watermark WHERE steady.received_at <= ? \
-                 AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
-            values.extend(values![from, to, to, from, to]);
-        }
-        let operation = "failed to list hosts with overdue readings";
-        let expired = session
-            .fetch_all(operation, AssertSqlSafe(text), values)
-            .await?;
+        let previous_roster_at = self.listed_at.replace(now).unwrap_or(now);
+        let expired = hosts_expired_between(session, layout, previous_roster_at, now).await?;
         Ok(Roster {
             now,
             agents,
@@ -190,22 +185,56 @@ impl ChangeFeed {
     }
 }
 
-/// Builds the query for hosts whose condition can change without a row in `ha_change`. Each host is returned with an
-/// arbitrary code for its condition: a name conflict, a reading dated in the future, proven silence, or readings that
-/// became overdue while the collector was listening. 0 stands for none of these.
+/// Lists the hosts with an expiry time, `received_at + believed_for`, in this range.
+///
+/// The query checks polling rounds and paths (publisher URLs). In the quiet layout, it also checks the unchanged
+/// readings that are not stored, whose arrival is recorded in `ha_watermark` or in their own row of `ha_steady`.
+async fn hosts_expired_between(
+    session: &mut DbSession,
+    layout: Layout,
+    from: UtcTime,
+    to: UtcTime,
+) -> Result<Vec<String>, StoreError> {
+    let from = from.unix_micros();
+    let to = to.unix_micros();
+    let paths = layout.name("ha_path");
+    let mut text = format!(
+        "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \
+         UNION SELECT path.observer FROM {paths} AS path LEFT JOIN ha_round AS heartbeat \
+         ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
+         WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
+    );
+    let mut values = values![from, to, to, from, to];
+    if layout == Layout::Quiet {
+        text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
+             ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ? \
+             UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
+             ON mark.id = steady.watermark WHERE steady.received_at <= ? \
+             AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
+        values.extend(values![from, to, to, from, to]);
+    }
+    let operation = "failed to list hosts with overdue readings";
+    session
+        .fetch_all(operation, AssertSqlSafe(text), values)
+        .await
+}
+
+/// Builds the query for hosts whose condition can change without a row in `ha_change`. Each host is returned with the
+/// code of its condition.
 fn conditions_query() -> String {
-    let is_shared = is_shared();
+    let has_name_conflict = is_shared();
     format!(
-        "SELECT agent.observer, CASE WHEN {is_shared} THEN 1 \
-         WHEN agent.received_at > clock.now THEN 2 WHEN agent.received_at >= clock.now - {TIMEOUT} THEN 0 \
-         WHEN liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at THEN 3 \
+        "SELECT agent.observer, CASE WHEN {has_name_conflict} THEN {NAME_CONFLICT} \
+         WHEN agent.received_at > clock.now THEN {DATED_IN_FUTURE} \
+         WHEN agent.received_at >= clock.now - {TIMEOUT} THEN {NO_CONDITION} \
+         WHEN liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at THEN {PROVEN_SILENT} \
          WHEN collector.listened_until > agent.received_at + {TIMEOUT} \
          AND collector.listened_until > collector.listened_since + {TIMEOUT} \
-         THEN 4 ELSE 0 END \
+         THEN {OVERDUE_WHILE_LISTENING} ELSE {NO_CONDITION} END \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
          LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector \
          WHERE (agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
-         OR {is_shared})"
+         OR {has_name_conflict})"
     )
 }
 

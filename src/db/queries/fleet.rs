@@ -1,4 +1,10 @@
 //! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
+//!
+//! An *observer* is a host whose agent reports readings, and a *state* is its newest reading of one meter and resource.
+//! A *path* is a publisher URL over which its readings arrive. A *round* is one poll of its instances.
+//!
+//! [`read`] takes a full snapshot. A caller can keep that current with [`changes_since`], which reads only the hosts
+//! that have changed or fallen silent since a [`ChangeCursor`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

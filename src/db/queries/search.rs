@@ -45,6 +45,17 @@ enum Position {
     End,
 }
 
+impl Position {
+    /// The position after a page that was not full, and so was the last of its kind. The samples without a timestamp
+    /// follow those with one.
+    fn after_short_page(&self) -> Position {
+        match self {
+            Position::Newest | Position::After(..) => Position::Undated(i64::MAX),
+            Position::Undated(_) | Position::End => Position::End,
+        }
+    }
+}
+
 impl Samples {
     /// Creates a cursor that yields up to `limit` samples, newest first.
     pub fn newest(limit: u64) -> Self {
@@ -105,11 +116,7 @@ pub(crate) async fn samples(
         page.left -= count.min(page.left);
         page.position = match sample_rows.last() {
             Some(last) if count == size => last.position(),
-            // A short page is the last of its kind. The samples without a timestamp follow those with one.
-            _ => match page.position {
-                Position::Newest | Position::After(..) => Position::Undated(i64::MAX),
-                Position::Undated(_) | Position::End => Position::End,
-            },
+            _ => page.position.after_short_page(),
         };
         if !sample_rows.is_empty() {
             return Ok(sample_rows.into_iter().map(|sample| sample.cells).collect());
@@ -190,7 +197,7 @@ pub(crate) async fn meters(
     filter: &Filter,
     page: &mut Resources,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some([after, until]) = next_resource_range(session, page).await? else {
+    let Some(ResourceRange { after, until }) = next_resource_range(session, page).await? else {
         return Ok(None);
     };
     let (conditions, filter_values) = filter_to_sql(filter, session.engine());
@@ -223,7 +230,7 @@ pub(crate) async fn resources(
     filter: &Filter,
     page: &mut Resources,
 ) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some([after, until]) = next_resource_range(session, page).await? else {
+    let Some(ResourceRange { after, until }) = next_resource_range(session, page).await? else {
         return Ok(None);
     };
     let engine = session.engine();
@@ -275,11 +282,17 @@ pub(crate) async fn resources(
     Ok(Some(rows))
 }
 
-/// Advances the cursor and returns the next page's resource ID range, which excludes its start and includes its end.
+/// The resource IDs of one page: those above `after`, up to and including `until`.
+struct ResourceRange {
+    after: String,
+    until: String,
+}
+
+/// Advances the cursor, and returns the next page's range. None after the last page.
 async fn next_resource_range(
     session: &mut DbSession,
     page: &mut Resources,
-) -> Result<Option<[String; 2]>, StoreError> {
+) -> Result<Option<ResourceRange>, StoreError> {
     let after = page.after.clone().unwrap_or_default();
     let text = "SELECT max(resource_id) FROM (SELECT DISTINCT resource_id FROM resource \
          WHERE resource_id > ? ORDER BY resource_id LIMIT ?) AS span";
@@ -291,7 +304,7 @@ async fn next_resource_range(
         return Ok(None);
     };
     page.after = Some(until.clone());
-    Ok(Some([after, until]))
+    Ok(Some(ResourceRange { after, until }))
 }
 
 /// Consecutive periods of equal length, in Unix microseconds.
@@ -321,27 +334,16 @@ pub(crate) async fn statistics(
         });
     }
     let (conditions, filter_values) = filter_to_sql(filter, engine);
-    // `period` is the SQL for the number of a sample's period: (timestamp - start) / length, in microseconds. Without
-    // periods, all samples are in period 0.
-    let (period, only_dated, values) = match periods {
-        Some(Periods { start, length }) => {
-            // The first expression is for SQLite, whose timestamps are text: it adds the six digits of the fraction to
-            // the whole seconds. It avoids `julianday()`, which could round a timestamp into the wrong period. The
-            // second is for MySQL, whose timestamps are decimal seconds.
-            let period = engine.choose(
-                "(CAST(strftime('%s', substr(sample.timestamp, 1, 19)) AS INTEGER) * 1000000 \
-                 + CAST(substr(sample.timestamp || '000000', 21, 6) AS INTEGER) - ?) / ?",
-                "(CAST(sample.timestamp * 1000000 AS SIGNED) - ?) DIV ?",
-            );
-            let only_dated = " AND sample.timestamp IS NOT NULL";
-            (
-                period,
-                only_dated,
-                [values![start, length], filter_values].concat(),
-            )
-        }
-        None => ("0", "", filter_values),
-    };
+    // Without periods, all samples are in period 0, even those that have no timestamp.
+    let mut period = "0";
+    let mut only_dated = "";
+    let mut values = Vec::new();
+    if let Some(Periods { start, length }) = periods {
+        period = period_number_sql(engine);
+        only_dated = " AND sample.timestamp IS NOT NULL";
+        values = values![start, length];
+    }
+    values.extend(filter_values);
     // A field that is not grouped by is selected as a constant, so that the columns are always the same.
     let [resource, user, project, source] = GROUPS.map(|(_, field)| {
         if groups.contains(&field) {
@@ -369,6 +371,21 @@ pub(crate) async fn statistics(
         .await?;
     let rows = found.into_iter().map(|group| group.cells(periods, groups));
     Ok(rows.collect())
+}
+
+/// The SQL for the number of a sample's period: (timestamp - start) / length. Its two parameters are the start and the
+/// length, in microseconds.
+fn period_number_sql(engine: Engine) -> &'static str {
+    match engine {
+        // Timestamps are text, so add the six digits of the fraction to the whole seconds. `julianday()` could round a
+        // timestamp into the wrong period.
+        Engine::Sqlite => {
+            "(CAST(strftime('%s', substr(sample.timestamp, 1, 19)) AS INTEGER) * 1000000 \
+             + CAST(substr(sample.timestamp || '000000', 21, 6) AS INTEGER) - ?) / ?"
+        }
+        // Timestamps are decimal seconds.
+        Engine::Mysql => "(CAST(sample.timestamp * 1000000 AS SIGNED) - ?) DIV ?",
+    }
 }
 
 /// The start of the first period: the filter's lower time bound, or else the first sample's timestamp.

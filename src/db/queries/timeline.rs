@@ -74,25 +74,29 @@ fn drop_changes_during_conflicts(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> 
         of_host.push(row.since..=until);
     }
     // Remember each state's value from before the conflict. It becomes the previous value of the state's next change.
-    let mut earlier = BTreeMap::new();
-    changes.retain_mut(|row| {
+    let mut before_conflict = BTreeMap::new();
+    let mut kept = Vec::with_capacity(changes.len());
+    for mut row in changes {
         let Some(periods) = periods.get(&row.observer) else {
-            return true;
+            kept.push(row);
+            continue;
         };
-        let key = (
+        let state = (
             row.observer.clone(),
             row.meter.clone(),
             row.resource_id.clone(),
         );
-        let is_contested = periods.iter().any(|period| period.contains(&row.since));
-        if is_contested && row.meter != meters::HEARTBEAT.name {
-            earlier.entry(key).or_insert(row.before);
-            return false;
+        let is_during_conflict = periods.iter().any(|period| period.contains(&row.since));
+        if is_during_conflict && row.meter != meters::HEARTBEAT.name {
+            before_conflict.entry(state).or_insert(row.before);
+            continue;
         }
-        row.before = earlier.remove(&key).unwrap_or(row.before);
-        true
-    });
-    changes
+        if let Some(before) = before_conflict.remove(&state) {
+            row.before = before;
+        }
+        kept.push(row);
+    }
+    kept
 }
 
 impl FromRow for ChangeRow {

@@ -1,5 +1,8 @@
 //! Switches a database between the plain and the quiet [`Layout`].
 //!
+//! In the *plain* layout, collectors store every reading. In the *quiet* one, they skip unchanged readings, and record
+//! only their arrival, in rows called *watermarks*. Collectors of earlier releases can write only the plain layout.
+//!
 //! On SQLite the switch is one transaction. On MySQL one atomic `RENAME TABLE` exchanges the tables for prepared views,
 //! so readers never find a name missing, and the next run completes an interrupted switch.
 //!
@@ -55,10 +58,23 @@ impl SwitchState {
 /// Determines whether the database has the quiet layout, or else whether it can be switched.
 pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreError> {
     match Layout::read(session).await? {
-        Layout::Quiet if !has_plain_views(session).await? => return Ok(SwitchState::Done),
-        Layout::Quiet | Layout::Renamed => return Ok(SwitchState::Due),
-        Layout::Plain if !is_migrated(session).await? => return Ok(SwitchState::Outdated),
-        Layout::Plain => {}
+        Layout::Plain => state_of_plain_layout(session).await,
+        // A switch was interrupted, and must be completed.
+        Layout::Renamed => Ok(SwitchState::Due),
+        Layout::Quiet => {
+            if has_plain_views(session).await? {
+                Ok(SwitchState::Due)
+            } else {
+                Ok(SwitchState::Done)
+            }
+        }
+    }
+}
+
+/// Determines whether a database that has the plain layout can be switched.
+async fn state_of_plain_layout(session: &mut DbSession) -> Result<SwitchState, StoreError> {
+    if !is_migrated(session).await? {
+        return Ok(SwitchState::Outdated);
     }
     // List the collectors that ran within the grace period, and whose latest heartbeat did not set the mark
     // `WRITES_QUIETLY`. A collector's own row in `ha_listener` is the one with an empty path.

@@ -67,17 +67,17 @@ impl OpenFile {
     fn check_or_clean_up(&mut self) -> bool {
         let log = self.with_suffix(LOG);
         let index = self.with_suffix(INDEX);
-        if self.database.is_some() && file_id(&self.path) == self.database {
+        if is_same_file(&self.path, self.database) {
             self.log = file_id(&log);
             self.index = file_id(&index);
             return true;
         }
         // Compare inodes first: another connection may have cleaned up already, and these names may belong to the new
         // database.
-        if self.log.is_some() && file_id(&log) == self.log {
+        if is_same_file(&log, self.log) {
             let _ = fs::rename(&log, self.with_suffix(&format!("{LOG}{REPLACED_SUFFIX}")));
         }
-        if self.index.is_some() && file_id(&index) == self.index {
+        if is_same_file(&index, self.index) {
             let _ = fs::remove_file(&index);
         }
         false
@@ -96,6 +96,11 @@ pub(super) fn file_replaced_error() -> sqlx::Error {
         io::ErrorKind::NotFound,
         "the database file was replaced; reopening it",
     ))
+}
+
+/// Whether a path refers to the file that was recorded. False if none was.
+fn is_same_file(path: &Path, recorded: Option<FileId>) -> bool {
+    recorded.is_some() && file_id(path) == recorded
 }
 
 fn file_id(path: &Path) -> Option<FileId> {

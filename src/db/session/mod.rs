@@ -176,18 +176,7 @@ impl DbSession {
         &mut self,
         operation: &'static str,
     ) -> Result<OtherWriters, StoreError> {
-        let begun = match self {
-            // SQLite cannot tell a collector's writes from those of other programs.
-            DbSession::Sqlite(session) => session.begin_write().await.map(|others_wrote| {
-                if others_wrote {
-                    OtherWriters::Unknown
-                } else {
-                    OtherWriters::Nobody
-                }
-            }),
-            DbSession::Mysql(session) => session.begin_write().await,
-        };
-        begun.map_err(during(operation))
+        dispatch!(self.begin_write()).map_err(during(operation))
     }
 
     /// Marks the open transaction as this collector's. A collector changes only hosts of which it has become the owner,

@@ -1,4 +1,8 @@
 //! SQLite connections: one writer at a time, with readers that do not block it.
+//!
+//! A collector caches rows between transactions, so it must learn whether another connection has written. SQLite's
+//! `data_version` shows that, but also changes when the decider writes its *journal*, whose tables no collector caches.
+//! The file's `user_version` therefore holds [`WriteMarks`], which tell the two kinds of commit apart.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::ErrorKind;
@@ -14,7 +18,7 @@ use tokio::task::JoinHandle;
 use super::checkpoints::{self, Checkpoints};
 use super::file::{OpenFile, file_replaced_error};
 use super::write_marks::WriteMarks;
-use super::{Access, Durability, SqlDone, SqlValue, arguments};
+use super::{Access, Durability, OtherWriters, SqlDone, SqlValue, arguments};
 use crate::error::{StoreError, during, is_sqlite_busy};
 
 /// How long a statement waits for another process's lock before it fails with a transient error. A batch takes tens of
@@ -142,8 +146,9 @@ impl SqliteSession {
         Ok(())
     }
 
-    /// Begins a write transaction. Returns whether another connection may have changed cached rows since the last one.
-    pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
+    /// Begins a write transaction, and returns who may have changed cached rows since the last one. SQLite cannot tell
+    /// a collector's writes from those of other programs.
+    pub(super) async fn begin_write(&mut self) -> Result<OtherWriters, sqlx::Error> {
         // `IMMEDIATE` takes the write lock before any read, so the rows read cannot change.
         self.run_all("BEGIN IMMEDIATE").await?;
         let data_version: i64 = sqlx::query_scalar("PRAGMA data_version")
@@ -154,14 +159,18 @@ impl SqliteSession {
         if new_marks != stored_marks {
             self.set_marks(new_marks).await?;
         }
-        let Some((last_version, last_marks)) =
-            self.last_observed.replace((data_version, new_marks))
-        else {
-            return Ok(true);
+        let previous = self.last_observed.replace((data_version, new_marks));
+        let Some((last_version, last_marks)) = previous else {
+            // This is the session's first transaction.
+            return Ok(OtherWriters::Unknown);
         };
         // `data_version` changes only when another connection commits.
-        let others_committed = last_version != data_version;
-        Ok(others_committed && !stored_marks.shows_only_journal_since(last_marks))
+        let is_file_unchanged = last_version == data_version;
+        if is_file_unchanged || stored_marks.shows_only_journal_since(last_marks) {
+            Ok(OtherWriters::Nobody)
+        } else {
+            Ok(OtherWriters::Unknown)
+        }
     }
 
     /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
@@ -284,7 +293,8 @@ mod tests {
                 let write = "INSERT INTO t VALUES (1); COMMIT";
                 other.run_all(write).await.unwrap();
             }
-            assert_eq!(writer.begin_write().await.unwrap(), expected, "{commits:?}");
+            let is_stale = writer.begin_write().await.unwrap() == OtherWriters::Unknown;
+            assert_eq!(is_stale, expected, "{commits:?}");
             writer.commit().await.unwrap();
         }
     }

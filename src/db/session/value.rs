@@ -35,28 +35,58 @@ macro_rules! values {
 }
 pub use values;
 
-/// Implements `From<TYPE>` for [`SqlValue`]. Each line has the form `TYPE => variable EXPRESSION;`, as in
-/// `i64 => value SqlValue::Int(value);`.
-macro_rules! impl_from {
-    ($($from:ty => $value:ident $sql:expr;)+) => {
-        $(impl From<$from> for SqlValue {
-            fn from($value: $from) -> Self {
-                $sql
-            }
-        })+
-    };
+impl From<i64> for SqlValue {
+    fn from(value: i64) -> Self {
+        SqlValue::Int(value)
+    }
 }
 
-impl_from! {
-    i64 => value SqlValue::Int(value);
-    f64 => value SqlValue::Real(value);
-    bool => value SqlValue::Int(value.into());
-    &str => value SqlValue::Text(value.into());
-    String => value SqlValue::Text(value.into());
-    &String => value SqlValue::Text(value.as_str().into());
-    Cow<'_, str> => value SqlValue::Text(value.into());
-    &Arc<str> => value SqlValue::Text(Arc::clone(value));
-    Vec<u8> => value SqlValue::Bytes(value);
+impl From<f64> for SqlValue {
+    fn from(value: f64) -> Self {
+        SqlValue::Real(value)
+    }
+}
+
+impl From<bool> for SqlValue {
+    fn from(value: bool) -> Self {
+        SqlValue::Int(value.into())
+    }
+}
+
+impl From<&str> for SqlValue {
+    fn from(value: &str) -> Self {
+        SqlValue::Text(value.into())
+    }
+}
+
+impl From<String> for SqlValue {
+    fn from(value: String) -> Self {
+        SqlValue::Text(value.into())
+    }
+}
+
+impl From<&String> for SqlValue {
+    fn from(value: &String) -> Self {
+        SqlValue::Text(value.as_str().into())
+    }
+}
+
+impl From<Cow<'_, str>> for SqlValue {
+    fn from(value: Cow<'_, str>) -> Self {
+        SqlValue::Text(value.into())
+    }
+}
+
+impl From<&Arc<str>> for SqlValue {
+    fn from(value: &Arc<str>) -> Self {
+        SqlValue::Text(Arc::clone(value))
+    }
+}
+
+impl From<Vec<u8>> for SqlValue {
+    fn from(value: Vec<u8>) -> Self {
+        SqlValue::Bytes(value)
+    }
 }
 
 impl<T: Into<SqlValue>> From<Option<T>> for SqlValue {
@@ -142,7 +172,8 @@ impl SqlRow<'_> {
     }
 }
 
-/// Converts a failure to parse a stored value into [`StoreError::Damaged`].
+/// Returns a value that was parsed from a row, or [`StoreError::Damaged`] if parsing failed. `subject` identifies the
+/// row in that error.
 pub(crate) fn intact<T, E>(
     table: &'static str,
     subject: &str,
@@ -154,39 +185,48 @@ pub(crate) fn intact<T, E>(
     })
 }
 
-/// Implements [`FromRow`] for types that are read from a single column, as in `impl_from_row_for_columns!(i64,
-/// String)`.
-macro_rules! impl_from_row_for_columns {
-    ($($cell:ty),+) => {
-        $(impl FromRow for $cell {
-            fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-                row.read()
-            }
-        })+
-    };
+impl FromRow for i64 {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        row.read()
+    }
 }
 
-impl_from_row_for_columns!(i64, String, Option<i64>, Option<String>);
+impl FromRow for String {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        row.read()
+    }
+}
 
-/// Implements [`FromRow`] for tuples, one column per element. For example, the line `A B;` covers all pairs.
-macro_rules! impl_from_row_for_tuples {
-    ($($($cell:ident)+;)+) => {
-        $(impl<$($cell),+> FromRow for ($($cell,)+)
+impl FromRow for Option<i64> {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        row.read()
+    }
+}
+
+impl FromRow for Option<String> {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        row.read()
+    }
+}
+
+/// Implements [`FromRow`] for a tuple, one column per element. For example, `impl_from_row_for_tuple!(A, B)` covers all
+/// pairs, and reads them as `Ok((row.read::<A>()?, row.read::<B>()?))`.
+macro_rules! impl_from_row_for_tuple {
+    ($($column:ident),+) => {
+        impl<$($column),+> FromRow for ($($column,)+)
         where
-            $($cell: for<'r> Decode<'r, Sqlite> + for<'r> Decode<'r, MySql>,)+
+            $($column: for<'r> Decode<'r, Sqlite> + for<'r> Decode<'r, MySql>,)+
         {
             fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-                Ok(($(row.read::<$cell>()?,)+))
+                Ok(($(row.read::<$column>()?,)+))
             }
-        })+
+        }
     };
 }
 
-impl_from_row_for_tuples! {
-    A B;
-    A B C;
-    A B C D;
-    A B C D E;
-    A B C D E F;
-    A B C D E F G;
-}
+impl_from_row_for_tuple!(A, B);
+impl_from_row_for_tuple!(A, B, C);
+impl_from_row_for_tuple!(A, B, C, D);
+impl_from_row_for_tuple!(A, B, C, D, E);
+impl_from_row_for_tuple!(A, B, C, D, E, F);
+impl_from_row_for_tuple!(A, B, C, D, E, F, G);

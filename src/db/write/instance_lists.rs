@@ -13,7 +13,7 @@ use super::state::STATES;
 use super::state::state_rows::observer_key;
 use super::transaction::Transaction;
 use crate::error::StoreError;
-use crate::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};
+use crate::plan::batch::{Deduplicated, HistorySelection, StateChange, StateKey};
 use crate::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
@@ -83,12 +83,12 @@ impl InstancePolls<'_, '_> {
 impl Transaction {
     /// Records the polls that repeat their host's stored list. For all other hosts, copies earlier repeats into the
     /// instances' rows, because those rows are about to change.
-    pub(super) async fn put_repeats<'r, 'a>(
+    pub(super) async fn record_or_apply_repeats<'r, 'a>(
         &mut self,
         all: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
-        history: &mut HistoryPart,
+        history: &mut HistorySelection,
     ) -> Result<InstancePolls<'r, 'a>, StoreError> {
-        if self.is_quiet {
+        if self.uses_quiet_route {
             let complete = all.iter().filter(|(_, poll)| poll.is_some());
             self.read_instance_lists(complete.map(|(host, _)| *host).collect())
                 .await?;
@@ -105,7 +105,7 @@ impl Transaction {
                     sampled.push(vec![("key_observer", host.into()), ("at", at.into())]);
                 }
                 polls.repeated.push(host);
-                polls.readings += poll.readings();
+                polls.readings += poll.reading_count();
             } else {
                 polls.others.push((host, poll));
             }
@@ -124,12 +124,12 @@ impl Transaction {
     /// would rewrite the row of every instance.
     pub(super) async fn drop_instance_copies(
         &mut self,
-        sorted: &mut Deduplicated<'_>,
+        deduplicated: &mut Deduplicated<'_>,
     ) -> Result<(), StoreError> {
         let is_copy = |row: &mut Row<'_>| {
             row.live().is_some() && !rounds::may_share(&row.received.meter.name)
         };
-        let copies: Vec<Row<'_>> = sorted.duplicates.extract_if(.., is_copy).collect();
+        let copies: Vec<Row<'_>> = deduplicated.duplicates.extract_if(.., is_copy).collect();
         let arrivals = copies
             .iter()
             .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
@@ -146,10 +146,10 @@ impl Transaction {
         let moved = |key| {
             let at = changes.binary_search_by_key(&key, |(key, _)| *key).ok()?;
             let (_, change) = changes.get(at)?;
-            change.is_moved.then_some(&change.state)
+            change.has_advanced.then_some(&change.state)
         };
         for (host, poll) in polls {
-            self.cache.observer_mut(host).instances = poll.and_then(|poll| poll.stored(moved));
+            self.cache.observer_mut(host).instances = poll.and_then(|poll| poll.to_list(moved));
         }
     }
 
@@ -159,24 +159,33 @@ impl Transaction {
         &mut self,
         host: &str,
         poll: &InstancePoll<'_, '_>,
-        history: &mut HistoryPart,
+        history: &mut HistorySelection,
     ) -> Result<Option<Repeat>, StoreError> {
         let list = self
             .cache
             .observer(host)
             .and_then(|known| known.instances.as_ref());
-        if !list.is_some_and(|list| list.is_repeated_by(poll, self.is_quiet)) {
+        let is_repeat = list.is_some_and(|list| list.is_repeated_by(poll, self.uses_quiet_route));
+        if !is_repeat {
             return Ok(None);
         }
         // Views from before the migration do not account for repeats.
-        if !self.cache.is_migrated {
-            self.cache.is_migrated = schema::is_migrated(&mut self.session).await?;
-        }
-        if !self.cache.is_migrated {
+        if !self.is_schema_migrated().await? {
             return Ok(None);
         }
         let list = self.cache.observer_mut(host).instances.as_mut();
-        Ok(list.and_then(|list| list.repeat(poll, self.downsampling, self.is_quiet, history)))
+        let Some(list) = list else {
+            return Ok(None);
+        };
+        Ok(list.record_repeat(poll, self.downsampling, self.uses_quiet_route, history))
+    }
+
+    /// Whether the schema has all migrations. Only a positive answer is cached.
+    async fn is_schema_migrated(&mut self) -> Result<bool, StoreError> {
+        if !self.cache.is_migrated {
+            self.cache.is_migrated = schema::is_migrated(&mut self.session).await?;
+        }
+        Ok(self.cache.is_migrated)
     }
 
     /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.

@@ -5,6 +5,7 @@
 //! lists the routes.
 
 mod cache;
+pub(crate) mod deduplication;
 pub(crate) mod history;
 mod instance_lists;
 pub(crate) mod liveness;

@@ -200,7 +200,10 @@ pub(super) async fn store_frames(
         let batch: Vec<&Received> = readings.iter().collect();
         let mut report = StoreReport::default();
         let stored = transaction.store(&batch, &whole, &mut report).await;
-        writer.end(transaction, stored).await.unwrap();
+        writer
+            .commit_or_roll_back(transaction, stored)
+            .await
+            .unwrap();
     }
 }
 

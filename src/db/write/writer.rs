@@ -1,13 +1,16 @@
-//! Owns the writer connection and its cache, and begins and ends transactions.
+//! Owns the connection that writes to the database, and begins and ends its transactions.
 //!
-//! A batch is one transaction unless the database rejects individual rows; then it is bisected.
+//! [`Writer::begin`] takes the write lock and lends the connection and the cache to a [`Transaction`].
+//! [`Writer::commit_or_roll_back`] takes them back. The cache holds rows and IDs that earlier transactions have read or
+//! written. Several collectors can share a database, so each transaction first finds out who else has written, and
+//! drops what may be stale.
 //!
-//! The cache holds rows and IDs that earlier transactions have read or written. Several collectors can share a database
-//! and write in turn, so each transaction first finds out who else has written, and drops what may be stale.
+//! A *frame* is a datagram with the readings of one poll. On the *quiet route*, a frame that repeats its host's stored
+//! readings is not stored again. It stays in memory, and one *watermark* row records the arrival of such frames for
+//! many hosts; see [`crate::plan::quiet`].
 //!
-//! In the *quiet layout* of the tables, a frame that repeats its host's stored readings is not stored again. It stays
-//! in memory, and one *watermark* row records the arrival of such frames for many hosts; see [`crate::plan::quiet`]. An
-//! *overload* is a lasting backlog while several collectors write; see [`crate::plan::ownership`].
+//! An *overload* is a lasting backlog while several collectors write. Each host is then left to its *owner*, the
+//! collector that last changed its rows; see [`crate::plan::ownership`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +31,7 @@ use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSamples;
 use crate::plan::liveness::listening::Receptions;
 use crate::plan::ownership::Overload;
-use crate::plan::quarantine::bisect::BatchParts;
+use crate::plan::quarantine::bisect::{BatchPart, BatchParts};
 use crate::plan::quiet::QuietFrames;
 use crate::plan::rows::RowRefusal;
 use crate::schema;
@@ -43,6 +46,15 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 /// database to the quiet layout while this one is running.
 const LAYOUT_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Who started a database's history. This decides whether it is downsampled by default.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HistoryOrigin {
+    /// `dbsync` created the tables.
+    Created,
+    /// The tables were taken over from Ceilometer or from release 0.1, and by default keep every reading.
+    TakenOver,
+}
+
 /// The writer connection and its cache.
 pub(crate) struct Writer {
     connection: ManagedConnection,
@@ -53,8 +65,8 @@ pub(crate) struct Writer {
     pub(crate) history: Shared<HistorySettings>,
     /// The option `[database] sparse_history`, with which some meters write fewer history samples.
     pub(crate) is_history_sparse: Shared<bool>,
-    /// Whether the database was adopted from Ceilometer; None until the first transaction has read it.
-    is_taken_over: Option<bool>,
+    /// Who started the database's history; None until the first transaction has read it.
+    history_origin: Option<HistoryOrigin>,
     /// The collector's record of arrivals on each path, which its heartbeats use to prove that a host is silent.
     receptions: Arc<Mutex<Receptions>>,
     /// The unchanged frames that the collector keeps in memory. The receiver's thread adds to them.
@@ -85,7 +97,7 @@ impl Writer {
             collector: String::new(),
             history,
             is_history_sparse,
-            is_taken_over: None,
+            history_origin: None,
             receptions,
             quiet_frames,
             // Start with the full allowance, as if the writer had never been busy and had been idle forever.
@@ -107,25 +119,17 @@ impl Writer {
         let mut report = StoreReport::default();
         let mut parts = BatchParts::of(batch.len());
         while let Some(part) = parts.take() {
-            let before = report.clone();
+            let report_before = report.clone();
             let mut transaction = self.begin().await?;
             let stored = transaction.store(batch, &part, &mut report).await;
-            let Err(error) = self.end(transaction, stored).await else {
-                continue;
-            };
-            if !is_data_error(&error) {
-                return Err(error);
-            }
-            // The transaction was rolled back, so its counts are void.
-            report = before;
-            let first = part.range.start;
-            let message = Chain(&error).to_string();
-            // The part is retried whole, split in half, or, if it is a single message, queued for the quarantine. It is
-            // given up only if the database has rejected that message's quarantine row too.
-            let will_retry = parts.retry_refused(part, is_foreign_key_error(&error), &message);
-            if !will_retry {
-                report.refused.push((first, RowRefusal::DatabaseRefused));
-                report.quarantine_dropped += 1;
+            match self.commit_or_roll_back(transaction, stored).await {
+                Ok(()) => {}
+                Err(error) if is_data_error(&error) => {
+                    // The transaction was rolled back, so its counts are void.
+                    report = report_before;
+                    retry_or_give_up(part, &error, &mut parts, &mut report);
+                }
+                Err(error) => return Err(error),
             }
         }
         Ok(report)
@@ -147,22 +151,23 @@ impl Writer {
         mut transaction: Transaction,
     ) -> Result<WatermarkReport, StoreError> {
         // Unless the quiet route is in use, every frame is stored and there are no watermarks to advance.
-        let result = if transaction.is_quiet {
+        let result = if transaction.uses_quiet_route {
             transaction.advance_watermarks().await
         } else {
             Ok(WatermarkReport::default())
         };
-        let result = self.end(transaction, result).await;
+        let result = self.commit_or_roll_back(transaction, result).await;
+
         let mut quiet_frames = self.quiet_frames.lock();
-        match result {
-            Ok(_) => quiet_frames.confirm(),
-            Err(_) => quiet_frames.abandon(),
+        if result.is_ok() {
+            quiet_frames.confirm();
+        } else {
+            quiet_frames.abandon();
         }
         quiet_frames.resume();
-        result.map(|advanced| WatermarkReport {
-            returned: quiet_frames.take_returned(),
-            ..advanced
-        })
+        let mut report = result?;
+        report.returned = quiet_frames.take_returned();
+        Ok(report)
     }
 
     /// Begins a transaction and moves the cache into it.
@@ -172,69 +177,96 @@ impl Writer {
 
     /// Like [`Self::begin`], with a choice of whether the commit waits for the disk.
     async fn begin_with(&mut self, durability: Durability) -> Result<Transaction, StoreError> {
-        // `busy` is the length of the previous transaction, and `idle` the pause since. They determine the allowance
-        // for first samples.
-        let busy = self.ended_at.saturating_duration_since(self.began_at);
+        let previous_duration = self.ended_at.saturating_duration_since(self.began_at);
         self.began_at = clock::now();
-        let idle = self.began_at.saturating_duration_since(self.ended_at);
+        let idle_time = self.began_at.saturating_duration_since(self.ended_at);
+
         let (mut session, is_reused) = self.connection.take().await?;
-        // A new connection may lead to another database.
-        let cached_is_taken_over = if is_reused { self.is_taken_over } else { None };
-        let TransactionStart {
-            others,
-            now,
-            is_taken_over,
-        } = match begin_and_read_state(&mut session, durability, cached_is_taken_over).await {
+        let start = match self
+            .lock_database(&mut session, durability, is_reused)
+            .await
+        {
             Ok(start) => start,
+            Err(error) => return self.connection.put_back(session, Err(error)).await,
+        };
+        let mut cache = self.take_cache(start.others, is_reused);
+        let locked_at = clock::now();
+        let layout = match read_layout(&mut session, &mut cache, locked_at).await {
+            Ok(layout) => layout,
+            Err(error) => return self.connection.put_back(session, Err(error)).await,
+        };
+
+        let downsampling = self.downsampling(start.history_origin);
+        let uses_quiet_route = self.can_use_quiet_route(layout, downsampling);
+        self.quiet_frames
+            .lock()
+            .configure(uses_quiet_route.then_some(downsampling));
+        self.update_overload(start.others, locked_at);
+        Ok(Transaction {
+            engine: session.engine(),
+            session,
+            layout,
+            uses_quiet_route,
+            now: start.now,
+            // Read the local clock after the database's, so that a pause in between makes readings older, never
+            // fresher.
+            clock_lead: start.now.saturating_sub(clock::utc().unix_micros()),
+            cache,
+            collector: self.collector.clone(),
+            // Any other writer, such as an operator's command, changes hosts without first becoming their owner. The
+            // collectors then cannot tell which of their cached rows are affected.
+            invalidates_caches: !self.is_collector(),
+            other_collector_has_written: start.others == OtherWriters::Collectors,
+            is_overloaded: self.overload.is_sustained(locked_at),
+            has_backlog: false,
+            receptions: Arc::clone(&self.receptions),
+            quiet_frames: Arc::clone(&self.quiet_frames),
+            downsampling,
+            first_samples: self.first_samples.after(previous_duration, idle_time),
+        })
+    }
+
+    /// Begins a write transaction on the session, and remembers the origin of the database's history.
+    async fn lock_database(
+        &mut self,
+        session: &mut DbSession,
+        durability: Durability,
+        is_reused: bool,
+    ) -> Result<TransactionStart, StoreError> {
+        // A new connection may lead to another database.
+        let known_origin = if is_reused { self.history_origin } else { None };
+        match begin_and_read_state(session, durability, known_origin).await {
+            Ok(start) => {
+                self.history_origin = Some(start.history_origin);
+                Ok(start)
+            }
             Err(error) => {
                 // The failed call may have learned that another connection has written. SQLite would not report that
                 // again to the next transaction, so assume that the cache is stale.
                 if session.engine() == Engine::Sqlite {
                     self.cache.forget();
                 }
-                return self.connection.put_back(session, Err(error)).await;
+                Err(error)
             }
-        };
-        self.is_taken_over = Some(is_taken_over);
-        let mut cache = self.take_cache(others, is_reused);
-        let locked_at = clock::now();
-        let layout = match read_layout(&mut session, &mut cache, locked_at).await {
-            Ok(layout) => layout,
-            Err(error) => return self.connection.put_back(session, Err(error)).await,
-        };
-        let downsampling = Downsampling::from(self.history.get().interval(is_taken_over));
-        let downsampling = downsampling.sparse(*self.is_history_sparse.get());
-        // Unchanged frames may stay in memory only if the views read the watermarks, history does not need every
-        // reading (the default `Downsampling` keeps them all), and this writer is a collector.
-        let is_quiet = layout == Layout::Quiet
-            && downsampling != Downsampling::default()
-            && !self.collector.is_empty();
-        self.quiet_frames
-            .lock()
-            .configure(is_quiet.then_some(downsampling));
-        self.note_other_writers(others, locked_at);
-        Ok(Transaction {
-            engine: session.engine(),
-            session,
-            layout,
-            is_quiet,
-            now,
-            // Read the local clock after the database's, so that a pause in between makes readings older, never
-            // fresher.
-            ahead: now.saturating_sub(clock::utc().unix_micros()),
-            cache,
-            collector: self.collector.clone(),
-            // A writer that is no collector, such as an operator's command, changes hosts without first becoming their
-            // owner. The collectors then cannot tell which of their cached rows are affected.
-            invalidates_caches: self.collector.is_empty(),
-            other_collector_has_written: others == OtherWriters::Collectors,
-            is_contended: self.overload.is_sustained(locked_at),
-            is_backlogged: false,
-            receptions: Arc::clone(&self.receptions),
-            quiet_frames: Arc::clone(&self.quiet_frames),
-            downsampling,
-            first_samples: self.first_samples.after(busy, idle),
-        })
+        }
+    }
+
+    fn is_collector(&self) -> bool {
+        !self.collector.is_empty()
+    }
+
+    /// The downsampling of history under the current settings.
+    fn downsampling(&self, origin: HistoryOrigin) -> Downsampling {
+        let is_taken_over = origin == HistoryOrigin::TakenOver;
+        let interval = self.history.get().interval(is_taken_over);
+        Downsampling::from(interval).sparse(*self.is_history_sparse.get())
+    }
+
+    /// Whether unchanged frames may stay in memory instead of being stored.
+    fn can_use_quiet_route(&self, layout: Layout, downsampling: Downsampling) -> bool {
+        let views_read_watermarks = layout == Layout::Quiet;
+        let history_omits_readings = !downsampling.keeps_every_reading();
+        views_read_watermarks && history_omits_readings && self.is_collector()
     }
 
     /// Takes the cache for a new transaction, without what may have become stale since the last one.
@@ -255,21 +287,24 @@ impl Writer {
     }
 
     /// Prolongs or ends an overload, given who has written before the lock was acquired.
-    fn note_other_writers(&mut self, others: OtherWriters, locked_at: Instant) {
+    fn update_overload(&mut self, others: OtherWriters, locked_at: Instant) {
         match others {
-            OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
-                self.overload.note_lock_wait(locked_at);
+            OtherWriters::Nobody => {}
+            OtherWriters::Collectors => {
+                let has_waited_long = locked_at > self.began_at + LOCK_WAIT_MAX;
+                if has_waited_long {
+                    self.overload.note_lock_wait(locked_at);
+                }
             }
             // The unknown writer may be a collector of an earlier release, which would consider a host silent if its
             // frames were discarded. End the overload, so that no frame is discarded.
             OtherWriters::Unknown => self.overload = Overload::default(),
-            OtherWriters::Collectors | OtherWriters::Nobody => {}
         }
     }
 
     /// Commits the transaction if `result` is Ok, and otherwise rolls it back. The cache is kept only after a
     /// successful commit.
-    pub(crate) async fn end<T>(
+    pub(crate) async fn commit_or_roll_back<T>(
         &mut self,
         mut transaction: Transaction,
         result: Result<T, StoreError>,
@@ -280,27 +315,21 @@ impl Writer {
         };
         self.first_samples = transaction.first_samples;
         self.ended_at = clock::now();
-        if transaction.is_backlogged {
+        if transaction.has_backlog {
             self.overload.note_backlog(self.ended_at);
-            // `now_and_then` limits the warning to one every ten seconds, and counts the suppressed ones. "overload"
-            // names that limit, and the empty subject means that it is not kept separately for each host.
-            if self.overload.is_sustained(self.ended_at)
-                && let Some(suppressed) = now_and_then("overload", "", self.ended_at)
-            {
-                tracing::warn!(
-                    suppressed,
-                    "the database is overloaded; leaving each host to one collector, so a brief change may go unrecorded"
-                );
+            if self.overload.is_sustained(self.ended_at) {
+                warn_of_overload(self.ended_at);
             }
         }
         if result.is_ok() {
             self.cache = transaction.cache;
         }
+        // If `result` is an error, this rolls the transaction back or drops the connection.
         self.connection.put_back(transaction.session, result).await
     }
 
     /// Rolls back the transaction of a dry run.
-    pub(crate) async fn undo<T>(
+    pub(crate) async fn roll_back<T>(
         &mut self,
         mut transaction: Transaction,
         result: Result<T, StoreError>,
@@ -316,6 +345,35 @@ impl Writer {
     /// Closes the connection.
     pub(crate) async fn close(&mut self) {
         self.connection.close().await;
+    }
+}
+
+/// Queues a part whose data the database has rejected for another attempt: whole, split in half, or, if it is a single
+/// message, for the quarantine. The message is given up only if the database has rejected its quarantine row too.
+fn retry_or_give_up(
+    part: BatchPart,
+    error: &StoreError,
+    parts: &mut BatchParts,
+    report: &mut StoreReport,
+) {
+    let index = part.range.start;
+    let message = Chain(error).to_string();
+    let will_retry = parts.retry_refused(part, is_foreign_key_error(error), &message);
+    if !will_retry {
+        report.refused.push((index, RowRefusal::DatabaseRefused));
+        report.quarantine_dropped += 1;
+    }
+}
+
+/// Logs the overload at most once in ten seconds, with the number of warnings that were suppressed meanwhile.
+fn warn_of_overload(now: Instant) {
+    // The warning concerns no particular host, so one rate limit covers all of them.
+    let no_subject = "";
+    if let Some(suppressed) = now_and_then("overload", no_subject, now) {
+        tracing::warn!(
+            suppressed,
+            "the database is overloaded; leaving each host to one collector, so a brief change may go unrecorded"
+        );
     }
 }
 
@@ -335,10 +393,11 @@ async fn read_layout(
     cache: &mut WriterCache,
     now: Instant,
 ) -> Result<Layout, StoreError> {
-    if let Some((layout, read_at)) = cache.layout
-        && (layout == Layout::Quiet || now < read_at + LAYOUT_RECHECK_INTERVAL)
-    {
-        return Ok(layout);
+    if let Some((layout, read_at)) = cache.layout {
+        let is_recent = now < read_at + LAYOUT_RECHECK_INTERVAL;
+        if layout == Layout::Quiet || is_recent {
+            return Ok(layout);
+        }
     }
     let layout = Layout::read(session).await?;
     cache.layout = Some((layout, now));
@@ -351,27 +410,34 @@ struct TransactionStart {
     others: OtherWriters,
     /// The database's clock after the lock was acquired.
     now: i64,
-    /// Whether the history was started by Ceilometer or by release 0.1. Such history is by default not downsampled.
-    is_taken_over: bool,
+    history_origin: HistoryOrigin,
 }
 
-/// Begins a write transaction. Whether the database was adopted is queried only if `is_taken_over` is None.
+/// Begins a write transaction. The origin of the history is queried only if it is not known yet.
 async fn begin_and_read_state(
     session: &mut DbSession,
     durability: Durability,
-    is_taken_over: Option<bool>,
+    known_origin: Option<HistoryOrigin>,
 ) -> Result<TransactionStart, StoreError> {
     session.set_durability(durability).await?;
     let others = session
         .begin_write("failed to start a write transaction")
         .await?;
-    let is_taken_over = match is_taken_over {
-        Some(known) => known,
-        None => schema::is_taken_over(session).await?,
+    let history_origin = match known_origin {
+        Some(origin) => origin,
+        None => read_history_origin(session).await?,
     };
     Ok(TransactionStart {
         others,
         now: session.now().await?,
-        is_taken_over,
+        history_origin,
     })
+}
+
+async fn read_history_origin(session: &mut DbSession) -> Result<HistoryOrigin, StoreError> {
+    if schema::is_taken_over(session).await? {
+        Ok(HistoryOrigin::TakenOver)
+    } else {
+        Ok(HistoryOrigin::Created)
+    }
 }

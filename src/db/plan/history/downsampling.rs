@@ -1,10 +1,16 @@
 //! Selects which readings of frequent meters are stored as history.
 //!
-//! Existing consumers that count samples expect one every 30 s. The first reading of each interval
-//! is stored regardless of its value, because extra samples during a failure would bias averages.
+//! An agent polls about once a second, but existing consumers that count samples expect one every 30 s. Time is
+//! therefore divided into *periods*, and the first reading of each period becomes a *sample*. Its value does not
+//! matter, because extra samples during a failure would bias averages. A *state* is one meter and resource of one
+//! *observer*, the reporting host, and each state has its own samples.
+//!
+//! Some meters have a longer period: instance states, which are also stored whenever they change, and, with *sparse*
+//! history, the meters that are marked for it.
 //!
 //! Pure: no I/O and no clock.
 
+use std::cmp::Ordering;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
@@ -48,11 +54,26 @@ pub(crate) struct NewestSample {
     pub(crate) volume: f64,
 }
 
+/// Whether history needs a reading, judging by when it was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SampleNeed {
+    /// The meter is not downsampled.
+    EveryReading,
+    /// The reading's period has no sample yet.
+    Due,
+    NotDue,
+}
+
 impl Downsampling {
     /// Applies `[database] sparse_history`, which has no effect if every reading is kept.
     pub(crate) fn sparse(self, is_sparse: bool) -> Self {
         let is_sparse = is_sparse && self.period_micros != 0;
         Downsampling { is_sparse, ..self }
+    }
+
+    /// Whether downsampling is off.
+    pub(crate) fn keeps_every_reading(self) -> bool {
+        self == Downsampling::default()
     }
 
     /// Whether an unchanged reading of this meter leaves its state alone.
@@ -84,18 +105,21 @@ impl Downsampling {
         newest: &mut Option<NewestSample>,
         budget: &mut usize,
     ) -> bool {
-        let Some(is_due) = self.is_due(meter, reading, *newest) else {
+        let need = self.sample_need(meter, reading, *newest);
+        if need == SampleNeed::EveryReading {
             return true;
-        };
+        }
         let at = reading.observed_at.unix_micros();
         let is_late_or_differs = |newest: NewestSample| {
             newest.at > at || newest.volume.total_cmp(&reading.volume).is_ne()
         };
         let is_required = newest.is_some_and(is_late_or_differs)
             && meter_properties::of(meter).history == History::OnChange;
-        let is_affordable = is_due && *budget > 0;
-        if !is_required && !is_affordable {
-            return false;
+        if !is_required {
+            if need == SampleNeed::NotDue || *budget == 0 {
+                return false;
+            }
+            *budget -= 1;
         }
         // A late reading does not replace a newer sample.
         if newest.is_none_or(|newest| newest.at <= at) {
@@ -104,30 +128,36 @@ impl Downsampling {
                 volume: reading.volume,
             });
         }
-        if !is_required {
-            *budget -= 1;
-        }
         true
     }
 
-    /// Whether history lacks a sample of the reading's interval; None if the meter is not downsampled.
-    pub(crate) fn is_due(
+    /// Whether history lacks a sample of the reading's period. `newest` is the newest sample of the reading's state.
+    pub(crate) fn sample_need(
         self,
         meter: &str,
         reading: &AgentReading<'_>,
         newest: Option<NewestSample>,
-    ) -> Option<bool> {
-        let period = self.for_meter(meter).period(reading.interval)?;
-        let Some(newest) = newest else {
-            return Some(true);
+    ) -> SampleNeed {
+        let Some(period) = self.for_meter(meter).period(reading.interval) else {
+            return SampleNeed::EveryReading;
         };
-        let number = |at| period_number(reading.observer, at, period);
-        let periods_since_sample = number(reading.observed_at.unix_micros()) - number(newest.at);
-        // It is unknown whether an earlier period has a sample, so the timestamp alone decides there.
-        Some(
-            periods_since_sample > 0
-                || (periods_since_sample < 0 && is_first_of_period(period, reading)),
-        )
+        let Some(newest) = newest else {
+            return SampleNeed::Due;
+        };
+        let reading_period =
+            period_number(reading.observer, reading.observed_at.unix_micros(), period);
+        let sampled_period = period_number(reading.observer, newest.at, period);
+        let is_due = match reading_period.cmp(&sampled_period) {
+            Ordering::Greater => true,
+            Ordering::Equal => false,
+            // It is unknown whether an earlier period has a sample, so the timestamp alone decides there.
+            Ordering::Less => is_first_of_period(period, reading),
+        };
+        if is_due {
+            SampleNeed::Due
+        } else {
+            SampleNeed::NotDue
+        }
     }
 
     /// Like [`Self::selects`], but decides by the timestamp alone. Used when the state's newest sample is unknown.
@@ -168,8 +198,9 @@ impl Downsampling {
     /// The length of a downsampling period; None if every reading with this polling interval is kept.
     fn period(self, interval: Option<i64>) -> Option<i64> {
         let period = self.period_micros;
-        let is_thinned = period != 0 && interval? < period;
-        is_thinned.then_some(period)
+        let has_several_readings =
+            period != 0 && interval.is_some_and(|interval| interval < period);
+        has_several_readings.then_some(period)
     }
 }
 

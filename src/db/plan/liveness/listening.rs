@@ -7,6 +7,10 @@
 //!    only other hosts can show that these work. A UDP path with one host is exempt, because that
 //!    host's failure could otherwise never be detected.
 //!
+//! A reading that gives the second proof is called a *witness*. [`Receptions`] records the readings as they are stored.
+//! At each heartbeat, it sums them up as the [`Traffic`] of each path, from which [`Listener::after`] computes the
+//! path's new listening period.
+//!
 //! Times are Unix microseconds by the database's clock.
 //!
 //! Pure: no I/O and no clock.
@@ -119,41 +123,54 @@ impl Listener {
             (None, None) => return None,
         };
         let witnessed = traffic.and_then(|traffic| traffic.witnessed);
-        let seen = traffic.map_or(0, |traffic| traffic.hosts);
-        let hosts = before.map_or(0, |before| before.hosts).max(seen);
+        let current_hosts = traffic.map_or(0, |traffic| traffic.hosts);
+        let known_hosts = before.map_or(0, |before| before.hosts).max(current_hosts);
 
         // The period keeps its stored start. On a new path, it starts when readings began to arrive.
         let first_arrival = witnessed.map_or(received_at, |witnessed| witnessed.since);
         let since = before.map_or(first_arrival, |before| before.period.since);
         // Clamp the start to the collector's own period: no path was listened to while the collector was interrupted.
-        let since = since.min(own.until).max(own.since);
-        // A witness is a reading from another machine or through the broker, which shows that the path works. A UDP
-        // path with one host needs none, because no other host could supply one once that host fails. Its period simply
-        // ends with the collector's own.
-        let needs_witnesses = hosts >= PATH_FAILURE_HOSTS_MIN || is_broker(path);
-        let period = if !needs_witnesses {
-            Period { since, ..own }
-        } else if let Some(witnessed) = witnessed {
-            Period {
-                since: since.max(witnessed.since),
-                until: witnessed.until.min(own.until),
-            }
-        } else {
-            // The collector has restarted and received nothing since.
-            Period {
-                since: own.until,
-                until: before.map_or(own.until, |before| before.period.until.min(own.until)),
-            }
+        let longest = Period {
+            since: since.min(own.until).max(own.since),
+            until: own.until,
         };
+        // A UDP path with one host needs no witnesses, because no other host could supply one once that host fails.
+        let needs_witnesses = known_hosts >= PATH_FAILURE_HOSTS_MIN || is_broker(path);
+        let period = if needs_witnesses {
+            witnessed_part(longest, witnessed, before)
+        } else {
+            longest
+        };
+
         // After an interruption, keep the earlier host count until every host has had time to report again.
-        let is_settled = period.until - period.since >= timeout;
+        let has_lasted_a_timeout = period.until - period.since >= timeout;
+        let hosts = if has_lasted_a_timeout {
+            current_hosts
+        } else {
+            known_hosts
+        };
         Some(Listener {
             period,
             received_at,
             timeout,
-            hosts: if is_settled { seen } else { hosts },
+            hosts,
             is_remote: witnessed.is_some() || before.is_some_and(|before| before.is_remote),
         })
+    }
+}
+
+/// The part of a period in which witnesses arrived. `before` is the path's listener at the previous heartbeat.
+fn witnessed_part(period: Period, witnessed: Option<Period>, before: Option<Listener>) -> Period {
+    match witnessed {
+        Some(witnessed) => Period {
+            since: period.since.max(witnessed.since),
+            until: period.until.min(witnessed.until),
+        },
+        // The collector has restarted and received nothing since. The result is empty, and keeps the earlier end.
+        None => Period {
+            since: period.until,
+            until: before.map_or(period.until, |before| before.period.until.min(period.until)),
+        },
     }
 }
 
@@ -231,7 +248,8 @@ impl Receptions {
         };
         log.traffic.received_at = log.traffic.received_at.max(at);
         // Datagrams from the collector's own machine prove nothing about the network.
-        if is_host && (is_broker(path) || !is_same_host(host, own_host)) {
+        let is_witness = is_broker(path) || !is_same_host(host, own_host);
+        if is_host && is_witness {
             log.record_witness(host, at, timeout);
         }
     }
@@ -264,14 +282,16 @@ impl Receptions {
         };
         let was_missed = at > log.began_at && !log.served.contains(host);
         // The collector's own machine is never recorded in `served`.
-        was_missed
-            && !self
-                .own_host
-                .as_ref()
-                .is_some_and(|own_host| is_same_host(host, own_host))
+        was_missed && !self.is_own_host(host)
     }
 
-    /// The traffic on each path.
+    fn is_own_host(&self, host: &str) -> bool {
+        self.own_host
+            .as_ref()
+            .is_some_and(|own_host| is_same_host(host, own_host))
+    }
+
+    /// Forgets what has expired, and returns the traffic on each path.
     pub(crate) fn summarize(&mut self, now: i64) -> BTreeMap<String, Traffic> {
         self.unusable
             .retain(|_, (at, _)| (0..UNUSABLE_MICROS).contains(&(now - *at)));

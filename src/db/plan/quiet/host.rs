@@ -1,5 +1,13 @@
-//! Holds the series of one host, the registrations of its paths, and the history samples that must still be stored for
-//! it. The [parent module](super) defines the terms series, base, registration and publication.
+//! Holds what a collector keeps in memory about one host whose readings do not change.
+//!
+//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives. A
+//! *series* is one kind of frame on one path. Its *base* is a frame that the database holds as the current state. A
+//! *registration* records in the database that the base keeps being repeated, so that the repeats need not be stored.
+//! It follows a *watermark*, one row with the last arrival time of many registrations.
+//!
+//! The receiver hands each frame to [`Host::keep`]. About once a second, a transaction called a *publication* records
+//! the arrivals of the kept frames, which are then *accounted for*. It calls [`Host::advance`], [`Host::register`] and
+//! [`Host::update_paths`], and ends with [`Host::confirm`] or [`Host::abandon`].
 //!
 //! Pure: no I/O and no clock.
 
@@ -319,12 +327,8 @@ impl Host {
             let Some(series_registration) = &series.registration else {
                 continue;
             };
-            // `None` in place of a base's sequence numbers makes this the registration of a whole path.
-            let mut new_path = Registration::new(
-                series_registration.watermark,
-                series_registration.epoch,
-                None,
-            );
+            let mut new_path =
+                Registration::of_path(series_registration.watermark, series_registration.epoch);
             let mut paths = self.paths.iter_mut();
             let Some(path) = paths.find(|path| watermarks.share_path(path, series_registration))
             else {

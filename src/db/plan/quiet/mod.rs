@@ -1,5 +1,8 @@
 //! Keeps unchanged frames in memory, and decides which few rows account for them.
 //!
+//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives. The
+//! *current state* is the newest stored reading of each meter and resource.
+//!
 //! A *series* is one kind of frame of one host, on one path. Once it has repeated itself for a few seconds, the
 //! collector looks for a frame of the series that is the stored current state, its *base*. It registers the base's
 //! sequence numbers in `ha_steady`, and stops storing the series. One row of `ha_watermark` then records when all
@@ -18,7 +21,8 @@
 //!
 //! A *registration* is a collector's record in `ha_steady` that it keeps receiving a base. A *publication* is one
 //! transaction that writes the registrations and advances the watermarks. A frame is *accounted for* once a publication
-//! has recorded its arrival.
+//! has recorded its arrival. A publication calls these methods of [`QuietFrames`] in order: `pause`, `advance`,
+//! `register`, `publish`, `take_samples`, then `confirm` after its commit or `abandon` after a failure, and `resume`.
 //!
 //! A registration names readings, not states. It no longer applies to a state once a newer reading of that state is
 //! stored, so a collector that missed a change cannot keep the old value current. Every collector accounts for what it
@@ -45,7 +49,7 @@ pub(crate) use self::host::{Arrival, DueSamples};
 pub(crate) use self::state_set::Interruption;
 pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
 use self::watermark::Watermarks;
-pub(crate) use self::watermark::{Bounds, ExpectedWatermark, RegistrationRow, RowKey, Watermark};
+pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark, WatermarkState};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
 
@@ -156,7 +160,8 @@ impl QuietFrames {
         }
     }
 
-    /// Keeps a frame if it may need no storing. Returns the frames to store, which may include earlier ones of its host.
+    /// Keeps a frame if it may need no storing. Returns the frames to store, which may include earlier ones of its
+    /// host.
     pub(crate) fn keep(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         let mut to_store = Vec::new();
         let Some(downsampling) = self.downsampling else {
@@ -297,7 +302,7 @@ impl QuietFrames {
     }
 
     /// The watermarks that the database should hold. None if its clock was set back.
-    pub(crate) fn expected(&self, clock: Clock) -> Option<Vec<ExpectedWatermark>> {
+    pub(crate) fn expected(&self, clock: Clock) -> Option<Vec<WatermarkState>> {
         let is_continuous = clock.now >= self.published_at - CLOCK_SLACK_MICROS;
         is_continuous.then(|| self.watermarks.expected())
     }
@@ -344,7 +349,8 @@ impl QuietFrames {
         let Some(host) = self.hosts.get_mut(name) else {
             return Vec::new();
         };
-        let mut watermark = |path: &str, timeout| self.watermarks.id(path, timeout, &mut *new_id);
+        let mut watermark =
+            |path: &str, timeout| self.watermarks.find_or_add(path, timeout, &mut *new_id);
         let registered = host.register(stored.epoch, readings, clock, &mut watermark, name, out);
         stored.obsolete_registrations(readings, &registered, clock.now)
     }

@@ -84,12 +84,13 @@ impl Shape {
         downsampling: Downsampling,
     ) -> Option<Self> {
         let messages: Vec<&Received> = readings.iter().collect();
-        let rows = rows::rows_of(&messages, &mut Vec::new());
+        let mut ignored_refusals = Vec::new();
+        let rows = rows::rows_of(&messages, &mut ignored_refusals);
         let first = rows.first()?.live()?;
         let are_all_valid = rows.len() == frame.measurements.len();
         // The series has one timing, so all readings must declare the same interval. Meters that never share a row of
         // `ha_round`, such as those about instances, and an agent's shutdown are always stored.
-        let are_all_plain = rows.iter().all(|row| {
+        let may_all_stay_in_memory = rows.iter().all(|row| {
             let meter = &row.received.meter.name;
             let has_same_interval = row
                 .live()
@@ -97,7 +98,9 @@ impl Shape {
             has_same_interval && rounds::may_share(meter) && *meter != meters::SHUTDOWN.name
         });
         // Without downsampling, history needs every reading anyway.
-        if !are_all_valid || !are_all_plain || !downsampling.thins(first.interval) {
+        let is_downsampled = downsampling.thins(first.interval);
+        let can_be_kept = are_all_valid && may_all_stay_in_memory && is_downsampled;
+        if !can_be_kept {
             return None;
         }
         Some(Shape {
@@ -547,7 +550,7 @@ impl Series {
             return false;
         };
         self.base = Some(base);
-        self.registration = Some(Registration::new(id, self.epoch, Some(base.seqs())));
+        self.registration = Some(Registration::of_base(id, self.epoch, base.seqs()));
         self.advance_to(latest, clock);
         true
     }

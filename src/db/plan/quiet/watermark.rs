@@ -57,10 +57,10 @@ pub(crate) struct Watermark {
     judged_at: i64,
 }
 
-/// What the database should hold about a watermark, according to this collector's memory. Another `newest` reveals a
+/// What is compared between a watermark in the database and in this collector's memory. Another `newest` reveals a
 /// restore or a failover. Another number of `open_rows` reveals that registrations were closed or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ExpectedWatermark {
+pub(crate) struct WatermarkState {
     pub(crate) id: i64,
     pub(crate) newest: i64,
     pub(crate) open_rows: i64,
@@ -127,7 +127,17 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub(super) fn new(watermark: i64, epoch: i64, seqs: Option<RangeInclusive<i64>>) -> Self {
+    /// The registration of a stored frame with these sequence numbers.
+    pub(super) fn of_base(watermark: i64, epoch: i64, seqs: RangeInclusive<i64>) -> Self {
+        Registration::new(watermark, epoch, Some(seqs))
+    }
+
+    /// The registration of everything that a host sends on a path.
+    pub(super) fn of_path(watermark: i64, epoch: i64) -> Self {
+        Registration::new(watermark, epoch, None)
+    }
+
+    fn new(watermark: i64, epoch: i64, seqs: Option<RangeInclusive<i64>>) -> Self {
         Registration {
             watermark,
             epoch,
@@ -217,8 +227,8 @@ impl Watermarks {
         self.0.iter().find(|watermark| watermark.id == id)
     }
 
-    /// The ID of the watermark for a path and timeout. None if there would be too many.
-    pub(super) fn id(
+    /// The ID of the watermark for a path and timeout, which is added if it is new. None if there would be too many.
+    pub(super) fn find_or_add(
         &mut self,
         path: &str,
         believed_for: i64,
@@ -260,11 +270,11 @@ impl Watermarks {
     }
 
     /// Describes the watermarks that have been written.
-    pub(super) fn expected(&self) -> Vec<ExpectedWatermark> {
+    pub(super) fn expected(&self) -> Vec<WatermarkState> {
         self.0
             .iter()
             .filter_map(|watermark| {
-                Some(ExpectedWatermark {
+                Some(WatermarkState {
                     id: watermark.id,
                     newest: watermark.bounds?.newest,
                     open_rows: watermark.open_rows.try_into().ok()?,

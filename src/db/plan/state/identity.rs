@@ -1,5 +1,7 @@
 //! Tracks each agent's current epoch and detects two agents that use the same host name.
 //!
+//! Each start of an agent begins an *epoch* with a higher number. An *observer* is the name under which it reports.
+//!
 //! A conflict is detected when an older epoch keeps reporting after a newer one has begun. Only arrival times are used,
 //! because either agent's clock may be wrong.
 //!
@@ -46,13 +48,22 @@ pub(crate) struct ObserverChange<'a> {
     pub(crate) current_epoch: ObserverEpoch,
     /// The newest reading in this batch. Another batch may already have stored a newer one.
     pub(crate) newest: AgentReading<'a>,
-    /// The highest superseded epoch that is still reporting, and when it was last seen.
-    pub(crate) rival: Option<(i64, i64)>,
+    /// The highest older epoch that is still reporting, which indicates a second agent.
+    pub(crate) rival: Option<Sighting>,
+}
+
+/// The arrival of a reading of some epoch. Sightings are ordered by epoch, and then by time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Sighting {
+    pub(crate) epoch: i64,
+    pub(crate) seen_at: i64,
 }
 
 /// Groups a batch's new readings by observer, omitting those that cannot update states.
-pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
-    grouped(sorted.new.iter().filter_map(Row::live), |reading| {
+pub(crate) fn by_observer<'a>(
+    deduplicated: &Deduplicated<'a>,
+) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
+    grouped(deduplicated.new.iter().filter_map(Row::live), |reading| {
         reading.observer
     })
 }
@@ -80,20 +91,33 @@ pub(crate) fn after_readings<'a>(
         },
     };
 
-    // The stored epoch can be the rival too, if its late readings were stored before the new epoch's first.
-    let sightings = new
-        .iter()
-        .map(|reading| (reading.order.epoch, reading.received_at))
-        .chain(stored.map(|stored| (stored.epoch, stored.last_seen_at)));
-    let is_rival = |(epoch, last_seen_at): &(i64, i64)| {
-        *epoch < current_epoch.epoch
-            && *last_seen_at > current_epoch.began_at.saturating_add(RIVAL_SLACK_MICROS)
-    };
     Some(ObserverChange {
         current_epoch,
         newest,
-        rival: sightings.filter(is_rival).max(),
+        rival: find_rival(current_epoch, stored, new),
     })
+}
+
+/// The latest sighting of the highest older epoch that has kept reporting since the current one began.
+fn find_rival(
+    current: ObserverEpoch,
+    stored: Option<ObserverEpoch>,
+    new: &[AgentReading<'_>],
+) -> Option<Sighting> {
+    let in_batch = new.iter().map(|reading| Sighting {
+        epoch: reading.order.epoch,
+        seen_at: reading.received_at,
+    });
+    // The stored epoch can be the rival too, if its late readings were stored before the new epoch's first.
+    let in_database = stored.map(|stored| Sighting {
+        epoch: stored.epoch,
+        seen_at: stored.last_seen_at,
+    });
+    let restart_ended_at = current.began_at.saturating_add(RIVAL_SLACK_MICROS);
+    in_batch
+        .chain(in_database)
+        .filter(|sighting| sighting.epoch < current.epoch && sighting.seen_at > restart_ended_at)
+        .max()
 }
 
 #[cfg(test)]
@@ -165,7 +189,7 @@ mod tests {
             ),
         ] {
             let change = after_readings(Some(STORED), &new).unwrap();
-            assert_eq!(change.rival.map(|(epoch, _)| epoch), rival, "{case}");
+            assert_eq!(change.rival.map(|rival| rival.epoch), rival, "{case}");
         }
     }
 

@@ -41,9 +41,11 @@ pub(crate) struct SettledRounds {
 
 /// The observers that have instance readings in the batch, each with its new rounds. Delayed readings can complete a
 /// known round but never add one.
-pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> BTreeMap<&'a str, Vec<InstanceRound>> {
+pub(crate) fn by_observer<'a>(
+    deduplicated: &Deduplicated<'a>,
+) -> BTreeMap<&'a str, Vec<InstanceRound>> {
     let mut rounds: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
-    for row in &sorted.new {
+    for row in &deduplicated.new {
         let meter = row.received.meter.name.as_str();
         if meter == meters::INSTANCE_ROUND.name {
             if let Some((observer, round)) = parse_round(row) {

@@ -142,8 +142,12 @@ impl MysqlServers {
                     return Ok(session);
                 }
                 Err(error) => {
-                    let permanent = failure.filter(|error| error.kind() == StoreErrorKind::Lasting);
-                    failure = Some(permanent.unwrap_or(error));
+                    let has_permanent_failure = failure
+                        .as_ref()
+                        .is_some_and(|earlier| earlier.kind() == StoreErrorKind::Lasting);
+                    if !has_permanent_failure {
+                        failure = Some(error);
+                    }
                 }
             }
         }
@@ -159,23 +163,17 @@ impl MysqlServers {
     ) -> Result<MysqlSession, StoreError> {
         let connecting = async {
             let mut conn = self.log_in(endpoint).await?;
-            let query = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
-            let row = query.fetch_one(&mut conn).await?;
-            let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
-            // `read_only` is a number, except on MariaDB 12, where it is OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
-            let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
-            let cluster = ClusterNode::detect(&mut conn).await?;
-            let settings = raw_sql(AssertSqlSafe(session_settings(access, is_mariadb, cluster)));
-            settings.execute(&mut conn).await?;
-            Ok((conn, is_mariadb, is_read_only, cluster))
+            let server = ServerTraits::read(&mut conn).await?;
+            let settings = session_settings(access, server.is_mariadb, server.cluster);
+            raw_sql(AssertSqlSafe(settings)).execute(&mut conn).await?;
+            Ok((conn, server))
         };
         let connected = with_timeout(CONNECT_LIMIT, connecting).await;
-        let (conn, is_mariadb, is_read_only, cluster) =
-            connected.map_err(|source| self.connect_error(endpoint, source))?;
-        if cluster == ClusterNode::Outside {
+        let (conn, server) = connected.map_err(|source| self.connect_error(endpoint, source))?;
+        if server.cluster == ClusterNode::Outside {
             return Err(StoreError::OutsideCluster(endpoint.to_string()));
         }
-        if is_read_only && access != Access::Read {
+        if server.is_read_only && access != Access::Read {
             return Err(StoreError::ReadOnlyServer(endpoint.to_string()));
         }
         // The session's name must be unique, but need not be unpredictable.
@@ -183,8 +181,8 @@ impl MysqlServers {
         Ok(MysqlSession {
             conn,
             access,
-            is_mariadb,
-            is_on_galera: cluster == ClusterNode::Ready,
+            is_mariadb: server.is_mariadb,
+            is_on_galera: server.cluster == ClusterNode::Ready,
             transaction: None,
             is_broken: false,
             name: format!("{:016x}{:016x}", random(), random()),
@@ -209,10 +207,10 @@ impl MysqlServers {
     async fn log_in(&self, endpoint: &Endpoint) -> Result<MySqlConnection, sqlx::Error> {
         let options = self.options(endpoint);
         let is_socket = matches!(endpoint, Endpoint::Unix(_));
-        // Return at once on success, and on any error other than a denial on a Unix socket.
         let denied = match options.connect().await {
+            Ok(conn) => return Ok(conn),
             Err(error) if is_socket && error_number(&error) == Some(ACCESS_DENIED) => error,
-            result => return result,
+            Err(error) => return Err(error),
         };
         match options.ssl_mode(MySqlSslMode::Required).connect().await {
             Err(sqlx::Error::Tls(_)) => Err(sqlx::Error::InvalidArgument(format!(
@@ -277,6 +275,28 @@ impl MysqlServers {
             TlsMode::Required => MySqlSslMode::Required,
             TlsMode::VerifyCa => MySqlSslMode::VerifyCa,
             TlsMode::VerifyIdentity => MySqlSslMode::VerifyIdentity,
+        })
+    }
+}
+
+/// What a server reports about itself after the login.
+struct ServerTraits {
+    is_mariadb: bool,
+    is_read_only: bool,
+    cluster: ClusterNode,
+}
+
+impl ServerTraits {
+    async fn read(conn: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
+        let query = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
+        let row = query.fetch_one(&mut *conn).await?;
+        let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
+        // `read_only` is a number, except on MariaDB 12, where it is OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
+        let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
+        Ok(ServerTraits {
+            is_mariadb,
+            is_read_only,
+            cluster: ClusterNode::detect(conn).await?,
         })
     }
 }
@@ -567,25 +587,44 @@ impl MysqlSession {
         }
     }
 
-    /// Marks the connection as broken after an error that is not specific to one statement.
+    /// Notes that the connection was used, handles the effect of an error on it, and passes the result through.
     fn record_result<T>(&mut self, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
         self.used_at = clock::now();
         if let Err(error) = &result {
-            // An error without a number comes from the driver or the network, not from the server.
-            self.is_broken |=
-                error_number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
-            if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
-                // The server might accept a new connection and hang again, so try the next one first.
-                let next = (self.index + 1) % self.servers.connection.endpoints.len();
-                self.servers.preferred.store(next, Ordering::Relaxed);
-            }
-            // A conflict despite the lock on `ha_writer` shows that another collector writes to another Galera node.
-            // Reconnect from the top of the server list, so that both collectors end up on the first server that works.
-            if is_conflict(error) && self.writer_text_pending.is_some() && self.index > 0 {
-                self.is_broken |= self.servers.rewind(self.used_at);
-            }
+            self.plan_failover(error);
         }
         result
+    }
+
+    /// Marks the connection as broken if the error is not specific to one statement, and chooses the next server.
+    fn plan_failover(&mut self, error: &sqlx::Error) {
+        let is_fatal = match error_number(error) {
+            Some(number) => FAILOVER_ERRORS.contains(&number),
+            // The error comes from the driver or the network, not from the server.
+            None => true,
+        };
+        if is_fatal {
+            self.is_broken = true;
+        }
+
+        let is_timeout =
+            matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut);
+        if is_timeout {
+            // The server might accept a new connection and hang again, so try the next one first.
+            let next = (self.index + 1) % self.servers.connection.endpoints.len();
+            self.servers.preferred.store(next, Ordering::Relaxed);
+        }
+
+        // A conflict despite the lock on `ha_writer` shows that another collector writes to another Galera node.
+        // Reconnect from the top of the server list, so that both collectors end up on the first server that works.
+        let uses_writer_lock = self.writer_text_pending.is_some();
+        let is_on_fallback_server = self.index > 0;
+        if is_conflict(error) && uses_writer_lock && is_on_fallback_server {
+            let will_rewind = self.servers.rewind(self.used_at);
+            if will_rewind {
+                self.is_broken = true;
+            }
+        }
     }
 
     async fn run_text(&mut self, texts: impl SqlSafeStr) -> Result<(), sqlx::Error> {

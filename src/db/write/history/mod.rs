@@ -1,4 +1,7 @@
-//! Inserts samples, with any `meter`, `resource` and `metadata_*` rows that they need.
+//! Inserts samples into Ceilometer's tables, with any `meter`, `resource` and `metadata_*` rows that they need.
+//!
+//! A sample refers to its meter and its resource by ID. To *resolve* one is to put its ID into the writer's cache, by
+//! looking the row up or else inserting it. A resource has one row for each version of its metadata.
 
 pub(crate) mod export_lease;
 mod postdated;
@@ -141,7 +144,17 @@ impl Transaction {
         new: &[&Row<'_>],
         hashes: &[ResourceHash],
     ) -> Result<(), StoreError> {
-        let engine = self.engine;
+        let uncached = self.uncached_resources(new, hashes);
+        self.cache_existing_resources(&uncached).await?;
+        self.put_resources(&uncached).await
+    }
+
+    /// The distinct resources of these rows whose IDs are not cached. `hashes` has the cache key of each row.
+    fn uncached_resources<'a>(
+        &self,
+        new: &[&Row<'a>],
+        hashes: &[ResourceHash],
+    ) -> Vec<UncachedResource<'a>> {
         let mut uncached = Vec::new();
         let mut seen = HashSet::new();
         for (row, &hash) in new.iter().zip(hashes) {
@@ -155,6 +168,15 @@ impl Transaction {
                 });
             }
         }
+        uncached
+    }
+
+    /// Looks up the resources, and caches the IDs of those that have a row.
+    async fn cache_existing_resources(
+        &mut self,
+        uncached: &[UncachedResource<'_>],
+    ) -> Result<(), StoreError> {
+        let engine = self.engine;
         // The `resource_id` index finds the candidates. A unary plus stops SQLite from choosing another index, and
         // MySQL needs a binary comparison for an exact match.
         let exact_match = |column| {
@@ -175,17 +197,17 @@ impl Transaction {
         let operation = "failed to look up resources";
         let existing_ids: Vec<(&UncachedResource<'_>, Option<i64>)> = self
             .session
-            .fetch_each(operation, &query, &uncached, parameters)
+            .fetch_each(operation, &query, uncached, parameters)
             .await?;
         for (resource, id) in existing_ids {
             if let Some(id) = id {
                 self.cache.resources.insert(resource.hash, id);
             }
         }
-        self.put_resources(&uncached).await
+        Ok(())
     }
 
-    /// Inserts the resources that do not exist yet.
+    /// Inserts the resources whose IDs are still not cached, with their metadata, and caches the new IDs.
     async fn put_resources(&mut self, uncached: &[UncachedResource<'_>]) -> Result<(), StoreError> {
         let engine = self.engine;
         let mut inserted = HashMap::new();

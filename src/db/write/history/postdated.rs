@@ -26,13 +26,13 @@ impl Transaction {
     /// Corrects the history of hosts that first authenticated in this batch. Call it after their key use is stored.
     pub(crate) async fn correct_postdated(
         &mut self,
-        sorted: &Deduplicated<'_>,
+        deduplicated: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
-        let hosts = self.find_newly_authenticated(sorted).await?;
+        let hosts = self.find_newly_authenticated(deduplicated).await?;
         let Some(from) = hosts.iter().map(|(_, first)| *first).min() else {
             return Ok(());
         };
-        let mut plain = self.read_plain_samples(sorted, from).await?;
+        let mut plain = self.read_plain_samples(deduplicated, from).await?;
         for (host, first) in hosts {
             let mut samples = plain.remove(host).unwrap_or_default();
             samples.retain(|(at, _)| *at >= first);
@@ -45,7 +45,7 @@ impl Transaction {
     /// Lists the hosts that first authenticated in this transaction, each with its earliest timestamp in the batch.
     async fn find_newly_authenticated<'a>(
         &mut self,
-        sorted: &Deduplicated<'a>,
+        deduplicated: &Deduplicated<'a>,
     ) -> Result<Vec<(&'a str, UtcTime)>, StoreError> {
         // Only a host whose key use this transaction has written can be new.
         let written: HashSet<&str> = self
@@ -56,7 +56,7 @@ impl Transaction {
             .map(|((host, _), _)| host.as_str())
             .collect();
         let mut earliest: BTreeMap<&str, UtcTime> = BTreeMap::new();
-        let readings = sorted.new.iter().filter_map(Row::live);
+        let readings = deduplicated.new.iter().filter_map(Row::live);
         for reading in readings.filter(|reading| written.contains(reading.observer)) {
             let at = reading.observed_at;
             let earliest_at = earliest.entry(reading.observer).or_insert(at);
@@ -83,7 +83,7 @@ impl Transaction {
     /// Reads the timestamps and IDs of the plain samples about newly authenticated hosts, dated `from` or later.
     async fn read_plain_samples(
         &mut self,
-        sorted: &Deduplicated<'_>,
+        deduplicated: &Deduplicated<'_>,
         from: UtcTime,
     ) -> Result<BTreeMap<String, Vec<(UtcTime, i64)>>, StoreError> {
         let engine = self.engine;
@@ -105,7 +105,7 @@ impl Transaction {
         let samples: Vec<(String, i64, Option<String>, String)> =
             self.session.fetch_all(OPERATION, text, values).await?;
         // The query also finds the hosts' own samples, which this batch has just stored.
-        let own_samples: HashSet<_> = sorted
+        let own_samples: HashSet<_> = deduplicated
             .new
             .iter()
             .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))))

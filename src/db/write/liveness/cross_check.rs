@@ -1,7 +1,11 @@
 //! Compares external probe results with what the agents report, for the `ha_host` view.
 //!
-//! It records two things: probed host names that are aliases of an agent's name, and hosts that fail all probes while
-//! they keep reporting. For such a host, later probe failures are not evidence that it is dead.
+//! An *external probe* is a ping of one host by another, reported as the meter `host.connectivity`. [`find`] reads the
+//! results without the write lock, and [`Transaction::correct`] stores what must change.
+//!
+//! They record two things: probed host names that are aliases of an agent's name, and hosts that fail all probes while
+//! they keep reporting. Such a host is *marked* with `ping_failed_at`, and later probe failures are not evidence that
+//! it is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +25,9 @@ const ALIASES: SqlTable = table(
 /// How long after the first failed probe a reading must arrive to contradict it. A failing host's
 /// last reading can be stored a moment after the probe result.
 const CONTRADICTION_MICROS: i64 = 1_000_000;
+
+/// The value of a probe that was answered.
+const ANSWERED: f64 = 1.0;
 
 /// The rows that need to change.
 #[derive(Debug, Default)]
@@ -73,7 +80,7 @@ pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
     // Evaluating a probe is expensive, and can change nothing for a host that has never failed one.
     let failing = probed
         .iter()
-        .filter(|(_, lowest)| *lowest != 1.0)
+        .filter(|(_, worst_result)| *worst_result != ANSWERED)
         .map(|(name, _)| agent_of(name).unwrap_or(name));
     let marked = agents
         .iter()
@@ -132,13 +139,11 @@ async fn find_ping_failed_updates(
             continue;
         };
         let is_marked = failed_at.is_some();
+        let reports_despite_failing =
+            !result.is_answered && received_at > result.since + CONTRADICTION_MICROS;
         if is_marked && result.is_answered {
             changed.push((host, None));
-        } else if !is_marked
-            && !result.is_answered
-            && received_at > result.since + CONTRADICTION_MICROS
-        {
-            // The host keeps reporting although it answers no probe.
+        } else if !is_marked && reports_despite_failing {
             changed.push((host, Some(received_at)));
         }
     }

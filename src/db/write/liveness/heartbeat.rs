@@ -4,6 +4,9 @@
 //! A collector therefore sends heartbeats to itself, and records for each *path* (a publisher URL) the *listening
 //! period* in which it could receive without interruption. A host whose readings have expired is *overdue*. It is
 //! proven *silent* only for a time in which a collector was listening on a path that the host used.
+//!
+//! A heartbeat is stored in two steps. [`read_reception`] does the expensive reads without the write lock, and
+//! [`Transaction::prove_listening`] then writes the results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,12 +51,11 @@ const FOREIGN_HEARTBEATS_MAX: u32 = 3;
 /// A collector's identity and its state between heartbeats.
 #[derive(Debug, Clone)]
 pub struct ListeningCollector {
-    /// The collector's name.
-    collector: String,
+    name: String,
     /// The machine that the collector runs on.
     pub(crate) host: String,
     /// The send time of the newest heartbeat that this process stored, by the database's clock.
-    written: Option<i64>,
+    last_written: Option<i64>,
     /// The uninterrupted period of the collector's own heartbeats. It is kept here because the database cannot store it
     /// while a migration is pending.
     heartbeat_period: Option<Period>,
@@ -99,9 +101,9 @@ impl ListeningCollector {
     /// Creates the state for the collector with this name, running on `host`.
     pub fn new(collector: impl Into<String>, host: impl Into<String>) -> Self {
         ListeningCollector {
-            collector: collector.into(),
+            name: collector.into(),
             host: host.into(),
-            written: None,
+            last_written: None,
             heartbeat_period: None,
             foreign_heartbeats: 0,
             overdue: OverdueSearch::default(),
@@ -117,7 +119,7 @@ impl ListeningCollector {
     /// it is restarted.
     fn detect_shared_name(&mut self, stored_sent_at: Option<i64>) -> bool {
         if let Some(stored) = stored_sent_at
-            && let Some(written) = self.written
+            && let Some(written) = self.last_written
             && stored > written
         {
             self.foreign_heartbeats = self.foreign_heartbeats.saturating_add(1);
@@ -128,8 +130,8 @@ impl ListeningCollector {
     }
 
     /// Forgets the last written heartbeat, because the database was replaced.
-    pub(crate) fn forget(&mut self) {
-        self.written = None;
+    pub(crate) fn forget_last_heartbeat(&mut self) {
+        self.last_written = None;
     }
 }
 
@@ -161,16 +163,19 @@ impl Reception {
     /// Whether this data comes from the database to which the collector has been writing. That is assumed unless the
     /// collector's stored heartbeat is missing, or is older than the last one written by more than
     /// [`HEARTBEAT_AGE_MICROS_MAX`]. It is also assumed before the first heartbeat.
-    pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
-        let is_stored = |written| self.previous >= Some(written - HEARTBEAT_AGE_MICROS_MAX);
-        listener.written.is_none_or(is_stored)
+    pub(crate) fn is_from_database_of(&self, collector: &ListeningCollector) -> bool {
+        let Some(last_written) = collector.last_written else {
+            return true;
+        };
+        self.previous
+            .is_some_and(|stored| stored >= last_written - HEARTBEAT_AGE_MICROS_MAX)
     }
 }
 
 /// Reads the data needed to store a heartbeat, without holding the write lock.
 pub(crate) async fn read_reception(
     session: &mut DbSession,
-    listener: &mut ListeningCollector,
+    collector: &mut ListeningCollector,
 ) -> Result<Reception, StoreError> {
     let now = session.now().await?;
     let operation = "failed to read the previous collector heartbeat";
@@ -178,9 +183,7 @@ pub(crate) async fn read_reception(
     // by their last heartbeat.
     let text = "SELECT collector, sent_at FROM ha_collector";
     let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
-    let own_index = others
-        .iter()
-        .position(|(name, _)| *name == listener.collector);
+    let own_index = others.iter().position(|(name, _)| *name == collector.name);
     let previous = own_index.map(|index| others.swap_remove(index).1);
     let (running, stopped): (Vec<_>, Vec<_>) = others
         .into_iter()
@@ -188,8 +191,12 @@ pub(crate) async fn read_reception(
     // If this collector's own heartbeat is late, the database may be overloaded. The other collectors and the paths
     // would then wrongly appear stopped and idle, and acting on that would prolong the overload.
     let is_punctual = previous.is_some_and(|sent_at| sent_at >= now - HEARTBEAT_GAP_MICROS);
-    let stopped = is_punctual.then_some(stopped);
-    let liveness_result = read_liveness(session, listener, stopped, now).await;
+    let liveness_result = match read_liveness(session, collector, now).await {
+        Ok(tables) if is_punctual => {
+            add_idle_paths_and_orphans(session, tables, stopped, now).await
+        }
+        result => result,
+    };
     Ok(Reception {
         now,
         previous,
@@ -198,33 +205,36 @@ pub(crate) async fn read_reception(
     })
 }
 
-/// Reads the collector's listening periods, the overdue hosts, and the hosts of stopped collectors.
-///
-/// `stopped` lists the other collectors without a recent heartbeat. It is None if this collector has no recent
-/// heartbeat either. Idle paths and stopped collectors are then not examined.
+/// Reads the collector's listening periods and the overdue hosts.
 async fn read_liveness(
     session: &mut DbSession,
-    listener: &mut ListeningCollector,
-    stopped: Option<Vec<(String, i64)>>,
+    collector: &mut ListeningCollector,
     now: i64,
 ) -> Result<LivenessTables, StoreError> {
     let operation = "failed to read the collector's listening periods";
     let text = "SELECT path, listened_since, listened_until, received_at, timeout, hosts, is_remote \
          FROM ha_listener WHERE collector = ?";
     let rows: Vec<ListenerRow> = session
-        .fetch_all(operation, text, values![&listener.collector])
+        .fetch_all(operation, text, values![&collector.name])
         .await?;
-    let mut tables = LivenessTables {
+    Ok(LivenessTables {
         listeners: rows
             .into_iter()
             .map(|ListenerRow(path, listener)| (path, listener))
             .collect(),
-        overdue: silence::overdue_hosts(session, &mut listener.overdue, now).await?,
+        overdue: silence::overdue_hosts(session, &mut collector.overdue, now).await?,
         ..LivenessTables::default()
-    };
-    let Some(stopped) = stopped else {
-        return Ok(tables);
-    };
+    })
+}
+
+/// Fills in `deliveries` if a path is idle at this collector, and `orphans` for the collectors that have stopped.
+async fn add_idle_paths_and_orphans(
+    session: &mut DbSession,
+    mut tables: LivenessTables,
+    stopped: Vec<(String, i64)>,
+    now: i64,
+) -> Result<LivenessTables, StoreError> {
+    let operation = "failed to read the collector's listening periods";
     let is_idle = |listener: &Listener| listener.is_remote && listener.is_idle(now);
     if tables.listeners.values().any(is_idle) {
         let text = "SELECT path, max(received_at) FROM ha_path GROUP BY path";
@@ -285,11 +295,13 @@ impl Transaction {
         let sent_at = time_before(now, heartbeat.age);
         let is_double = collector.detect_shared_name(previous);
         // A shared name or a rollback counts as a loss of messages, which restarts the listening period.
-        let lost_at = if is_double || self.is_rolled_back(collector, previous).await? {
+        let may_have_lost_messages = is_double || self.is_rolled_back(collector, previous).await?;
+        let lost_at = if may_have_lost_messages {
             Some(now)
         } else {
             heartbeat.lost.map(|age| time_before(now, age))
         };
+
         let is_migrated = liveness.is_some();
         let mut tables = liveness.unwrap_or_default();
         let previous_period = if is_migrated {
@@ -301,14 +313,14 @@ impl Transaction {
             collector.heartbeat_period
         };
         let own_period = Period::after_heartbeat(previous_period, sent_at, lost_at);
-        let traffic = self.summarize_receptions(collector, now);
+        let traffic = self.record_refusals_and_summarize(collector, now);
         let mut listeners = updated_listeners(&tables.listeners, &traffic, own_period);
 
-        let name = collector.collector.as_str();
+        let name = collector.name.as_str();
         self.record_clock_skew(&heartbeat.clocks_off, now).await?;
         if is_migrated {
             // Clean up once, with the first heartbeat that this process writes to this database.
-            if collector.written.is_none() {
+            if collector.last_written.is_none() {
                 self.delete_unused_collectors(now).await?;
             }
             if let Some(deliveries) = &tables.deliveries {
@@ -318,30 +330,20 @@ impl Transaction {
             self.put_listeners(name, own_period, &listeners).await?;
             self.adopt_orphaned_hosts(name, &tables.orphans, &listeners, sent_at)
                 .await?;
-            // The listening period that counts towards proving a host silent on a path, if any.
-            let period = |host: &str, path: &str| {
-                let listener = listeners.get(path)?;
-                // A URL that only this machine has used, such as a loopback address, may lead to another collector when
-                // other hosts use it. Listening on it then proves nothing about those hosts.
-                let leads_here = listener.is_remote || is_same_host(host, &collector.host);
-                leads_here.then_some(listener.period)
-            };
-            let through = stored_through.unwrap_or(sent_at);
-            self.put_silence(&tables.overdue, period, sent_at, through)
+            let period =
+                |host: &str, path: &str| period_for_host(&listeners, &collector.host, host, path);
+            let stored_through = stored_through.unwrap_or(sent_at);
+            self.put_silence(&tables.overdue, period, sent_at, stored_through)
                 .await?;
-            self.correct_future_times(collector.written).await?;
+            self.correct_future_times(collector.last_written).await?;
         }
 
-        // The collector's own row takes its listening period from the path with the most recent traffic from other
-        // machines.
-        let best_listener = listeners
-            .values()
-            .max_by_key(|listener| (listener.is_remote, listener.period.until, listener.hosts));
+        let best_listener = best_listener(&listeners);
         let period = best_listener.map_or(own_period, |listener| listener.period);
         let hosts = best_listener.map_or(0, |listener| listener.hosts);
         self.put_collector(name, sent_at, period, hosts, &heartbeat.refused)
             .await?;
-        collector.written = Some(sent_at);
+        collector.last_written = Some(sent_at);
         collector.heartbeat_period = Some(own_period);
         let deaf_for = best_listener.and_then(|listener| listener.interrupted_for(sent_at));
         Ok(Listened {
@@ -353,7 +355,7 @@ impl Transaction {
 
     /// Records the collector's refusals, whose ages refer to `read_at`, and when a host's silence can next be proven.
     /// Returns the traffic on each path.
-    fn summarize_receptions(
+    fn record_refusals_and_summarize(
         &self,
         collector: &mut ListeningCollector,
         read_at: i64,
@@ -399,11 +401,11 @@ impl Transaction {
     ) -> Result<bool, StoreError> {
         let operation = "failed to read the previous collector heartbeat";
         let text = "SELECT collector, sent_at FROM ha_collector WHERE collector = ?";
-        let values = values![&collector.collector];
+        let values = values![&collector.name];
         let rows: Vec<(String, i64)> = self.session.fetch_all(operation, text, values).await?;
         let current = rows.first().map(|(_, sent_at)| *sent_at);
         // `None` sorts first, so a missing row counts as older than any written heartbeat.
-        Ok(previous.min(current) < collector.written)
+        Ok(previous.min(current) < collector.last_written)
     }
 
     /// Deletes the collectors that own no host and have sent no heartbeat for a day, and their listening periods.
@@ -533,6 +535,28 @@ impl Transaction {
 /// Converts an age to a time in Unix microseconds.
 fn time_before(now: i64, age: Duration) -> i64 {
     now - i64::try_from(age.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// The listening period that counts towards proving a host silent on a path, if any. `own_host` runs the collector.
+fn period_for_host(
+    listeners: &BTreeMap<String, Listener>,
+    own_host: &str,
+    host: &str,
+    path: &str,
+) -> Option<Period> {
+    let listener = listeners.get(path)?;
+    // A URL that only this machine has used, such as a loopback address, may lead to another collector when other hosts
+    // use it. Listening on it then proves nothing about those hosts.
+    let leads_here = listener.is_remote || is_same_host(host, own_host);
+    leads_here.then_some(listener.period)
+}
+
+/// The path that stands for the whole collector in `ha_collector`: the one with the most recent traffic from other
+/// machines.
+fn best_listener(listeners: &BTreeMap<String, Listener>) -> Option<&Listener> {
+    listeners
+        .values()
+        .max_by_key(|listener| (listener.is_remote, listener.period.until, listener.hosts))
 }
 
 /// The listeners after a heartbeat, for the stored paths and for those with new traffic.

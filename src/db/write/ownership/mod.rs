@@ -1,7 +1,11 @@
 //! Lets several collectors share a database without storing an unchanged host more than once.
 //!
-//! `ha_observer.collector` names a host's owner. A collector claims a host before it changes any row that collectors
-//! cache, so what it has cached about its own hosts stays valid. See also [`crate::plan::ownership`].
+//! Each host has an *owner*, the collector named in `ha_observer.collector`. A collector *claims* a host, that is,
+//! makes itself the owner, before it changes any row that collectors cache. What it has cached about its own hosts
+//! therefore stays valid. A *foreign* host is one that another collector owns.
+//!
+//! Several collectors can receive the same reading. If the owner has stored it, the others discard their *copies*, and
+//! record only that they arrived. See also [`crate::plan::ownership`].
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +28,10 @@ impl Transaction {
     /// Makes this collector the owner of the rows' hosts. A host stays with its current owner if none of its rows needs
     /// to be stored (see [`is_dispensable`]). The rows of such hosts are removed from `rows`, and their number is
     /// returned.
-    pub(super) async fn claim(&mut self, rows: &mut Vec<Row<'_>>) -> Result<usize, StoreError> {
+    pub(super) async fn claim_hosts_or_drop_copies(
+        &mut self,
+        rows: &mut Vec<Row<'_>>,
+    ) -> Result<usize, StoreError> {
         let datagrams = rows.iter().filter(|row| is_datagram(row));
         self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
@@ -32,7 +39,7 @@ impl Transaction {
         // A single row that the owner lacks makes this collector store all rows of its host.
         let claimed: HashSet<&str> = rows
             .iter()
-            .filter(|row| !is_dispensable(row, &foreign, self.is_contended))
+            .filter(|row| !is_dispensable(row, &foreign, self.is_overloaded))
             .filter_map(|row| Some(row.reading?.observer))
             .collect();
         let is_left_to_owner = |row: &mut Row<'_>| {
@@ -77,7 +84,7 @@ impl Transaction {
     /// Notes a backlog if many readings have waited long while another collector is writing.
     fn observe_backlog(&mut self, arrivals: impl Iterator<Item = i64>) {
         let late = arrivals.filter(|at| self.now - at > BACKLOG_AGE_MICROS);
-        self.is_backlogged |= self.other_collector_has_written && late.count() >= BACKLOG_READINGS;
+        self.has_backlog |= self.other_collector_has_written && late.count() >= BACKLOG_READINGS;
     }
 
     /// Records that readings arrived on these paths, without storing them.
@@ -108,7 +115,7 @@ impl Transaction {
         let hosts = distinct(hosts.filter(has_unknown_owner));
         // The arrival time is needed only under overload. Otherwise read the table directly, because the `ha_observer`
         // view computes that time at a high cost.
-        let agents = if self.is_contended {
+        let agents = if self.is_overloaded {
             "ha_observer"
         } else {
             self.layout.name("ha_observer")
@@ -146,7 +153,7 @@ impl Transaction {
 fn is_dispensable(
     row: &Row<'_>,
     foreign: &HashMap<String, ForeignHost>,
-    is_contended: bool,
+    is_overloaded: bool,
 ) -> bool {
     let Some(reading) = row.live() else {
         return false;
@@ -160,7 +167,7 @@ fn is_dispensable(
     if host.has_stored(reading.order) {
         return true;
     }
-    is_contended && is_datagram(row) && host.keeps_up_with(&reading)
+    is_overloaded && is_datagram(row) && host.keeps_up_with(&reading)
 }
 
 fn is_datagram(row: &Row<'_>) -> bool {

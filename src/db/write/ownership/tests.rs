@@ -59,13 +59,13 @@ impl Collector {
         }
     }
     /// Does what the collector's writer does at a heartbeat.
-    async fn flush(&mut self, is_contended: bool) {
+    async fn flush(&mut self, is_overloaded: bool) {
         let mut writer = self.database.writer().unwrap().await;
         // The frames' arrival times are already by the database's virtual clock.
         let frames = std::mem::take(&mut self.queue);
         store_frames(&mut writer, &frames, |transaction| {
-            transaction.ahead = 0;
-            transaction.is_contended = is_contended;
+            transaction.clock_lead = 0;
+            transaction.is_overloaded = is_overloaded;
         })
         .await;
         drop(writer);

@@ -1,5 +1,8 @@
 //! Accounts for the unchanged frames that a collector keeps in memory; see [`crate::plan::quiet`].
 //!
+//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives.
+//! [`Transaction::advance_watermarks`] is the main flow.
+//!
 //! A *series* is one kind of frame that a host keeps sending on one path. Its *base* is the frame of the series that is
 //! stored as current state. A *registration* in `ha_steady` records that this collector keeps receiving the base, and a
 //! *watermark* records when the frames of many registrations last arrived. A *publication* is the transaction that
@@ -18,6 +21,7 @@ use ha_model::Received;
 use ha_wire::RepeatedFrame;
 use parking_lot::Mutex;
 
+pub(super) use self::superseded::RegisteredHosts;
 use super::report::StoreReport;
 use super::state::state_rows::key_number;
 use super::transaction::Transaction;
@@ -25,8 +29,8 @@ use crate::error::StoreError;
 use crate::plan::batch::{StateKey, Windows};
 use crate::plan::ownership::ForeignHost;
 use crate::plan::quiet::{
-    Arrival, Clock, DueSamples, ExpectedWatermark, Interruption, Publication, QuietFrames, RowKey,
-    StoredHost, StoredReadings,
+    Arrival, Clock, DueSamples, Interruption, Publication, QuietFrames, RowKey, StoredHost,
+    StoredReadings, WatermarkState,
 };
 use crate::plan::rows::{self, Row};
 use crate::plan::seq_set::MAX_GAPS;
@@ -79,7 +83,7 @@ impl Transaction {
     pub(super) fn clock(&self) -> Clock {
         Clock {
             now: self.now,
-            ahead: self.ahead,
+            ahead: self.clock_lead,
         }
     }
 
@@ -99,23 +103,12 @@ impl Transaction {
         self.quiet_frames.lock().publish(clock, &mut publication);
         self.put_publication(&publication).await?;
 
-        let mut report = StoreReport {
-            thins: true,
-            stored: publication.dropped.repeats,
-            duplicates: publication.dropped.copies,
-            ..StoreReport::default()
-        };
         for arrival in &publication.arrivals {
             self.receptions
                 .lock()
                 .record(&arrival.frame.path, &arrival.reading(), self.now);
-            let readings = arrival.frame.measurements.len();
-            if arrival.is_copy {
-                report.duplicates += readings;
-            } else {
-                report.stored += readings;
-            }
         }
+        let mut report = count_readings(&publication);
         let samples = self.put_due_samples(&mut report).await?;
         // The readings count as stored and as having updated their states, although only a watermark records them.
         // Those that did not become samples count as omitted by downsampling.
@@ -134,34 +127,34 @@ impl Transaction {
     /// change.
     async fn reconcile_registrations(&mut self) -> Result<(), StoreError> {
         let Some(expected) = self.expected_watermarks() else {
+            // The database's clock was set back.
             self.quiet_frames.lock().abandon();
             return Ok(());
         };
         for watermark in expected {
-            let open_rows = match self.read_watermark_state(watermark.id).await? {
-                Some((newest, open_rows)) if newest == watermark.newest => open_rows,
-                _ => {
-                    // The database was restored, or has failed over to a replica that lags.
-                    self.quiet_frames.lock().abandon();
-                    return Ok(());
-                }
+            let stored = self.read_watermark_state(watermark.id).await?;
+            let Some(stored) = stored.filter(|stored| stored.newest == watermark.newest) else {
+                // The database was restored, or has failed over to a replica that lags.
+                self.quiet_frames.lock().abandon();
+                return Ok(());
             };
-            if open_rows == watermark.open_rows {
-                continue;
+            if stored.open_rows != watermark.open_rows {
+                self.revoke_ended(stored).await?;
             }
-            // `false` selects the closed registrations.
-            for key in self.registrations(watermark.id, false).await? {
-                self.quiet_frames.lock().revoke(&key);
-            }
-            // If the closed rows do not explain the difference, others were deleted.
-            let stored = ExpectedWatermark {
-                open_rows,
-                ..watermark
-            };
-            let expected = self.expected_watermarks().unwrap_or_default();
-            if !expected.contains(&stored) {
-                self.revoke_deleted(watermark.id).await?;
-            }
+        }
+        Ok(())
+    }
+
+    /// Drops the registrations on a watermark that other transactions have closed or deleted. `stored` is the state of
+    /// the watermark in the database.
+    async fn revoke_ended(&mut self, stored: WatermarkState) -> Result<(), StoreError> {
+        for key in self.closed_registrations(stored.id).await? {
+            self.quiet_frames.lock().revoke(&key);
+        }
+        // If the closed rows do not explain the difference, others were deleted.
+        let expected = self.expected_watermarks().unwrap_or_default();
+        if !expected.contains(&stored) {
+            self.revoke_deleted(stored.id).await?;
         }
         Ok(())
     }
@@ -169,7 +162,7 @@ impl Transaction {
     /// Drops the registrations on a watermark that have no open row any more.
     async fn revoke_deleted(&mut self, watermark: i64) -> Result<(), StoreError> {
         let open: HashSet<RowKey> = self
-            .registrations(watermark, true)
+            .open_registrations(watermark)
             .await?
             .into_iter()
             .collect();
@@ -182,7 +175,7 @@ impl Transaction {
         Ok(())
     }
 
-    fn expected_watermarks(&self) -> Option<Vec<ExpectedWatermark>> {
+    fn expected_watermarks(&self) -> Option<Vec<WatermarkState>> {
         self.quiet_frames.lock().expected(self.clock())
     }
 
@@ -197,9 +190,6 @@ impl Transaction {
         let readings = self.read_stored_readings(&names).await?;
         let unknown_host = StoredHost::default();
         let no_readings = StoredReadings::default();
-        // Generates a random ID of 40 bits for a new watermark, because each `RandomState` hashes differently. An ID
-        // must be unique, but need not be unpredictable. A short one keeps the statements short.
-        let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
         let mut obsolete_keys = Vec::new();
         for name in names {
             obsolete_keys.extend(self.quiet_frames.lock().register(
@@ -207,7 +197,7 @@ impl Transaction {
                 stored.get(name).unwrap_or(&unknown_host),
                 readings.get(name).unwrap_or(&no_readings),
                 self.clock(),
-                &mut new_id,
+                &mut new_watermark_id,
                 publication,
             ));
         }
@@ -234,18 +224,20 @@ impl Transaction {
         let frames = || due.iter().flat_map(|(_, samples)| &samples.frames);
         let readings: Vec<Received> = frames().flat_map(|frame| frame.readings()).collect();
         let messages: Vec<&Received> = readings.iter().collect();
-        // The second argument collects refused readings, which are ignored here.
-        let rows = rows::rows_of(&messages, &mut Vec::new());
+        let mut ignored_refusals = Vec::new();
+        let rows = rows::rows_of(&messages, &mut ignored_refusals);
         let epochs = due
             .iter()
             .map(|(host, samples)| (*host, samples.epoch))
             .collect();
         // A window is the deduplication record of one epoch: the sequence numbers that are already stored.
         let mut windows = self.load_windows(epochs).await?;
-        let samples: Vec<&Row<'_>> = rows
-            .iter()
-            .filter(|row| self.select_sample(row, &windows))
-            .collect();
+        let mut samples: Vec<&Row<'_>> = Vec::new();
+        for row in &rows {
+            if self.select_and_note_sample(row, &windows) {
+                samples.push(row);
+            }
+        }
         self.put_history(&samples).await?;
 
         let mut changed = Vec::new();
@@ -293,7 +285,7 @@ impl Transaction {
     }
 
     /// Decides whether a reading of a kept frame becomes a sample, and if so notes that in its cached state.
-    fn select_sample(&mut self, row: &Row<'_>, windows: &Windows<'_>) -> bool {
+    fn select_and_note_sample(&mut self, row: &Row<'_>, windows: &Windows<'_>) -> bool {
         let Some(reading) = &row.reading else {
             return false;
         };
@@ -305,15 +297,41 @@ impl Transaction {
             return false;
         };
         let is_stored = window.seen.contains(reading.order.seq.unsigned_abs());
-        // `&mut 1` is a budget of one sample, so a sample that is due is never deferred.
+        // The budget always has room for this sample, so a sample that is due is never deferred.
+        let mut budget = 1;
         let is_selected = !is_stored
             && self
                 .downsampling
-                .selects(key.meter, reading, &mut state.in_history, &mut 1);
+                .selects(key.meter, reading, &mut state.in_history, &mut budget);
         // Only the cache records the sample. Another owner finds its sequence number in `ha_seen`.
         self.cache.set_state(key, state);
         is_selected
     }
+}
+
+/// Counts a publication's readings as stored, or as duplicates if they have also arrived on another path.
+fn count_readings(publication: &Publication) -> StoreReport {
+    let mut report = StoreReport {
+        thins: true,
+        stored: publication.dropped.repeats,
+        duplicates: publication.dropped.copies,
+        ..StoreReport::default()
+    };
+    for arrival in &publication.arrivals {
+        let readings = arrival.frame.measurements.len();
+        if arrival.is_copy {
+            report.duplicates += readings;
+        } else {
+            report.stored += readings;
+        }
+    }
+    report
+}
+
+/// Generates a random ID of 40 bits, because each `RandomState` hashes differently. An ID must be unique, but need not
+/// be unpredictable. A short one keeps the statements short.
+fn new_watermark_id() -> i64 {
+    i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default()
 }
 
 /// Whether a host's owner has recorded the sequence numbers up to these samples, or stores another epoch.

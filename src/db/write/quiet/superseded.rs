@@ -2,20 +2,23 @@
 //!
 //! A collector keeps unchanged frames in memory, and records their arrival only through a registration (rows of
 //! `ha_steady`) and a watermark; see [`crate::plan::quiet`]. Before a new reading updates such a state, the state must
-//! catch up with those repeats, and its registrations must be closed.
+//! catch up with those repeats, and its registrations must be closed. A *frame* is a datagram with the readings of one
+//! poll, and a *state* is the newest reading of one host, meter and resource.
 //!
 //! For example, a host's row says that its storage was up at 10:00, and a watermark shows that this was repeated until
 //! 10:05. When a loss arrives at 10:05, the previous value must count as valid until then, or the change would seem to
 //! follow five minutes of silence.
 
+use std::ops::RangeInclusive;
+
 use foldhash::{HashMap, HashSet};
 use ha_model::meter_properties::{self, History};
 
 use crate::error::StoreError;
-use crate::plan::batch::{Deduplicated, KnownState, StateKey, Windows, distinct};
+use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
 use crate::plan::quiet::{Repeated, StoredHost, StoredRow, repeats_of};
 use crate::plan::rounds;
-use crate::plan::rows::{AgentReading, Row};
+use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::schema::layout::Layout;
 use crate::session::values;
 use crate::write::transaction::Transaction;
@@ -25,7 +28,7 @@ pub(crate) type RegisteredHosts = HashMap<String, StoredHost>;
 
 impl Transaction {
     /// Reads the registrations that the rows may affect, and backdates the rows that replay a registered frame.
-    pub(crate) async fn read_registered(
+    pub(crate) async fn read_registrations_and_backdate(
         &mut self,
         rows: &mut [Row<'_>],
     ) -> Result<RegisteredHosts, StoreError> {
@@ -38,10 +41,10 @@ impl Transaction {
         );
         let mut registered = self.read_stored_hosts(&hosts).await?;
         registered.retain(|_, host| !host.rows.is_empty());
-        for row in rows
-            .iter_mut()
-            .filter(|row| shareable_reading(row).is_some())
-        {
+        for row in rows {
+            if shareable_reading(row).is_none() {
+                continue;
+            }
             let Some(reading) = &mut row.reading else {
                 continue;
             };
@@ -60,12 +63,12 @@ impl Transaction {
 
     /// Counts as duplicates the readings that a registration has already accounted for. Their sequence numbers may not
     /// be recorded yet, and storing them would move a state's arrival backwards.
-    pub(crate) async fn find_late_copies(
+    pub(crate) async fn reclassify_late_copies(
         &mut self,
-        sorted: &mut Deduplicated<'_>,
+        deduplicated: &mut Deduplicated<'_>,
         registered: &RegisteredHosts,
     ) -> Result<(), StoreError> {
-        let new = registered_rows(&sorted.new, registered);
+        let new = registered_rows(&deduplicated.new, registered);
         self.read_states(observers_of(&new)).await?;
         // `copies` has the batch indexes of the duplicates, and `moved` the states that this batch updates.
         let mut copies = HashSet::default();
@@ -75,9 +78,10 @@ impl Transaction {
             let Some(state) = self.state_before(key, &reading) else {
                 continue;
             };
-            let repeats_state = state.run.order.epoch == reading.order.epoch
-                && (!state.run.differs_from(&reading)
-                    || meter_properties::of(key.meter).is_volatile);
+            // A volatile meter has another value in every poll, without that meaning a change.
+            let is_unchanged =
+                !state.run.differs_from(&reading) || meter_properties::of(key.meter).is_volatile;
+            let repeats_state = state.run.order.epoch == reading.order.epoch && is_unchanged;
             // Once a reading of this batch has updated the state, the registrations no longer describe it.
             let is_copy = repeats_state
                 && !moved.contains(&key)
@@ -89,21 +93,23 @@ impl Transaction {
                 moved.insert(key);
             }
         }
-        sorted
-            .duplicates
-            .extend(sorted.new.extract_if(.., |row| copies.contains(&row.index)));
+        deduplicated.duplicates.extend(
+            deduplicated
+                .new
+                .extract_if(.., |row| copies.contains(&row.index)),
+        );
         Ok(())
     }
 
     /// Advances each cached state that the batch will update to its last unwritten repeat, and closes the registrations
     /// that cover the state's stored reading. The collectors that made those registrations then look for a new stored
     /// frame to register against. Returns the states whose cached copy is now newer than their row.
-    pub(crate) async fn supersede<'a>(
+    pub(crate) async fn catch_up_states<'a>(
         &mut self,
-        sorted: &Deduplicated<'a>,
+        deduplicated: &Deduplicated<'a>,
         registered: &RegisteredHosts,
     ) -> Result<HashSet<StateKey<'a>>, StoreError> {
-        let new = registered_rows(&sorted.new, registered);
+        let new = registered_rows(&deduplicated.new, registered);
         self.read_states(observers_of(&new)).await?;
 
         let mut closed: Vec<&StoredRow> = Vec::new();
@@ -124,17 +130,7 @@ impl Transaction {
                     .iter()
                     .filter(|row| row.is_open && row.covers(stored_order)),
             );
-            // This collector may have received repeats that no watermark shows yet.
-            let unpublished =
-                self.quiet_frames
-                    .lock()
-                    .repeat_before(stored_order, reading, self.clock());
-            let published = repeats_of(&host.rows, stored_order);
-            if let Some(repeated) = unpublished
-                .into_iter()
-                .chain(published)
-                .reduce(Repeated::max)
-            {
+            if let Some(repeated) = self.known_repeats(stored_order, reading, host) {
                 let state = repeated.apply(state.clone(), reading);
                 self.cache.set_state(key, state);
                 advanced.insert(key);
@@ -159,6 +155,25 @@ impl Transaction {
         Ok(advanced)
     }
 
+    /// Until when and how often a stored reading was repeated, as far as is known when the reading `next` is stored.
+    fn known_repeats(
+        &self,
+        stored: ReadingOrder,
+        next: &AgentReading<'_>,
+        host: &StoredHost,
+    ) -> Option<Repeated> {
+        // This collector may have received repeats that no watermark shows yet.
+        let in_memory = self
+            .quiet_frames
+            .lock()
+            .repeat_before(stored, next, self.clock());
+        let in_database = repeats_of(&host.rows, stored);
+        in_memory
+            .into_iter()
+            .chain(in_database)
+            .reduce(Repeated::max)
+    }
+
     /// The cached state, if it is older than the reading.
     fn state_before(&self, key: StateKey<'_>, reading: &AgentReading<'_>) -> Option<&KnownState> {
         self.cache
@@ -178,20 +193,10 @@ impl Transaction {
         windows: &mut Windows<'a>,
     ) {
         history.retain(|row| {
-            let Some(reading) =
-                shareable_reading(row).filter(|reading| registered.contains_key(reading.observer))
-            else {
+            let Some((key, seqs)) = self.kept_frame_of_period(row, registered) else {
                 return true;
             };
-            let Some(seqs) = self
-                .quiet_frames
-                .lock()
-                .first_of_period(row.received, &reading)
-            else {
-                return true;
-            };
-            let key = (reading.observer, reading.order.epoch);
-            let is_recorded = self
+            let is_frame_recorded = self
                 .cache
                 .window(key)
                 .is_some_and(|window| window.seen.contains(seqs.end().unsigned_abs()));
@@ -201,13 +206,31 @@ impl Transaction {
                 }
             }
             let history = meter_properties::of(&row.received.meter.name).history;
-            let has_sample = is_recorded && matches!(history, History::Regular | History::Sparse);
-            !has_sample
+            let is_periodic = matches!(history, History::Regular | History::Sparse);
+            let is_redundant = is_frame_recorded && is_periodic;
+            !is_redundant
         });
     }
 
-    /// Returns the open registrations of the epochs before a reading's. Records when the latest of those epochs was last
-    /// seen, which tells a restarted agent from a second one.
+    /// The epoch and the sequence numbers of the frame in memory that began the row's downsampling period, if any.
+    fn kept_frame_of_period<'a>(
+        &self,
+        row: &Row<'a>,
+        registered: &RegisteredHosts,
+    ) -> Option<(EpochKey<'a>, RangeInclusive<i64>)> {
+        let reading = shareable_reading(row)?;
+        if !registered.contains_key(reading.observer) {
+            return None;
+        }
+        let seqs = self
+            .quiet_frames
+            .lock()
+            .first_of_period(row.received, &reading)?;
+        Some(((reading.observer, reading.order.epoch), seqs))
+    }
+
+    /// Returns the open registrations of the epochs before a reading's. Records when the latest of those epochs was
+    /// last seen, which tells a restarted agent from a second one.
     async fn end_earlier_epochs<'h>(
         &mut self,
         newest: &AgentReading<'_>,

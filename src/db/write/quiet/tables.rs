@@ -10,6 +10,7 @@ use sqlx::AssertSqlSafe;
 use crate::error::StoreError;
 use crate::plan::quiet::{
     BLOCK_READINGS, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings, StoredRow,
+    WatermarkState,
 };
 use crate::plan::rounds;
 use crate::plan::rows::ReadingOrder;
@@ -115,21 +116,42 @@ impl Transaction {
     pub(crate) async fn read_watermark_state(
         &mut self,
         id: i64,
-    ) -> Result<Option<(i64, i64)>, StoreError> {
+    ) -> Result<Option<WatermarkState>, StoreError> {
         let text = AssertSqlSafe(format!(
             "SELECT newest, (SELECT count(*) FROM {} WHERE watermark = mark.id AND is_open = 1) \
              FROM ha_watermark AS mark WHERE id = ?",
             self.steady_table_with_index_hint()
         ));
-        let rows = self
+        let rows: Vec<(i64, i64)> = self
             .session
             .fetch_all(READ_OPERATION, text, values![id])
             .await?;
-        Ok(rows.into_iter().next())
+        Ok(rows.first().map(|&(newest, open_rows)| WatermarkState {
+            id,
+            newest,
+            open_rows,
+        }))
     }
 
-    /// Lists the open or the closed registrations of a watermark, once for each of their rows.
-    pub(crate) async fn registrations(
+    /// Lists the open registrations of a watermark, once for each of their rows.
+    pub(crate) async fn open_registrations(
+        &mut self,
+        watermark: i64,
+    ) -> Result<Vec<RowKey>, StoreError> {
+        let is_open = true;
+        self.registrations(watermark, is_open).await
+    }
+
+    /// Lists the closed registrations of a watermark, once for each of their rows.
+    pub(crate) async fn closed_registrations(
+        &mut self,
+        watermark: i64,
+    ) -> Result<Vec<RowKey>, StoreError> {
+        let is_open = false;
+        self.registrations(watermark, is_open).await
+    }
+
+    async fn registrations(
         &mut self,
         watermark: i64,
         is_open: bool,

@@ -204,18 +204,18 @@ impl Cloud {
             .collect();
         let mut writer = database.writer().unwrap().await;
         store_frames(&mut writer, &others, |transaction| {
-            transaction.ahead = ahead;
+            transaction.clock_lead = ahead;
         })
         .await;
         if self.is_quiet {
             let mut transaction = writer.begin().await.unwrap();
-            transaction.ahead = ahead;
+            transaction.clock_lead = ahead;
             let advanced = writer.advance_watermarks_in(transaction).await.unwrap();
             self.kept_frames += advanced.arrivals.len();
             frames.extend(advanced.returned);
         }
         store_frames(&mut writer, &frames, |transaction| {
-            transaction.ahead = ahead;
+            transaction.clock_lead = ahead;
         })
         .await;
         drop(writer);

@@ -24,7 +24,7 @@ pub(crate) fn rows(
         return Vec::new();
     };
     let is_about_host = key.resource_id == key.observer;
-    let reports_loss = change.is_moved && is_about_host && reading.volume == 0.0;
+    let reports_loss = change.has_advanced && is_about_host && reading.volume == 0.0;
     let is_new =
         !change.changes.is_empty() || before.is_none_or(|before| before.tags != change.state.tags);
     if !reports_loss || !is_new {

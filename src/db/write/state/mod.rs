@@ -1,5 +1,7 @@
 //! Writes current state to the `ha_*` tables, with one function per table.
 //!
+//! [`Transaction::plan_state_changes`] computes what a batch changes, and [`Transaction::put_current_state`] writes it.
+//!
 //! A *state* is the newest reading of one meter and resource from one *observer*, the reporting host. A *path* is the
 //! publisher URL over which a reading arrived, and an *epoch* is one run of the observer's agent.
 //!
@@ -18,22 +20,22 @@ use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
 use self::state_rows::{
-    change_row, key_number, key_use_row, observer_key, observer_row, path_row, round_row,
-    sample_row, shared_round_row, state_row,
+    change_row, confirmation_row, key_number, key_use_row, observer_key, observer_row, path_row,
+    round_row, sample_row, shared_round_row, state_row,
 };
 use super::report::StoreReport;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::json;
 use crate::plan::batch::{
-    self, ByState, Deduplicated, HistoryPart, KnownState, MAX_PATHS, StateChange, StateKey,
+    self, ByState, Deduplicated, HistorySelection, KnownState, MAX_PATHS, StateChange, StateKey,
     Windows, distinct,
 };
-use crate::plan::instance_lists;
-use crate::plan::rounds::{self, InRound, Moved};
+use crate::plan::instance_lists::{self, RepeatDetection};
+use crate::plan::rounds::{self, InRound, UpdatedState};
 use crate::plan::rows::AgentReading;
 use crate::plan::state::identity::{
-    self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch,
+    self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch, Sighting,
 };
 use crate::plan::state::instance_rounds::{self, InstanceRound};
 use crate::plan::state::probed_host;
@@ -63,8 +65,8 @@ pub(crate) const CONFIRM: UpdateClauses<'static> = UpdateClauses {
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
 };
 
-/// The table and error message for the update that records a state's latest history sample. It is needed when the state's
-/// own row is not written, or was updated before its history was stored.
+/// The table and error message for the update that records a state's latest history sample. It is needed when the
+/// state's own row is not written, or was updated before its history was stored.
 const SAMPLED: SqlTable = table(
     "ha_state",
     "failed to record the latest sample of each state",
@@ -141,7 +143,7 @@ struct PollKey<'a> {
 pub(crate) struct StateChanges<'r, 'a> {
     by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
     /// The readings selected for history.
-    pub(crate) history: HistoryPart,
+    pub(crate) history: HistorySelection,
     /// The hosts, sorted by name, whose instance poll equals the stored one. Such a poll is recorded only in the host's
     /// `instance.round` row.
     repeated: Vec<&'a str>,
@@ -154,34 +156,35 @@ impl Transaction {
     /// Updates states and observers, records paths and key uses, and completes instance rounds.
     pub(crate) async fn put_current_state(
         &mut self,
-        sorted: &Deduplicated<'_>,
+        deduplicated: &Deduplicated<'_>,
         mut changes: StateChanges<'_, '_>,
         windows: &Windows<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
-        self.record_receptions(sorted);
+        self.record_receptions(deduplicated);
         let repeated = std::mem::take(&mut changes.repeated);
         self.put_states(changes).await?;
         // Observers come before paths, which are recorded only for known observers.
-        self.put_observers(sorted, report).await?;
-        self.put_paths(sorted).await?;
-        let uses = sorted.new.iter().filter_map(|row| {
+        self.put_observers(deduplicated, report).await?;
+        self.put_paths(deduplicated).await?;
+        let uses = deduplicated.new.iter().filter_map(|row| {
             let observer = row.live()?.observer;
             let number = key_number(row.received.evidence.proof)?;
             Some((observer, number))
         });
         self.put_key_uses(uses.collect()).await?;
         // Instance rounds come after the states that they confirm.
-        self.put_instance_rounds(sorted, windows, &repeated).await
+        self.put_instance_rounds(deduplicated, windows, &repeated)
+            .await
     }
 
     /// Records the arrivals, including those of readings that another collector has stored.
-    fn record_receptions(&self, sorted: &Deduplicated<'_>) {
+    fn record_receptions(&self, deduplicated: &Deduplicated<'_>) {
         let mut receptions = self.receptions.lock();
         // The previous reading's arrival, kept to avoid recording the same arrival for every reading of a poll.
         let mut previous = None;
         let mut stopped = Vec::new();
-        for row in sorted.new.iter().chain(&sorted.duplicates) {
+        for row in deduplicated.new.iter().chain(&deduplicated.duplicates) {
             if let Some(reading) = row.live()
                 && let Some(path) = &row.received.path
             {
@@ -210,27 +213,25 @@ impl Transaction {
 
     /// Computes a batch's effect on current state, and selects the readings for history.
     ///
-    /// `advanced` has the states that [`Self::supersede`] brought up to date in the cache. If `deduplicated` is set, an
-    /// instance poll that equals the stored one is written here as a repeat, without touching the instances' rows. It
-    /// is unset for an update of states only, whose readings may be just part of a poll.
-    pub(crate) async fn state_changes<'r, 'a>(
+    /// `advanced` has the states whose cached copy is newer than their row. With repeat detection, an instance poll
+    /// that equals the stored one is written right here as a repeat, without touching the instances' rows.
+    pub(crate) async fn plan_state_changes<'r, 'a>(
         &mut self,
-        sorted: &'r Deduplicated<'a>,
+        deduplicated: &'r Deduplicated<'a>,
         advanced: HashSet<StateKey<'a>>,
-        deduplicated: bool,
+        repeat_detection: RepeatDetection,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
-        let all = sorted.new.iter().chain(&sorted.duplicates);
+        let all = deduplicated.new.iter().chain(&deduplicated.duplicates);
         let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
         self.read_states(hosts).await?;
-        // The cache lacks the hosts that other collectors own, so also count the hosts whose frames are kept in memory.
-        let fleet_size = self.cache.hosts().max(self.quiet_frames.lock().hosts());
-        let first_sample_limit = self.first_samples.limit(fleet_size, sorted.new.len());
-        let mut history = HistoryPart::of(&sorted.new, self.downsampling, first_sample_limit);
-        let polls = instance_lists::polls(sorted, deduplicated);
-        let polls = self.put_repeats(polls, &mut history).await?;
+        let mut history = self.history_budget(deduplicated);
+
+        let polls = instance_lists::polls(deduplicated, repeat_detection);
+        let polls = self.record_or_apply_repeats(polls, &mut history).await?;
         report.moved += polls.readings as u64;
-        let mut readings = ByState::of(sorted, |row| polls.has_repeated(row));
+
+        let mut readings = ByState::of(deduplicated, |row| polls.has_repeated(row));
         let mut by_state = readings.states();
         let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
         let unshared = self.read_unshared_states(keys).await?;
@@ -250,7 +251,7 @@ impl Transaction {
             } else {
                 unshared.get(&key)
             };
-            report.late += readings.late(stored);
+            report.late += readings.count_late(stored);
             let Some(change) = readings.change(stored, self.downsampling, &mut changes.history)
             else {
                 continue;
@@ -262,7 +263,7 @@ impl Transaction {
             {
                 continue;
             }
-            if change.is_moved {
+            if change.has_advanced {
                 report.moved += 1;
             }
             changes.by_state.push((key, change));
@@ -273,6 +274,14 @@ impl Transaction {
         changes.by_state.sort_by_key(|(key, _)| *key);
         self.remember_lists(polls.others, &changes.by_state);
         Ok(changes)
+    }
+
+    /// An empty selection for history, with the numbers of samples that this batch may write.
+    fn history_budget(&self, deduplicated: &Deduplicated<'_>) -> HistorySelection {
+        // The cache lacks the hosts that other collectors own, so also count the hosts whose frames are kept in memory.
+        let fleet_size = self.cache.hosts().max(self.quiet_frames.lock().hosts());
+        let first_sample_limit = self.first_samples.limit(fleet_size, deduplicated.new.len());
+        HistorySelection::of(&deduplicated.new, self.downsampling, first_sample_limit)
     }
 
     /// Writes the updated states and records their changes in `ha_change`.
@@ -330,7 +339,8 @@ impl Transaction {
             .await
     }
 
-    /// Writes the shared rounds, and returns how each state is stored, in the order of `changes`.
+    /// Writes the shared rounds. Returns each state's part in its round, in the order of `changes`, or None for a state
+    /// that joins no round.
     async fn put_shared_rounds(
         &mut self,
         changes: &[(StateKey<'_>, StateChange<'_, '_>)],
@@ -341,7 +351,10 @@ impl Transaction {
             // The indexes of a poll are relative to its observer's first change.
             let offset = in_rounds.len();
             in_rounds.resize_with(offset + observer_changes.len(), || None);
-            let observer = observer_changes.first().map_or("", |(key, _)| key.observer);
+            let Some((first_key, _)) = observer_changes.first() else {
+                continue;
+            };
+            let observer = first_key.observer;
             let cached = self.cache.observer_mut(observer);
             let members = cached.members();
             let mut free_rounds = cached.free_rounds(&members);
@@ -349,7 +362,7 @@ impl Transaction {
                 let moved = |index: &usize| {
                     let (key, change) = observer_changes.get(*index)?;
                     let (_, reading) = change.shown?;
-                    Some(Moved {
+                    Some(UpdatedState {
                         before: cached.state(*key),
                         after: &change.state,
                         reading: *reading,
@@ -357,8 +370,8 @@ impl Transaction {
                         is_own_row_queried: self.layout == Layout::Plain,
                     })
                 };
-                let group: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
-                let write = rounds::write_round(
+                let group: Vec<UpdatedState<'_>> = indexes.iter().filter_map(moved).collect();
+                let write = rounds::plan_round(
                     &group,
                     poll.is_heartbeat,
                     &cached.rounds,
@@ -438,8 +451,11 @@ impl Transaction {
     }
 
     /// Loads the current epochs of the batch's observers into the cache.
-    async fn read_current_epochs(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
-        let live = sorted.new.iter().chain(&sorted.duplicates);
+    async fn read_current_epochs(
+        &mut self,
+        deduplicated: &Deduplicated<'_>,
+    ) -> Result<(), StoreError> {
+        let live = deduplicated.new.iter().chain(&deduplicated.duplicates);
         let observers = live.filter_map(|row| Some(row.live()?.observer));
         let uncached =
             distinct(observers.filter(|observer| self.current_epoch(observer).is_none()));
@@ -461,15 +477,15 @@ impl Transaction {
     /// Updates each observer's newest reading, and records identity conflicts.
     async fn put_observers(
         &mut self,
-        sorted: &Deduplicated<'_>,
+        deduplicated: &Deduplicated<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
-        self.read_current_epochs(sorted).await?;
+        self.read_current_epochs(deduplicated).await?;
         let mut rows = Vec::new();
         // A rival is an older epoch that still reports although a newer one has begun. It indicates that two agents use
         // the same host name.
         let mut rivals = Vec::new();
-        for (observer, new) in identity::by_observer(sorted) {
+        for (observer, new) in identity::by_observer(deduplicated) {
             let Some(change) = identity::after_readings(self.current_epoch(observer), &new) else {
                 continue;
             };
@@ -487,24 +503,30 @@ impl Transaction {
         self.session
             .put(&self.layout.table(&OBSERVERS), rows)
             .await?;
-        for (observer, current_epoch, (rival_epoch, at)) in rivals {
-            // Update the row only if the second agent was seen more recently than recorded.
-            let text = AssertSqlSafe(format!(
-                "UPDATE {} SET rival_epoch = ?, rival_at = ? \
-                 WHERE observer = ? AND coalesce(rival_at, 0) < ?",
-                self.layout.name("ha_observer")
-            ));
-            let values = values![rival_epoch, at, observer, at];
-            self.session
-                .run("failed to record a duplicate host name", text, values)
+        for (observer, current_epoch, rival) in rivals {
+            self.record_rival(observer, rival).await?;
+            self.record_conflict(observer, current_epoch, rival.seen_at)
                 .await?;
-            self.record_conflict(observer, current_epoch, at).await?;
             report.conflicts.push(IdentityConflict {
                 observer: observer.to_owned(),
                 epoch: current_epoch.epoch,
-                rival_epoch,
+                rival_epoch: rival.epoch,
             });
         }
+        Ok(())
+    }
+
+    /// Records a second agent in the observer's row, unless a later sighting is already recorded there.
+    async fn record_rival(&mut self, observer: &str, rival: Sighting) -> Result<(), StoreError> {
+        let text = AssertSqlSafe(format!(
+            "UPDATE {} SET rival_epoch = ?, rival_at = ? \
+             WHERE observer = ? AND coalesce(rival_at, 0) < ?",
+            self.layout.name("ha_observer")
+        ));
+        let values = values![rival.epoch, rival.seen_at, observer, rival.seen_at];
+        self.session
+            .run("failed to record a duplicate host name", text, values)
+            .await?;
         Ok(())
     }
 
@@ -538,8 +560,8 @@ impl Transaction {
     }
 
     /// Records the paths. Duplicates from a removed host do not recreate its paths.
-    async fn put_paths(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
-        let mut newest = batch::newest_by_path(sorted);
+    async fn put_paths(&mut self, deduplicated: &Deduplicated<'_>) -> Result<(), StoreError> {
+        let mut newest = batch::newest_by_path(deduplicated);
         newest.retain(|((observer, _), _)| self.current_epoch(observer).is_some());
         self.put_path_rows(newest.iter().map(|((_, path), reading)| (*path, reading)))
             .await?;
@@ -616,21 +638,13 @@ impl Transaction {
     /// the sorted hosts whose poll equals the stored one, and whose instances' rows therefore stay untouched.
     async fn put_instance_rounds(
         &mut self,
-        sorted: &Deduplicated<'_>,
+        deduplicated: &Deduplicated<'_>,
         windows: &Windows<'_>,
         repeated: &[&str],
     ) -> Result<(), StoreError> {
-        let new = instance_rounds::by_observer(sorted);
+        let new = instance_rounds::by_observer(deduplicated);
         let observers: Vec<&str> = new.keys().copied().collect();
-        let columns = "epoch, seq, instances, missing, received_at";
-        let stored_rows: Vec<(&&str, InstanceRound)> = self
-            .session
-            .find(&INSTANCE_ROUNDS, columns, &observers, observer_key)
-            .await?;
-        let mut stored_by_observer: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
-        for (observer, round) in stored_rows {
-            stored_by_observer.entry(observer).or_default().push(round);
-        }
+        let mut stored_by_observer = self.read_instance_rounds(&observers).await?;
         let mut changed = Vec::new();
         let mut rows = Vec::new();
         let mut completed = Vec::new();
@@ -639,15 +653,10 @@ impl Transaction {
             stored.sort_unstable_by_key(|round| round.order);
             let settled = instance_rounds::settle(observer, &stored, new, windows);
             // For a repeated poll, `ha_present` takes the confirmation from the host's `instance.round` row.
-            if repeated.binary_search(observer).is_err() {
+            let is_repeat = repeated.binary_search(observer).is_ok();
+            if !is_repeat {
                 for round in &settled.completed {
-                    completed.push(vec![
-                        ("key_observer", (*observer).into()),
-                        ("key_epoch", round.order.epoch.into()),
-                        ("first", round.first().into()),
-                        ("last", round.order.seq.into()),
-                        ("at", round.received_at.into()),
-                    ]);
+                    completed.push(confirmation_row(observer, round));
                 }
             }
             if settled.kept != stored {
@@ -664,6 +673,23 @@ impl Transaction {
             .await?;
         self.session.put(&INSTANCE_ROUNDS, rows).await
     }
+
+    /// Reads the stored instance rounds of these observers.
+    async fn read_instance_rounds<'o>(
+        &mut self,
+        observers: &[&'o str],
+    ) -> Result<BTreeMap<&'o str, Vec<InstanceRound>>, StoreError> {
+        let columns = "epoch, seq, instances, missing, received_at";
+        let rows: Vec<(&&str, InstanceRound)> = self
+            .session
+            .find(&INSTANCE_ROUNDS, columns, observers, observer_key)
+            .await?;
+        let mut by_observer: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+        for (observer, round) in rows {
+            by_observer.entry(*observer).or_default().push(round);
+        }
+        Ok(by_observer)
+    }
 }
 
 /// Groups the indexes of one observer's updated states by the poll that produced them.
@@ -672,7 +698,7 @@ fn group_by_poll<'a>(
 ) -> BTreeMap<PollKey<'a>, Vec<usize>> {
     let mut polls: BTreeMap<PollKey<'_>, Vec<usize>> = BTreeMap::new();
     for (index, (key, change)) in changes.iter().enumerate() {
-        if change.is_moved
+        if change.has_advanced
             && let Some((_, reading)) = change.shown
             && rounds::may_share(key.meter)
         {

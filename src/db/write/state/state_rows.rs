@@ -1,5 +1,9 @@
 //! Builds the rows of the current-state tables.
 //!
+//! An *observer* is a host whose agent reports readings, and `(epoch, seq)` orders them. A *state* is its newest
+//! reading of one meter and resource. `volume` is a reading's value, and `believed_for` how long it stays valid. A
+//! *path* is the publisher URL over which it arrived. Times are Unix microseconds.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::Authentication;
@@ -173,6 +177,17 @@ pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
         ("count", (*count).into()),
         ("paths", json::write_texts(&**paths).into()),
         ("volumes", volumes.into()),
+    ]
+}
+
+/// The values for the update that confirms the instances of a complete round.
+pub(crate) fn confirmation_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+    vec![
+        ("key_observer", observer.into()),
+        ("key_epoch", round.order.epoch.into()),
+        ("first", round.first().into()),
+        ("last", round.order.seq.into()),
+        ("at", round.received_at.into()),
     ]
 }
 
