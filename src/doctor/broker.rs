@@ -15,6 +15,28 @@ use super::{Code, Diagnosis};
 /// messages.
 const BACKLOG: u32 = 10_000;
 
+/// A successful login to one member of the cluster.
+struct Login {
+    /// The open connection.
+    link: Link,
+    took_ms: f64,
+}
+
+/// Why a member of the cluster cannot be used.
+struct Fault {
+    code: Code,
+    description: String,
+}
+
+impl From<BrokerError> for Fault {
+    fn from(error: BrokerError) -> Self {
+        Fault {
+            code: code_for_error(&error),
+            description: Chain(&error).to_string(),
+        }
+    }
+}
+
 /// Checks all cluster members in parallel. `name` is the connection name shown in RabbitMQ. Returns one finding per
 /// member and, if any member works, one open connection. The caller must close that connection, or RabbitMQ logs a
 /// warning.
@@ -39,7 +61,8 @@ pub async fn check_members(
     let mut open_link = None;
     for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
         let diagnosis = match answer {
-            Ok((link, took_ms)) => {
+            Ok(Login { link, took_ms }) => {
+                // Keep one connection for the caller, and close the others.
                 if let Some(surplus) = open_link.replace(link) {
                     surplus.close().await;
                 }
@@ -48,28 +71,29 @@ pub async fn check_members(
                     "logged in as {user} in {took_ms:.0} ms; accepts messages"
                 ))
             }
-            Err((code, problem)) => code.found(problem).tolerated_if(is_any_available),
+            Err(fault) => fault
+                .code
+                .found(fault.description)
+                .tolerated_if(is_any_available),
         };
         findings.push(diagnosis.about(&member.to_string()));
     }
     (findings, open_link)
 }
 
-/// Connects and checks that publishing is not blocked. Returns the connection and the connect time in milliseconds, or
-/// the code and description of the problem.
-async fn check_member(broker: &Broker) -> Result<(Link, f64), (Code, String)> {
+/// Connects to one member, and checks that it does not block publishers.
+async fn check_member(broker: &Broker) -> Result<Login, Fault> {
     let started = clock::now();
-    let describe = |error: BrokerError| (code_for_error(&error), Chain(&error).to_string());
-    let link = broker.connect().await.map_err(describe)?;
+    let link = broker.connect().await?;
     let took_ms = (clock::now() - started).as_secs_f64() * 1000.0;
-    let Some(why) = link.why_blocked().await.map_err(describe)? else {
-        return Ok((link, took_ms));
-    };
-    link.close().await;
-    Err((
-        Code::broker_blocking,
-        format!("RabbitMQ is blocking publishers: {why}"),
-    ))
+    if let Some(why) = link.why_blocked().await? {
+        link.close().await;
+        return Err(Fault {
+            code: Code::broker_blocking,
+            description: format!("RabbitMQ is blocking publishers: {why}"),
+        });
+    }
+    Ok(Login { link, took_ms })
 }
 
 fn code_for_error(error: &BrokerError) -> Code {
@@ -85,27 +109,28 @@ fn code_for_error(error: &BrokerError) -> Code {
 
 /// Checks that a topic's queue exists, has a consumer and has no backlog.
 pub async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
-    check_state(link, &Queue::of_topic(topic).name, |queue| {
-        let Some(queue) = queue else {
-            return Code::queue_missing
-                .found("the queue does not exist, so published messages are discarded");
-        };
-        let found = format!(
-            "{} waiting, {}",
-            counted(queue.messages, "message"),
-            counted(queue.consumers, "consumer")
-        );
-        if queue.consumers == 0 {
-            Code::queue_unconsumed.found(found)
-        } else if queue.messages > BACKLOG {
-            Code::queue_backlog.found(format!(
-                "{found}: history is delayed, but current state is not"
-            ))
-        } else {
-            Code::queue_ok.found(found)
-        }
-    })
-    .await
+    check_state(link, &Queue::of_topic(topic).name, judge_topic_queue).await
+}
+
+fn judge_topic_queue(queue: Option<QueueState>) -> Diagnosis {
+    let Some(queue) = queue else {
+        return Code::queue_missing
+            .found("the queue does not exist, so published messages are discarded");
+    };
+    let found = format!(
+        "{} waiting, {}",
+        counted(queue.messages, "message"),
+        counted(queue.consumers, "consumer")
+    );
+    if queue.consumers == 0 {
+        Code::queue_unconsumed.found(found)
+    } else if queue.messages > BACKLOG {
+        Code::queue_backlog.found(format!(
+            "{found}: history is delayed, but current state is not"
+        ))
+    } else {
+        Code::queue_ok.found(found)
+    }
 }
 
 /// Reads a queue's state and judges it. The state is None if the queue does not exist.

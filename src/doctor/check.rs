@@ -18,13 +18,21 @@ pub enum Subject {
 
 /// Generates the `Check` enum from a list of variants and the subjects that each applies to.
 ///
-/// Example: `checks! { Icmp: [Node]; Clock: [Node, Controller]; }`.
+/// For example, the entry `Clock: [Node, Controller];` defines the variant `Check::Clock`, adds it to `Check::ALL`, and
+/// makes `Check::Clock.of()` return `[Subject::Node, Subject::Controller]`.
 macro_rules! checks {
-    ($($(#[$doc:meta])* $variant:ident: [$($of:ident),+];)+) => {
+    (
+        $(
+            $(#[$doc:meta])*
+            $variant:ident: [$($subject:ident),+];
+        )+
+    ) => {
         /// One diagnostic check.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
         #[serde(rename_all = "snake_case")]
-        pub enum Check { $($(#[$doc])* $variant,)+ }
+        pub enum Check {
+            $( $(#[$doc])* $variant, )+
+        }
 
         impl Check {
             /// All checks, in display order.
@@ -32,7 +40,9 @@ macro_rules! checks {
 
             /// Returns the subjects that this check applies to.
             pub fn of(self) -> &'static [Subject] {
-                match self { $(Check::$variant => &[$(Subject::$of),+]),+ }
+                match self {
+                    $( Check::$variant => &[$(Subject::$subject),+], )+
+                }
             }
         }
     };

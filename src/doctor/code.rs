@@ -1,77 +1,102 @@
-//! Defines the code of a finding. A code is a stable name for one exact result, such as `ntp_off`, with its severity
-//! and its remedy. The catalogue of all codes is in `codes/`.
+//! Defines [`Code`], which identifies one outcome of a diagnostic check, and the macro that declares codes.
 //!
-//! Findings were first released with only a check and a subject, such as `clock` and `this machine`. Those fields are a
-//! stable interface, so each code also gives their values.
+//! `compute-ha doctor` and `ceilometer-polling-ha --check` print one *finding* for each thing that they examine. Each
+//! finding has a code, such as `ntp_off`, which determines how serious it is and what the operator should do. The codes
+//! themselves are declared in `codes/`.
 //!
 //! Pure: no I/O and no clock.
 
 use super::Check;
 
-/// What a finding means for the verdict.
+/// Determines whether a finding is reported as a pass, a warning or a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
+    /// The checked item works.
     Pass,
+    /// The checked item works, but is at risk.
     Warn,
+    /// The checked item does not work.
     Fail,
-    /// A fault that stops a failover. It fails if failover is enabled, and warns otherwise.
+    /// A fault that would stop a failover. Reported as a failure if failover is enabled, and otherwise as a warning.
     Blocks,
-    /// The check could not run. It warns.
+    /// The check could not run. Reported as a warning.
     Unchecked,
-    /// The check could not run, so failover cannot be confirmed to work. It fails if failover is enabled.
+    /// The check could not run, and failover cannot be confirmed to work without it. Reported as a failure if failover
+    /// is enabled, and otherwise as a warning.
     Unconfirmed,
 }
 
-/// One entry of the catalogue.
+/// One possible outcome of a check.
 #[derive(Debug, Clone, Copy)]
 pub struct Code {
-    /// The stable name in JSON output.
+    /// The stable name in JSON output, such as `ntp_off`.
     pub name: &'static str,
-    /// The value of the finding's `check` field. Several codes share one check.
+    /// The check that reports this code, such as [`Check::Clock`]. Several codes share one check.
     pub check: Check,
-    /// The default value of the finding's `subject` field. A finding about one item, such as an address, replaces it.
+    /// What was examined, such as `this machine`. A finding about one item, such as an address, replaces it.
     pub subject: &'static str,
-    /// The word under which the table shows the finding. Empty if that is the check's name.
+    /// The label of the finding in the text report, such as `fencing`. If it is empty, the check's name is used.
     pub area: &'static str,
+    /// How serious the outcome is.
     pub severity: Severity,
-    /// What to do. Words in capitals are placeholders. Empty for a pass.
+    /// What the operator should do. Words in capitals, such as `FILE`, are placeholders. Empty for a pass.
     pub remedy: &'static str,
 }
 
-/// Declares codes as constants of [`Code`], so that a program contains only the texts that it uses.
+/// Declares codes as associated constants of [`Code`]. Unlike with a table, a program then contains only the texts of
+/// the codes that it uses.
 ///
-/// An invocation starts with the name of a list that only tests use. Then come groups of the form `Check "subject" in
-/// "area" { ... }`, where `in "area"` is optional. Each entry of a group has the form `name: Severity, "remedy";`,
-/// where the remedy is optional. An entry needs a one-line doc comment, which is its meaning in the manual.
+/// # Example
+///
+/// ```text
+/// catalogue! {
+///     list: SHARED;
+///
+///     check: Clock, subject: "this machine", area: "" {
+///         /// NTP synchronizes the clock.
+///         ntp_ok: Pass;
+///         /// NTP does not synchronize the clock.
+///         ntp_off: Warn, "install an NTP client";
+///     }
+/// }
+/// ```
+///
+/// This defines `Code::ntp_ok` and `Code::ntp_off`. Each entry gives a name, a severity and, unless it is a pass, a
+/// remedy. Its doc comment must be a single line, and becomes the code's description in the manual. The test that
+/// generates the manual reads the codes and their descriptions from the list, here `Code::SHARED`.
 macro_rules! catalogue {
-    ($list:ident: $($check:ident $subject:literal $(in $area:literal)? {
-        $(#[doc = $meaning:literal] $name:ident: $severity:ident $(, $remedy:literal)?;)+
-    })+) => {
-        catalogue!(@codes $list: $($check $subject, concat!("" $(, $area)?), {
-            $($meaning $name $severity concat!("" $(, $remedy)?);)+
-        })+);
-    };
-    // The internal rule. The first rule has replaced each omitted area and remedy with an empty string.
-    (@codes $list:ident: $($check:ident $subject:literal, $area:expr, {
-        $($meaning:literal $name:ident $severity:ident $remedy:expr;)+
-    })+) => {
+    (
+        list: $list:ident;
+        $(
+            check: $check:ident, subject: $subject:literal, area: $area:literal {
+                $(
+                    #[doc = $description:literal]
+                    $name:ident: $severity:ident $(, $remedy:literal)?;
+                )+
+            }
+        )+
+    ) => {
         #[allow(non_upper_case_globals)] // A code has the same spelling in Rust and in JSON.
         impl Code {
+            // One constant for each entry of each group.
             $($(
-                #[doc = $meaning]
+                #[doc = $description]
                 pub const $name: Code = Code {
                     name: stringify!($name),
                     check: Check::$check,
                     subject: $subject,
                     area: $area,
                     severity: Severity::$severity,
-                    remedy: $remedy,
+                    // Without a remedy, this is `concat!()`, the empty string.
+                    remedy: concat!($($remedy)?),
                 };
             )+)+
 
-            /// These codes with their meanings.
+            /// The codes above, each with its description.
             #[cfg(test)]
-            pub(crate) const $list: &[(Code, &str)] = &[$($((Code::$name, $meaning),)+)+];
+            pub(crate) const $list: &[(Code, &str)] = &[
+                $($( (Code::$name, $description), )+)+
+            ];
         }
     };
 }

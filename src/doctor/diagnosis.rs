@@ -1,4 +1,17 @@
-//! Defines a finding with its exact code, and builds it from the catalogue.
+//! Defines [`Diagnosis`], the result of one diagnostic check.
+//!
+//! A check starts from a [`Code`], which supplies the severity and the remedy, and adds what it observed. Further
+//! methods refine the result:
+//!
+//! ```text
+//! Code::secret_file_exposed
+//!     .found("is world-readable") // the observation
+//!     .about(path)                // the item that was examined
+//!     .filling("FILE", path)      // a placeholder in the remedy
+//! ```
+//!
+//! The *severity* comes from the code. The *verdict* (pass, warn or fail) is what the report shows. It follows from the
+//! severity, and for some severities also from whether failover is enabled.
 //!
 //! Pure: no I/O and no clock.
 
@@ -99,7 +112,8 @@ impl Diagnosis {
         matches!(self.severity, Severity::Unchecked | Severity::Unconfirmed)
     }
 
-    /// Returns a diagnosis whose code and remedy come from the catalogue of problems, or from the decider.
+    /// Returns a diagnosis for a code that is not a [`Code`] constant: one that `compute-ha status` or the decider
+    /// reports.
     pub fn foreign(
         code: &str,
         check: super::Check,
@@ -107,7 +121,8 @@ impl Diagnosis {
         found: &str,
         remedy: &str,
     ) -> Self {
-        let entry = Code {
+        // The name and the remedy of a `Code` must be static, so they are left empty here and set below.
+        let template = Code {
             name: "",
             check,
             subject: "",
@@ -117,7 +132,7 @@ impl Diagnosis {
         };
         Diagnosis {
             code: sanitize(code).into(),
-            ..entry.found(found).advising(remedy)
+            ..template.found(found).advising(remedy)
         }
     }
 
@@ -136,10 +151,12 @@ impl Diagnosis {
         self
     }
 
+    /// Whether the diagnosis has this code.
     pub fn is(&self, code: Code) -> bool {
         self.code == code.name
     }
 
+    /// Whether the diagnosis has one of these codes.
     pub fn is_any(&self, codes: &[Code]) -> bool {
         codes.iter().any(|code| self.is(*code))
     }

@@ -1,5 +1,9 @@
 //! Checks the fleet for silent hosts, failed paths, clock skew, duplicate names and missing keys.
 //!
+//! The *fleet* is all hosts in the database. Each host's agent sends its readings through one or more *publishers*,
+//! such as UDP and RabbitMQ, and each of those is one *path* of the host. A host is *reporting* if its readings
+//! currently arrive over at least one path. [`diagnose`] runs all checks.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,32 +53,12 @@ pub fn diagnose(
     context: &FleetContext,
     has_auto: bool,
 ) -> Vec<Diagnosis> {
-    // A host is reporting if its readings currently arrive over at least one path. A path is one of the publishers that
-    // its agent sends to.
     let reporting: Vec<&HostView> = view
         .hosts
         .iter()
         .filter(|host| host.paths.iter().any(|path| path.fresh))
         .collect();
-    let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
-    let mut findings: Vec<Diagnosis> = groups.iter().filter_map(diagnose_problem_group).collect();
-    // A check passes only if none of the problems belongs to it.
-    let is_reported = |check| {
-        findings
-            .iter()
-            .any(|diagnosis| diagnosis.finding.check == check)
-    };
-    let has_host_finding = is_reported(Check::Host);
-    let has_conflict_finding = is_reported(Check::Identity);
-    if view.hosts.iter().all(|host| host.paths.is_empty()) {
-        findings.push(Code::hosts_absent.found("no host has reported yet"));
-    } else if !has_host_finding && !reporting.is_empty() {
-        let reporting = counted(reporting.len(), "host");
-        findings.push(Code::hosts_ok.found(format!("{reporting} reporting")));
-    }
-    if !has_conflict_finding {
-        findings.push(Code::names_unique.found("no duplicate host names"));
-    }
+    let mut findings = check_known_problems(view, problems, reporting.len());
     findings.extend(check_rejected_messages(view));
     findings.extend(check_publishers(&reporting));
     findings.extend(rate_limited_gateways(&reporting));
@@ -84,6 +68,34 @@ pub fn diagnose(
         findings.push(usage.tolerated_if(!has_auto));
     }
     findings.extend(check_legacy_agents(&reporting));
+    findings
+}
+
+/// Reports the problems that `compute-ha status` shows, and a pass for each kind of problem that is absent.
+fn check_known_problems(
+    view: &FleetView,
+    problems: &[CodedProblem],
+    reporting_count: usize,
+) -> Vec<Diagnosis> {
+    let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
+    let mut findings: Vec<Diagnosis> = groups.iter().filter_map(diagnose_problem_group).collect();
+    let has_no_problem = |check| {
+        findings
+            .iter()
+            .all(|diagnosis| diagnosis.finding.check != check)
+    };
+    let are_hosts_healthy = has_no_problem(Check::Host);
+    let are_names_unique = has_no_problem(Check::Identity);
+
+    if view.hosts.iter().all(|host| host.paths.is_empty()) {
+        findings.push(Code::hosts_absent.found("no host has reported yet"));
+    } else if are_hosts_healthy && reporting_count > 0 {
+        let hosts = counted(reporting_count, "host");
+        findings.push(Code::hosts_ok.found(format!("{hosts} reporting")));
+    }
+    if are_names_unique {
+        findings.push(Code::names_unique.found("no duplicate host names"));
+    }
     findings
 }
 
@@ -180,19 +192,19 @@ fn check_publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
 
 fn delivery_finding(users: &Users) -> Diagnosis {
     let all = counted(users.count, "host");
-    let quiet = &users.affected;
-    if quiet.is_empty() {
+    let undelivered = &users.affected;
+    if undelivered.is_empty() {
         return Code::delivery_ok.found(format!("delivers readings from {all}"));
     }
-    let affected = if quiet.len() == users.count {
+    let affected = if undelivered.len() == users.count {
         format!("any of its {all}")
     } else {
-        format!("{} of its {all}", quiet.len())
+        format!("{} of its {all}", undelivered.len())
     };
-    let names = some_of(quiet, HOSTS_IN_TEXT_MAX);
+    let names = some_of(undelivered, HOSTS_IN_TEXT_MAX);
     let found =
         format!("delivers no readings from {affected}, although another path does: {names}");
-    Code::delivery_incomplete.found(found).of_hosts(quiet)
+    Code::delivery_incomplete.found(found).of_hosts(undelivered)
 }
 
 /// Finds gateways to which many hosts see partial packet loss at the same time. This indicates ICMP rate limiting or a
@@ -227,25 +239,51 @@ fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Diagnosis> {
     findings
 }
 
-/// A host name and the seconds by which its clock is behind.
-type HostSkew = (String, f64);
+/// How far one host's clock is from the database's.
+struct HostSkew {
+    host: String,
+    /// Negative if the host's clock is ahead.
+    behind_seconds: f64,
+}
+
+impl HostSkew {
+    /// The size of the skew, regardless of its direction.
+    fn seconds(&self) -> f64 {
+        self.behind_seconds.abs()
+    }
+}
+
+/// Returns the hosts whose clocks are off, the worst first.
+fn skewed_hosts(reporting: &[&HostView], context: &FleetContext) -> Vec<HostSkew> {
+    let mut skews = Vec::new();
+    for host in reporting {
+        if let Some(behind_seconds) = host.clock_behind_seconds {
+            skews.push(HostSkew {
+                host: host.host.clone(),
+                behind_seconds,
+            });
+        }
+    }
+    // A host whose clock is off by minutes keeps sending readings, but it appears silent or unknown. Take the skew of
+    // such a host from the sample history.
+    let reporting_names: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
+    for (host, &behind_seconds) in &context.clocks {
+        if !reporting_names.contains(host) {
+            skews.push(HostSkew {
+                host: host.clone(),
+                behind_seconds,
+            });
+        }
+    }
+    skews.retain(|skew| skew.seconds() > CLOCK_OFF_SECONDS);
+    skews.sort_by(|a, b| b.seconds().total_cmp(&a.seconds()));
+    skews
+}
 
 /// Reports the hosts whose clocks are off. If all hosts are off by about the same amount, it reports the database's
 /// clock instead.
 fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
-    let from_view = reporting
-        .iter()
-        .filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
-    // A host whose clock is off by minutes keeps sending readings, but it appears silent or unknown. Take the skew of
-    // such a host from the sample history.
-    let reporting_names: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
-    let from_history = context.clocks.clone().into_iter();
-    let mut skewed: Vec<HostSkew> = from_view
-        .chain(from_history.filter(|(host, _)| !reporting_names.contains(host)))
-        .filter(|(_, behind)| behind.abs() > CLOCK_OFF_SECONDS)
-        .collect();
-    skewed.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
-
+    let skewed = skewed_hosts(reporting, context);
     if skewed.is_empty() {
         // Without a reporting host, no clock has been checked.
         if reporting.is_empty() {
@@ -253,11 +291,11 @@ fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosi
         }
         return vec![Code::host_clocks_ok.found("no clock is off by more than a second")];
     }
-    if let Some(finding) = local_clock_finding(&reporting_names, &skewed) {
+    if let Some(finding) = check_database_clock(reporting, &skewed) {
         return vec![finding];
     }
     let limit = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
-    let is_within_tolerance = |(_, behind): &HostSkew| behind.abs() <= limit;
+    let is_within_tolerance = |skew: &HostSkew| skew.seconds() <= limit;
     let (tolerated, excessive): (Vec<_>, Vec<_>) =
         skewed.into_iter().partition(is_within_tolerance);
 
@@ -279,24 +317,30 @@ fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosi
 fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
     let mut hosts = Vec::new();
     let mut descriptions = Vec::new();
-    for (host, behind) in skewed {
-        let direction = if *behind < 0.0 { "ahead" } else { "behind" };
-        descriptions.push(format!("{host} {} {direction}", age(behind.abs())));
-        hosts.push(host.clone());
+    for skew in skewed {
+        let is_ahead = skew.behind_seconds < 0.0;
+        let direction = if is_ahead { "ahead" } else { "behind" };
+        descriptions.push(format!("{} {} {direction}", skew.host, age(skew.seconds())));
+        hosts.push(skew.host.clone());
     }
     let listed = some_of(&descriptions, HOSTS_IN_TEXT_MAX);
     code.found(format!("clock skew {extent}: {listed}"))
         .of_hosts(&hosts)
 }
 
-/// Reports the database's clock or the local clock as wrong if the clocks of several hosts agree with each other and
-/// none agrees with the database.
-fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Diagnosis> {
-    let behind = skewed.iter().map(|(_, behind)| *behind);
+/// Reports the database's clock as wrong if the clocks of several hosts agree with each other and none agrees with the
+/// database.
+fn check_database_clock(reporting: &[&HostView], skewed: &[HostSkew]) -> Option<Diagnosis> {
+    let behind = skewed.iter().map(|skew| skew.behind_seconds);
     let lowest = behind.clone().reduce(f64::min)?;
     let highest = behind.reduce(f64::max)?;
-    let is_skewed = |host: &&String| skewed.iter().any(|(name, _)| name == *host);
-    if skewed.len() < 2 || highest - lowest > AGREE_SECONDS || !reporting.iter().all(is_skewed) {
+    if skewed.len() < 2 || highest - lowest > AGREE_SECONDS {
+        return None;
+    }
+    let is_every_host_skewed = reporting
+        .iter()
+        .all(|host| skewed.iter().any(|skew| skew.host == host.host));
+    if !is_every_host_skewed {
         return None;
     }
     // The values say how far the hosts are behind the database. If they are negative, the hosts are ahead, which means

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use ha_app::workers::{begin, within};
@@ -44,32 +44,60 @@ pub fn examine<C: Send + Sync + 'static>(
     context: &Arc<C>,
     started: Instant,
 ) -> Result<Vec<Diagnosis>, DaemonError> {
-    let mut pending = Vec::new();
-    for (timeout_code, run_group) in groups.iter().copied() {
-        let check = timeout_code.check;
-        let context = Arc::clone(context);
-        let (sender, findings) = channel();
-        let finished = begin(&format!("check {check}"), move || {
-            run_group(&context, &Findings(sender));
-        });
-        let failed = |error| DaemonError::failed(format!("starting the {check} check"), error);
-        pending.push((timeout_code, finished.map_err(failed)?, findings));
+    let mut running = Vec::new();
+    for group in groups {
+        running.push(RunningGroup::start(*group, Arc::clone(context))?);
     }
     let mut diagnoses = Vec::new();
-    for (timeout_code, finished, findings) in pending {
-        output::progress(&format!("waiting for the {} check", timeout_code.check));
-        let left = (started + OVERALL_TIMEOUT).saturating_duration_since(clock::now());
-        // `finished` receives a message when the group's thread has run all its checks.
-        let is_late = finished.recv_timeout(left).is_err();
-        // A group that hangs still contributes the findings that it has made so far.
-        diagnoses.extend(findings.try_iter());
-        if is_late {
-            let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
-            diagnoses.push(timeout_code.found(why));
-        }
+    for group in running {
+        diagnoses.extend(group.wait_until(started + OVERALL_TIMEOUT));
     }
+    // An empty message clears the progress line.
     output::progress("");
     Ok(diagnoses)
+}
+
+/// A group of checks whose thread has been started.
+struct RunningGroup {
+    timeout_code: Code,
+    /// Receives a message when the thread has run all its checks.
+    finished: Receiver<()>,
+    findings: Receiver<Diagnosis>,
+}
+
+impl RunningGroup {
+    fn start<C: Send + Sync + 'static>(
+        group: Group<C>,
+        context: Arc<C>,
+    ) -> Result<Self, DaemonError> {
+        let (timeout_code, run_checks) = group;
+        let check = timeout_code.check;
+        let (sender, findings) = channel();
+        let finished = begin(&format!("check {check}"), move || {
+            run_checks(&context, &Findings(sender));
+        })
+        .map_err(|error| DaemonError::failed(format!("starting the {check} check"), error))?;
+        Ok(RunningGroup {
+            timeout_code,
+            finished,
+            findings,
+        })
+    }
+
+    /// Waits for the group, and returns its findings. If it misses the deadline, returns those that it has made so far,
+    /// and one about the timeout.
+    fn wait_until(self, deadline: Instant) -> Vec<Diagnosis> {
+        let check = self.timeout_code.check;
+        output::progress(&format!("waiting for the {check} check"));
+        let time_left = deadline.saturating_duration_since(clock::now());
+        let is_late = self.finished.recv_timeout(time_left).is_err();
+        let mut diagnoses: Vec<Diagnosis> = self.findings.try_iter().collect();
+        if is_late {
+            let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
+            diagnoses.push(self.timeout_code.found(why));
+        }
+        diagnoses
+    }
 }
 
 /// Resolves a host name or IP address, waiting at most `RESOLVE_TIMEOUT`.

@@ -1,5 +1,14 @@
 //! Renders a report as text: one line per finding, its advice, and a summary.
 //!
+//! ```text
+//! VERDICT  AREA  SUBJECT: OBSERVATION [CODE]
+//!                -> ADVICE
+//! HOST: 1 warned (clock), 14 passed, in 0.3 s
+//! ```
+//!
+//! The *area* is a one-word label, such as `clock` or `fencing`. The *subject* is the item that was examined, such as
+//! an address. The *code* names the exact outcome, such as `ntp_off`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
@@ -39,19 +48,19 @@ pub(super) fn render(
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    let name_columns = lines.iter().map(|line| area_label(line).len());
-    let name_columns = name_columns.max().unwrap_or(0);
+    let label_widths = lines.iter().map(|line| area_label(line).len());
+    let area_width = label_widths.max().unwrap_or(0);
     let kind = |line: &Line<'_>| (line.finding.check, line.finding.verdict);
     for group in lines.chunk_by(|a, b| a.code == b.code && kind(a) == kind(b)) {
-        render_group(&mut printer, group, name_columns);
+        render_group(&mut printer, group, area_width);
     }
     let summary = format!("{host}: {}, in {seconds:.1} s", summarize_verdicts(lines));
     printer.paragraph("", &summary, None);
     printer.text
 }
 
-/// Renders lines that have the same check, code and verdict. `name_columns` is the width of the areas' column.
-fn render_group(printer: &mut Printer, group: &[Line<'_>], name_columns: usize) {
+/// Renders lines that have the same check, code and verdict. `area_width` is the width of the areas' column.
+fn render_group(printer: &mut Printer, group: &[Line<'_>], area_width: usize) {
     let Some(first) = group.first() else { return };
     let area = area_label(first);
     let code = first
@@ -63,7 +72,7 @@ fn render_group(printer: &mut Printer, group: &[Line<'_>], name_columns: usize) 
         CheckResult::Fail => ("fail", Tone::Bad),
     };
     let word = printer.paint(word, Some(tone));
-    let prefix = format!("{word}  {area:<name_columns$}  ");
+    let prefix = format!("{word}  {area:<area_width$}  ");
 
     for Line { finding, .. } in group.iter().take(LINES_MAX) {
         let subject_repeats_area =
@@ -76,7 +85,7 @@ fn render_group(printer: &mut Printer, group: &[Line<'_>], name_columns: usize) 
         printer.paragraph(&prefix, &words, None);
         if let Some(advice) = &finding.advice {
             // Align the arrow with the finding's text. The prefix may include colour codes, so its length is no guide.
-            let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
+            let arrow = format!("{}-> ", " ".repeat("pass    ".len() + area_width));
             printer.paragraph(&arrow, &tie_code(advice), None);
         }
     }

@@ -1,12 +1,18 @@
 //! The codes of findings on a controller.
 //!
+//! A finding is one line of a diagnostic report, and its code names the exact outcome. Each entry below reads
+//! `name: Severity, "remedy";`, and its doc comment is the code's description in the manual. The entries of a group
+//! share the fields in the group's heading, which [`Code`] explains.
+//!
 //! Pure: no I/O and no clock.
 
 use crate::Check;
 use crate::code::{Code, Severity, catalogue};
 
-catalogue! { CONTROLLER:
-    Database "" {
+catalogue! {
+    list: CONTROLLER;
+
+    check: Database, subject: "", area: "" {
         /// The database answers the status queries within 250 ms.
         database_ok: Pass;
         /// The database needs 250 ms or more for the status queries.
@@ -16,7 +22,8 @@ catalogue! { CONTROLLER:
         /// The database did not answer all queries in time.
         database_unchecked: Unconfirmed, "check the database server's load, locks and disk";
     }
-    Database "binary log" {
+
+    check: Database, subject: "binary log", area: "" {
         /// A server's binary log will stay below 50 GB.
         binary_log_ok: Pass;
         /// A server's binary log may grow to 50 GB or more.
@@ -24,15 +31,18 @@ catalogue! { CONTROLLER:
         /// A server's log settings could not be read.
         binary_log_unchecked: Unchecked, "check the database server";
     }
-    Database "layout" {
+
+    check: Database, subject: "layout", area: "" {
         /// The database still has the layout of an earlier release, so collectors write every unchanged reading.
         layout_outdated: Warn, "upgrade all collectors, then run `ceilometer-collector-ha dbsync`, or with separate accounts `compute-ha setup-database --admin-password-file FILE`";
     }
-    Database "durability" {
+
+    check: Database, subject: "durability", area: "" {
         /// A decider is configured, and a server does not sync its commits to disk.
         commits_unsynced: Warn, "set `[mysqld] innodb_flush_log_at_trx_commit = 1` (kolla-ansible: in /etc/kolla/config/galera.cnf)";
     }
-    Schema "" {
+
+    check: Schema, subject: "", area: "" {
         /// The schema matches this program.
         schema_ok: Pass;
         /// The database or its tables are missing, or belong to an earlier release.
@@ -40,7 +50,8 @@ catalogue! { CONTROLLER:
         /// The schema belongs to a later release.
         schema_newer: Fail, "upgrade the package on this host; it does not support the newer schema";
     }
-    Ids "" {
+
+    check: Ids, subject: "", area: "" {
         /// `sample.id` has 64 bits, or at least 20% of its values left.
         ids_ok: Pass;
         /// Less than 20% of a 32-bit `sample.id` remains.
@@ -48,7 +59,8 @@ catalogue! { CONTROLLER:
         /// Less than 1% of a 32-bit `sample.id` remains.
         ids_exhausted: Fail, "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts fail; it copies the table, which may take hours and stops all writes on Galera";
     }
-    Retention "" {
+
+    check: Retention, subject: "", area: "" {
         /// History is kept for at least 480 s.
         retention_ok: Pass;
         /// History is kept for less than 480 s.
@@ -56,7 +68,8 @@ catalogue! { CONTROLLER:
         /// The database was taken over from Ceilometer, and its history options are not set.
         retention_unset: Warn, "set both options; 0 keeps everything";
     }
-    Quarantine "" {
+
+    check: Quarantine, subject: "", area: "" {
         /// The database's quarantine is empty.
         quarantine_empty: Pass;
         /// Messages could not be stored.
@@ -64,7 +77,8 @@ catalogue! { CONTROLLER:
         /// The database's quarantine could not be read.
         quarantine_unchecked: Unchecked, "check the database server's log and the user's privileges";
     }
-    Collector "" {
+
+    check: Collector, subject: "", area: "" {
         /// The local collector is ready.
         collector_ready: Pass;
         /// The local collector's `/readyz` reports a fault.
@@ -78,7 +92,8 @@ catalogue! { CONTROLLER:
         /// A collector has rejected messages since it started.
         messages_rejected: Warn, "find the senders in the collector's log and the reasons in docs/reference/wire.md";
     }
-    Buffer "" {
+
+    check: Buffer, subject: "", area: "" {
         /// The kernel granted the collector's UDP receive buffer.
         udp_buffer_ok: Pass;
         /// The kernel granted less than the requested UDP receive buffer.
@@ -86,17 +101,20 @@ catalogue! { CONTROLLER:
         /// The collector does not report its UDP receive buffer.
         udp_buffer_unchecked: Unchecked, "check that `sysctl net.core.rmem_max` shows at least BYTES";
     }
-    Broker "" {
+
+    check: Broker, subject: "", area: "" {
         /// RabbitMQ did not answer all requests in time.
         broker_unchecked: Unchecked, "check RabbitMQ's log and load, and the DNS resolver";
     }
-    Queue "" {
+
+    check: Queue, subject: "", area: "" {
         /// A topic's quarantine queue is empty.
         queue_quarantine_empty: Pass;
         /// Messages from RabbitMQ could not be read or verified.
         queue_quarantine_used: Warn, "inspect their `ha_reason` header with `rabbitmqadmin get queue=QUEUE`; after fixing a secret mismatch, shovel them back to the topic's queue";
     }
-    Host "" {
+
+    check: Host, subject: "", area: "" {
         /// Hosts report, and have no problem.
         hosts_ok: Pass;
         /// No host has ever reported.
@@ -106,21 +124,25 @@ catalogue! { CONTROLLER:
         /// The hosts' state could not be read.
         hosts_unchecked: Unconfirmed, "check the database; the collector needs these tables too";
     }
-    Identity "" {
+
+    check: Identity, subject: "", area: "" {
         /// No two agents share a name.
         names_unique: Pass;
     }
-    Gateway "" {
+
+    check: Gateway, subject: "", area: "" {
         /// A gateway drops some pings of at least ten hosts, and of at least 10% of those that probe it.
         gateway_rate_limited: Warn, "raise its ICMP rate limit (FreeBSD-based systems: `sysctl net.inet.icmp.icmplim`, 200 per second in total by default) or the agents' polling interval; otherwise check its links for errors and drops";
     }
-    Ways "" {
+
+    check: Ways, subject: "", area: "" {
         /// A publisher delivers readings from all of its hosts.
         delivery_ok: Pass;
         /// A publisher delivers no readings from some hosts, while another does.
         delivery_incomplete: Warn, "check for a firewall or network failure with `ceilometer-polling-ha --check` on an affected host; a path removed from the pipeline stays listed until `compute-ha forget HOST`";
     }
-    Clock "the hosts" {
+
+    check: Clock, subject: "the hosts", area: "" {
         /// The hosts' clocks are within 1 s of the database's.
         host_clocks_ok: Pass;
         /// Some hosts' clocks are off by more than 1 s.
@@ -128,15 +150,18 @@ catalogue! { CONTROLLER:
         /// Some hosts' clocks are off by more than `clock_tolerance`.
         host_clocks_wrong: Fail, "correct their clocks and enable NTP; queueing or network delay can also appear as skew";
     }
-    Clock "the database server or this machine" {
+
+    check: Clock, subject: "the database server or this machine", area: "" {
         /// The hosts' clocks agree with each other, but not with the database's.
         database_clock_wrong: Fail, "correct its clock and enable NTP; the hosts' clocks need no change";
     }
-    Secret "" {
+
+    check: Secret, subject: "", area: "" {
         /// No shared secret is set, so only local agents can be verified.
         secret_unset: Warn, "set the same `[publisher] telemetry_secret` here and on every node";
     }
-    Key "" {
+
+    check: Key, subject: "", area: "" {
         /// The key file is valid and private.
         key_file_ok: Pass;
         /// The key file is invalid or not private.
@@ -154,7 +179,8 @@ catalogue! { CONTROLLER:
         /// Hosts run an agent whose readings are unfit for fencing.
         agents_outdated: Warn, "upgrade these agents (docs/guide/upgrade.md)";
     }
-    Key "the hosts" {
+
+    check: Key, subject: "the hosts", area: "" {
         /// All reporting hosts use a host key.
         host_keys_ok: Pass;
         /// Some hosts use no host key. Outside `auto` mode, it only warns.
@@ -162,8 +188,10 @@ catalogue! { CONTROLLER:
     }
 }
 
-catalogue! { FAILOVER:
-    Host "decider" in "decider" {
+catalogue! {
+    list: FAILOVER;
+
+    check: Host, subject: "decider", area: "decider" {
         /// A decider holds the lease.
         decider_ok: Pass;
         /// No decider has written to the database lately.
@@ -173,13 +201,15 @@ catalogue! { FAILOVER:
         /// The deciders could not be listed, so the stop file, incidents, coverage and device checks are unknown too.
         decider_unchecked: Unconfirmed, "resolve the database and schema findings first";
     }
-    Host "stop file" in "decider" {
+
+    check: Host, subject: "stop file", area: "decider" {
         /// The leader's stop file exists.
         leader_stopped: Blocks, "to resume, remove `[decider] stop_file` there, by default /etc/ceilometer/decider/stop; if it does not exist, let the decider's user search its directory";
         /// The stop file of a standby, or of this host, exists.
         stop_file_present: Warn, "to resume, remove `[decider] stop_file` there, by default /etc/ceilometer/decider/stop; if it does not exist, let the decider's user search its directory";
     }
-    Host "incidents" in "decider" {
+
+    check: Host, subject: "incidents", area: "decider" {
         /// No open incident needs an operator.
         incidents_ok: Pass;
         /// An incident needs an operator. While no decider runs, it only warns.
@@ -187,7 +217,8 @@ catalogue! { FAILOVER:
         /// The open incidents could not be read.
         incidents_unchecked: Unconfirmed, "resolve the database and schema findings first";
     }
-    Host "OpenStack" in "openstack" {
+
+    check: Host, subject: "OpenStack", area: "openstack" {
         /// The named services answer requests from this host.
         openstack_ok: Pass;
         /// Keystone is down or hung, or refuses the decider's credential.
@@ -207,7 +238,8 @@ catalogue! { FAILOVER:
         /// OpenStack's services could not be asked, for lack of a token or of time.
         openstack_unchecked: Unconfirmed, "run doctor again once Keystone accepts the decider's login";
     }
-    Host "rights" in "openstack" {
+
+    check: Host, subject: "rights", area: "openstack" {
         /// The decider has every right that it tested.
         rights_ok: Pass;
         /// OpenStack denies the decider a right.
@@ -217,7 +249,8 @@ catalogue! { FAILOVER:
         /// The leader is too old to test its rights.
         rights_unchecked: Unconfirmed, "upgrade it";
     }
-    Host "coverage" in "coverage" {
+
+    check: Host, subject: "coverage", area: "coverage" {
         /// Every instance is protected, unless an operator chose otherwise.
         coverage_ok: Pass;
         /// Some instances are not protected.
@@ -237,7 +270,8 @@ catalogue! { FAILOVER:
         /// There is no report, or it could not be read.
         coverage_unchecked: Unconfirmed, "`compute-ha coverage` asks for a report, and shows why there is none";
     }
-    Host "fence devices" in "fencing" {
+
+    check: Host, subject: "fence devices", area: "fencing" {
         /// The leader's latest checks of the devices passed.
         device_checks_ok: Pass;
         /// A host's only usable level failed the leader's check. If another level works, it only warns.
@@ -253,7 +287,8 @@ catalogue! { FAILOVER:
         /// There was no time to ask every device. The leader's hourly checks cover the rest.
         devices_unchecked: Unchecked, "`compute-ha explain HOST` shows the leader's latest check of a host's devices";
     }
-    Identity "fence devices" {
+
+    check: Identity, subject: "fence devices", area: "" {
         /// Every checked level is verified.
         levels_verified: Pass;
         /// Some levels are unverified, and so never used.
@@ -261,7 +296,8 @@ catalogue! { FAILOVER:
         /// A level controls another machine.
         device_wrong: Fail, "correct the host's entry in the fence devices file, and reload the deciders";
     }
-    Host "fence devices file" in "fencing" {
+
+    check: Host, subject: "fence devices file", area: "fencing" {
         /// The devices file is valid and private.
         devices_file_ok: Pass;
         /// The devices file is invalid, or open to other users.
@@ -283,7 +319,8 @@ catalogue! { FAILOVER:
         /// Entries of the devices file match no single agent.
         devices_entry_unmatched: Warn, "use the names that `compute-ha status` shows, or remove the entries";
     }
-    Host "fence agents" in "fencing" {
+
+    check: Host, subject: "fence agents", area: "fencing" {
         /// The fence agents are installed and know their options.
         fence_agents_ok: Pass;
         /// A fence agent or its tool is missing, or an option is misspelt.
@@ -291,7 +328,8 @@ catalogue! { FAILOVER:
         /// The fence agents did not describe themselves in time.
         fence_agents_unchecked: Unconfirmed, "check this host's load and disk, and run each agent with `-o metadata`";
     }
-    Host "Ceph locks" in "ceph" {
+
+    check: Host, subject: "Ceph locks", area: "ceph" {
         /// The Ceph users on the compute nodes may break locks.
         ceph_locks_ok: Pass;
         /// Hosts use Ceph, but the decider has no login.
@@ -305,13 +343,15 @@ catalogue! { FAILOVER:
         /// Ceph's clients could not be compared with the compute nodes.
         ceph_locks_unchecked: Unconfirmed, "resolve any database finding first; otherwise check the monitors with `ceph status`";
     }
-    Host "autostart" in "coverage" {
+
+    check: Host, subject: "autostart", area: "coverage" {
         /// libvirt starts a guest at boot.
         autostart_on: Warn, "run `virsh autostart --disable UUID` there; an evacuated guest would run twice when its host returns";
         /// The guests could not be read.
         autostart_unchecked: Unchecked, "resolve the database and schema findings first";
     }
-    Host "database accounts" in "database" {
+
+    check: Host, subject: "database accounts", area: "database" {
         /// Only the decider's account can write the journal.
         accounts_ok: Pass;
         /// The collector or the dashboard can write the journal.

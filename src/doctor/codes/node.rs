@@ -1,12 +1,18 @@
 //! The codes of findings on a compute node.
 //!
+//! A finding is one line of a diagnostic report, and its code names the exact outcome. Each entry below reads
+//! `name: Severity, "remedy";`, and its doc comment is the code's description in the manual. The entries of a group
+//! share the fields in the group's heading, which [`Code`] explains.
+//!
 //! Pure: no I/O and no clock.
 
 use crate::Check;
 use crate::code::{Code, Severity, catalogue};
 
-catalogue! { NODE:
-    Agent "" {
+catalogue! {
+    list: NODE;
+
+    check: Agent, subject: "", area: "" {
         /// The agent is ready.
         agent_ready: Pass;
         /// The agent runs, and its `/readyz` is disabled.
@@ -22,7 +28,8 @@ catalogue! { NODE:
         /// The agent's user is unknown, so its permissions could not be checked. It appears under each check that needs them.
         user_unchecked: Unchecked, "run the check as root";
     }
-    Agent "panic event" {
+
+    check: Agent, subject: "panic event", area: "" {
         /// The kernel is set to report a panic to the BMC.
         panic_event_on: Pass;
         /// The machine has a BMC, but its driver is not loaded.
@@ -34,13 +41,15 @@ catalogue! { NODE:
         /// The kernel's settings could not be read in time.
         panic_event_unchecked: Unchecked, "check the kernel log (`dmesg`) for a hung IPMI driver";
     }
-    Icmp "" {
+
+    check: Icmp, subject: "", area: "" {
         /// The agent may ping in an address family.
         icmp_permitted: Pass;
         /// The agent may not ping.
         icmp_denied: Fail, "grant the agent CAP_NET_RAW, or add its group to net.ipv4.ping_group_range";
     }
-    Gateway "" {
+
+    check: Gateway, subject: "", area: "" {
         /// A gateway answers every ping.
         gateway_ok: Pass;
         /// A gateway drops some pings.
@@ -70,7 +79,8 @@ catalogue! { NODE:
         /// The probe of a storage service or path gave no verdict.
         probe_unchecked: Unchecked, "check that the storage can be reached from this node";
     }
-    Storage "" {
+
+    check: Storage, subject: "", area: "" {
         /// Enough gateways, services and paths respond for `storage_quorum`.
         storage_reachable: Pass;
         /// Too few gateways, services and paths respond.
@@ -86,7 +96,8 @@ catalogue! { NODE:
         /// The instances' disks could not be read, so storage without a probe would be missed.
         disks_unchecked: Unchecked, "check libvirt's log, and run the check again";
     }
-    Path "" {
+
+    check: Path, subject: "", area: "" {
         /// The route to a gateway is at least as direct as its saved route.
         route_ok: Pass;
         /// The route to a gateway has moved to another network.
@@ -100,7 +111,8 @@ catalogue! { NODE:
         /// The route to a gateway could not be looked up.
         route_unchecked: Unchecked, "look it up with `ip route get GATEWAY`";
     }
-    Mtu "" {
+
+    check: Mtu, subject: "", area: "" {
         /// Full-size packets reach a host.
         mtu_ok: Pass;
         /// Path MTU discovery has lowered the MTU to a host.
@@ -114,7 +126,8 @@ catalogue! { NODE:
         /// The pings for the MTU could not be sent in time.
         mtu_unchecked: Unchecked, "check the DNS resolver and the node's load";
     }
-    Libvirt "" {
+
+    check: Libvirt, subject: "", area: "" {
         /// libvirt responds to the agent's user.
         libvirt_ok: Pass;
         /// The agent's user cannot connect to libvirt as configured.
@@ -124,7 +137,8 @@ catalogue! { NODE:
         /// libvirt did not finish answering in time.
         libvirt_unchecked: Unchecked, "run `systemctl status libvirtd`, and check the storage of the instances";
     }
-    Publisher "" {
+
+    check: Publisher, subject: "", area: "" {
         /// A collector or broker can be reached.
         publisher_ok: Pass;
         /// A collector's name does not resolve.
@@ -142,7 +156,8 @@ catalogue! { NODE:
         /// It is unknown whether a publisher's readings arrive.
         publisher_unchecked: Unchecked, "run `compute-ha status` on a controller to see whether this publisher's readings arrive";
     }
-    Ways "" {
+
+    check: Ways, subject: "", area: "" {
         /// Readings leave through more than one physical interface.
         links_redundant: Pass;
         /// Readings are sent only to this machine.
@@ -150,11 +165,13 @@ catalogue! { NODE:
         /// All readings depend on one interface or physical link.
         links_single: Warn, "add a controller address on another network to `[publisher] collectors`; duplicate readings are stored once";
     }
-    Clock "this machine" {
+
+    check: Clock, subject: "this machine", area: "" {
         /// The offset from the collectors' clocks could not be measured. That needs CAP_NET_RAW and IPv4 ICMP timestamps.
         clock_unchecked: Unchecked, "run `compute-ha status` on a controller; it lists hosts whose clock is off by more than a second";
     }
-    Buffer "" {
+
+    check: Buffer, subject: "", area: "" {
         /// The ICMP receive buffer holds one poll's replies.
         icmp_buffer_ok: Pass;
         /// The ICMP receive buffer is too small for one poll's replies.
@@ -162,19 +179,22 @@ catalogue! { NODE:
         /// The size of the ICMP receive buffer is unknown.
         icmp_buffer_unchecked: Unchecked, "check that the node has free memory and file descriptors";
     }
-    Secret "" {
+
+    check: Secret, subject: "", area: "" {
         /// The node has only a generated secret, and publishes only to itself.
         secret_local: Pass;
         /// The node has only a generated secret, which the collectors cannot verify.
         secret_unverifiable: Fail, "set `[publisher] telemetry_secret` to the collector's value";
     }
-    Key "" {
+
+    check: Key, subject: "", area: "" {
         /// The agent can read its host key.
         host_key_ok: Pass;
         /// The agent's user cannot read its host key.
         host_key_unreadable: Fail, "`chown` FILE to the agent's user, or the agent will fail at its next start";
     }
-    State "" {
+
+    check: State, subject: "", area: "" {
         /// The agent can write to `state_path`.
         state_writable: Pass;
         /// `state_path` does not exist.
@@ -202,13 +222,15 @@ catalogue! { NODE:
         /// `state_path` or the state file could not be examined.
         state_unchecked: Unchecked, "run the check as root; if you did, check the disk";
     }
-    SelfFencing "" {
+
+    check: SelfFencing, subject: "", area: "" {
         /// The watchdog is usable and can be triggered.
         self_fencing_ok: Pass;
         /// Self-fencing is configured, but cannot work.
         self_fencing_unusable: Fail, "see the requirements in docs/guide/self-fencing.md";
     }
-    Spool "" {
+
+    check: Spool, subject: "", area: "" {
         /// A spool is intact and at most half full.
         spool_ok: Pass;
         /// A spool is more than half full.

@@ -1,12 +1,18 @@
 //! The codes of findings on both nodes and controllers.
 //!
+//! A finding is one line of a diagnostic report, and its code names the exact outcome. Each entry below reads
+//! `name: Severity, "remedy";`, and its doc comment is the code's description in the manual. The entries of a group
+//! share the fields in the group's heading, which [`Code`] explains.
+//!
 //! Pure: no I/O and no clock.
 
 use crate::Check;
 use crate::code::{Code, Severity, catalogue};
 
-catalogue! { SHARED:
-    Broker "" {
+catalogue! {
+    list: SHARED;
+
+    check: Broker, subject: "", area: "" {
         /// A RabbitMQ node accepts the login and messages.
         broker_ok: Pass;
         /// A RabbitMQ node cannot be reached. Like the other faults of a node, it only warns while another node works.
@@ -24,7 +30,8 @@ catalogue! { SHARED:
         /// RabbitMQ blocks publishers.
         broker_blocking: Fail, "check its memory and disk alarms with `rabbitmq-diagnostics alarms`";
     }
-    Queue "" {
+
+    check: Queue, subject: "", area: "" {
         /// A topic's queue has a consumer and at most 10,000 messages.
         queue_ok: Pass;
         /// A topic's queue does not exist. On a node, it only warns.
@@ -36,7 +43,8 @@ catalogue! { SHARED:
         /// A queue's state could not be read.
         queue_unchecked: Unchecked, "check RabbitMQ's log and the user's permissions, after resolving any finding about the broker";
     }
-    Clock "this machine" {
+
+    check: Clock, subject: "this machine", area: "" {
         /// NTP synchronizes the clock.
         ntp_ok: Pass;
         /// NTP does not synchronize the clock.
@@ -50,7 +58,8 @@ catalogue! { SHARED:
         /// The clock is off by more than `clock_tolerance`.
         clock_wrong: Fail, "correct the wrong clock and enable NTP; check with `timedatectl` or `chronyc tracking`";
     }
-    Secret "" {
+
+    check: Secret, subject: "", area: "" {
         /// The shared secret is set.
         secret_set: Pass;
         /// The shared secret is publicly known. With `allow_weak_secret`, it only warns.
@@ -62,7 +71,8 @@ catalogue! { SHARED:
         /// The files of secrets and keys could not be examined.
         secrets_unchecked: Unchecked, "check that the files exist, and that their disk and the DNS resolver respond";
     }
-    Key "" {
+
+    check: Key, subject: "", area: "" {
         /// No host keys are configured.
         keys_unused: Pass;
     }
