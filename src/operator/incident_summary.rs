@@ -1,5 +1,9 @@
 //! Summarizes the decider's incidents for `compute-ha status`, the dashboard and the API.
 //!
+//! An *incident* records how the decider handles one host: a failover, a *drill* (a rehearsed failover), or a *drain*
+//! (moving the instances off a host that still runs). Its *needs* are the matters that wait for an operator. The texts
+//! are translated: `tr!` looks up a key such as `situation-fenced` in the message catalogue.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -96,51 +100,60 @@ pub(crate) fn title(language: Language, incident: &Incident) -> String {
 
 /// Describes the incident's progress in one sentence.
 pub(crate) fn situation(language: Language, incident: &Incident) -> String {
-    let is_drain = incident.is_drain();
     let mut total: usize = 0;
     let mut recovered: usize = 0;
     for instance in incident.instances.values() {
         match instance.state {
             InstanceState::Deleted => continue,
             // An opted-out instance is meant to stay on a drained host.
-            InstanceState::OptedOut if is_drain => continue,
+            InstanceState::OptedOut if incident.is_drain() => continue,
             InstanceState::Recovered | InstanceState::Migrated => recovered += 1,
             _ => {}
         }
         total += 1;
     }
-    let ending = incident.closed.as_ref().map(|closure| closure.ending);
-    let key = match (ending, incident.phase) {
-        (Some(Ending::Cancelled | Ending::Recovered), _) if is_drain => "situation-drain-ended",
-        (Some(Ending::Cancelled), _) if incident.drill.is_some() => "situation-drill-stopped",
-        (Some(Ending::Cancelled), _) => "situation-cancelled",
-        (Some(Ending::Recovered), _) => "situation-recovered",
-        (Some(Ending::Abandoned), _) => "situation-abandoned",
-        (None, Phase::Failed) if incident.drill.is_some() => "situation-drill-preparing",
-        (None, Phase::Failed) if incident.returned_at.is_some() => "situation-back",
-        (None, Phase::Failed) => "situation-unfenced",
-        (None, Phase::Fencing) => "situation-fencing",
-        (None, Phase::Fenced | Phase::Evacuating | Phase::Evacuated)
-            if incident.is_storage_fenced() =>
-        {
-            "situation-blocklisted"
-        }
-        (None, Phase::Fenced) => "situation-fenced",
-        (None, Phase::Evacuating) if total == 0 => "situation-listing",
-        (None, Phase::Evacuating) => "situation-evacuating",
-        (None, Phase::Evacuated) => "situation-evacuated",
-        // No fence is in force and no power-off is pending, so the host only has to stay healthy for a while before it
-        // is enabled again. That wait is its probation.
-        (None, Phase::Recovering) if incident.fence.is_none() && incident.levels_off.is_empty() => {
-            "situation-probation"
-        }
-        (None, Phase::Recovering) => "situation-recovering",
-        (None, Phase::Releasing) => "situation-releasing",
-        (None, Phase::Degraded) => "situation-degraded",
-        (None, Phase::Draining) => "situation-draining",
-        (None, Phase::Drained) => "situation-drained",
+    let key = match &incident.closed {
+        Some(closure) => closed_situation_key(incident, closure.ending),
+        None => open_situation_key(incident, total),
     };
     tr!(language, key, count = recovered, total = total)
+}
+
+/// Returns the key of the message that describes how an incident ended.
+fn closed_situation_key(incident: &Incident, ending: Ending) -> &'static str {
+    match ending {
+        Ending::Cancelled | Ending::Recovered if incident.is_drain() => "situation-drain-ended",
+        Ending::Cancelled if incident.drill.is_some() => "situation-drill-stopped",
+        Ending::Cancelled => "situation-cancelled",
+        Ending::Recovered => "situation-recovered",
+        Ending::Abandoned => "situation-abandoned",
+    }
+}
+
+/// Returns the key of the message that describes an open incident's phase.
+fn open_situation_key(incident: &Incident, instance_count: usize) -> &'static str {
+    // With no fence in force and no power-off pending, a recovering host only has to stay healthy for a while before it
+    // is enabled again. That wait is its probation.
+    let is_unfenced = incident.fence.is_none() && incident.levels_off.is_empty();
+    match incident.phase {
+        Phase::Failed if incident.drill.is_some() => "situation-drill-preparing",
+        Phase::Failed if incident.returned_at.is_some() => "situation-back",
+        Phase::Failed => "situation-unfenced",
+        Phase::Fencing => "situation-fencing",
+        Phase::Fenced | Phase::Evacuating | Phase::Evacuated if incident.is_storage_fenced() => {
+            "situation-blocklisted"
+        }
+        Phase::Fenced => "situation-fenced",
+        Phase::Evacuating if instance_count == 0 => "situation-listing",
+        Phase::Evacuating => "situation-evacuating",
+        Phase::Evacuated => "situation-evacuated",
+        Phase::Recovering if is_unfenced => "situation-probation",
+        Phase::Recovering => "situation-recovering",
+        Phase::Releasing => "situation-releasing",
+        Phase::Degraded => "situation-degraded",
+        Phase::Draining => "situation-draining",
+        Phase::Drained => "situation-drained",
+    }
 }
 
 #[cfg(test)]

@@ -57,25 +57,7 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
     let clusters = signals::runtime()?.block_on(async {
         let nova = Nova::from_clouds_yaml(&path, decider.cloud.as_deref(), decider.api_timeout)
             .map_err(failed)?;
-        match args.from {
-            Source::Zone => {
-                let services = nova
-                    .services()
-                    .await
-                    .map_err(|error| failed(error.message))?;
-                Ok(services
-                    .into_iter()
-                    .filter_map(|service| Some((service.host, service.zone?)))
-                    .collect())
-            }
-            Source::Aggregate => {
-                let aggregates = nova
-                    .aggregates()
-                    .await
-                    .map_err(|error| failed(error.message))?;
-                clusters_from_aggregates(&aggregates, args.key.as_deref()).map_err(failed)
-            }
-        }
+        read_clusters(&nova, args).await
     })?;
     let listing = Listing { clusters };
     print_result(args.format, &listing, |_| {
@@ -84,6 +66,32 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
         };
         listing.clusters.iter().map(line).collect()
     })
+}
+
+/// Asks Nova for the cluster of each host.
+async fn read_clusters(
+    nova: &Nova,
+    args: &ClustersArgs,
+) -> Result<BTreeMap<String, String>, DaemonError> {
+    match args.from {
+        Source::Zone => {
+            let services = nova
+                .services()
+                .await
+                .map_err(|error| failed(error.message))?;
+            Ok(services
+                .into_iter()
+                .filter_map(|service| Some((service.host, service.zone?)))
+                .collect())
+        }
+        Source::Aggregate => {
+            let aggregates = nova
+                .aggregates()
+                .await
+                .map_err(|error| failed(error.message))?;
+            clusters_from_aggregates(&aggregates, args.key.as_deref()).map_err(failed)
+        }
+    }
 }
 
 /// Maps each host to its cluster: the name of its aggregate or, with `key`, that aggregate's metadata value. Fails if a

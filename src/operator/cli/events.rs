@@ -2,13 +2,13 @@
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
-use ha_db::{Database, StoreError};
+use ha_db::Database;
 use ha_model::{Resolved, TimeRangeError, parse_time_range};
 use ha_status::DetailedEvent;
 use ha_status::i18n::Language;
 use ha_support::clock;
 
-use super::with_database;
+use super::{Failure, with_database};
 use crate::fleet_status;
 
 /// The arguments of `compute-ha events`.
@@ -47,8 +47,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         let events = with_database(what, database, async |database| {
             read_events(database, args).await
         })
-        .await?
-        .map_err(|why| DaemonError::failed(what, why))?;
+        .await?;
         output::write(&format::text(args.format, &events, |options| {
             let events: Vec<_> = events
                 .iter()
@@ -59,20 +58,19 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     })
 }
 
-/// Reads the events. The inner error reports an unknown or ambiguous host name.
+/// Reads the events. Fails if `--host` is unknown or ambiguous.
 async fn read_events(
     database: &Database,
     args: &EventsArgs,
-) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {
+) -> Result<Vec<DetailedEvent>, Failure> {
     let status = fleet_status::read(database).await?;
     // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
     // database's clock.
     let range = parse_time_range(&args.since, &args.until, status.now);
     let range = range.unwrap_or((status.now, status.now));
-    let host = match args.host.as_deref().map(|name| status.host_name(name)) {
+    let host = match args.host.as_deref() {
+        Some(name) => Some(status.host_name(name).map_err(|why| why.to_string())?),
         None => None,
-        Some(Ok(host)) => Some(host),
-        Some(Err(why)) => return Ok(Err(why.to_string())),
     };
     let changes = database.changes(range, host).await?;
     let notifications = database.notifications(range).await?;
@@ -83,7 +81,7 @@ async fn read_events(
         && status.resolve(host) == Resolved::Unknown
         && events.is_empty()
     {
-        return Ok(Err(format!("unknown host {host}")));
+        return Err(format!("unknown host {host}").into());
     }
-    Ok(Ok(events))
+    Ok(events)
 }

@@ -1,4 +1,7 @@
 //! `compute-ha samples`, `meters`, `resources` and `statistics`: history queries in the style of the Ceilometer client.
+//!
+//! Each command passes `Question::show` a function that reads the next page of rows, or returns `None` at the end.
+//! Pages are printed as they arrive, so a large result is never held in memory.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -9,7 +12,8 @@ use ha_model::query::{Comparison, Condition, Field, Filter, QueryError, Row, gro
 use ha_status::query::{self, Answer, Column, Format};
 use ha_support::clock;
 
-use super::with_database;
+/// The operation named in error messages.
+const OPERATION: &str = "reading history";
 
 /// The arguments common to all history queries.
 #[derive(Debug, clap::Args)]
@@ -137,26 +141,38 @@ impl Question {
         config: &ConfigArgs,
         columns: &'static [Column],
         limit: Option<u64>,
-        mut next_page: impl AsyncFnMut(&Database) -> Result<Option<Vec<Row>>, StoreError>,
+        next_page: impl AsyncFnMut(&Database) -> Result<Option<Vec<Row>>, StoreError>,
     ) -> Result<(), DaemonError> {
         super::run(config, async |settings| {
-            let mut answer = Answer::new(self.format, columns, io::stdout().is_terminal());
-            let mut rows_left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
-            let database = Database::open_read_only(&settings.database.connection);
-            // The outer result holds a database error, and the inner one an error from writing to stdout.
-            let shown = with_database("reading history", database, async |database| {
-                while rows_left > 0
-                    && let Some(mut rows) = next_page(database).await?
-                {
-                    rows.truncate(rows_left);
-                    rows_left -= rows.len();
-                    if let Err(error) = output::write(&answer.rows(&rows)) {
-                        return Ok(Err(error));
-                    }
-                }
-                Ok(output::write(&answer.end()))
-            });
-            shown.await?
+            let answer = Answer::new(self.format, columns, io::stdout().is_terminal());
+            let database = Database::open_read_only(&settings.database.connection)
+                .await
+                .map_err(database_error)?;
+            let printed = print_pages(&database, answer, limit, next_page).await;
+            database.close().await;
+            printed
         })
     }
+}
+
+async fn print_pages(
+    database: &Database,
+    mut answer: Answer,
+    limit: Option<u64>,
+    mut next_page: impl AsyncFnMut(&Database) -> Result<Option<Vec<Row>>, StoreError>,
+) -> Result<(), DaemonError> {
+    let mut rows_left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    while rows_left > 0 {
+        let Some(mut rows) = next_page(database).await.map_err(database_error)? else {
+            break;
+        };
+        rows.truncate(rows_left);
+        rows_left -= rows.len();
+        output::write(&answer.rows(&rows))?;
+    }
+    output::write(&answer.end())
+}
+
+fn database_error(error: StoreError) -> DaemonError {
+    DaemonError::failed(OPERATION, error)
 }

@@ -15,6 +15,8 @@ use ha_db::Database;
 use ha_fence::{DevicesFile, Import, Imported, LoadError, Problem, ceph_login, secret_file};
 use ha_support::text::{counted, printable, sanitize};
 
+const NOTHING_IMPORTED: &str = "no BMC could be imported";
+
 /// The arguments of `compute-ha import-devices`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -105,7 +107,10 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     for line in &imported.devices {
         print_line!("{}", printable(line))?;
     }
-    report_skipped(&imported, imported.devices.is_empty())?;
+    print_skipped(&imported)?;
+    if imported.devices.is_empty() {
+        return Err(failed(NOTHING_IMPORTED));
+    }
     if has_ceph_level {
         print_line!("each host's last level is the Ceph blocklist")?;
     }
@@ -122,7 +127,10 @@ fn validate(args: &ImportArgs) -> Result<(), DaemonError> {
     let imported = import
         .finish()
         .map_err(|problems| invalid_input_error(args, problems))?;
-    report_skipped(&imported, is_empty)?;
+    print_skipped(&imported)?;
+    if is_empty {
+        return Err(failed(NOTHING_IMPORTED));
+    }
     print_line!("{} has no invalid entry", args.file.display())
 }
 
@@ -154,30 +162,31 @@ async fn match_hosts(import: &mut Import, settings: &AllSettings) -> Result<(), 
 /// Without `--ceph-fence`, the level is added unless `output` is already a valid file without it.
 fn should_add_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError> {
     let login = output.with_file_name(ceph_login::FILE_NAME);
-    match (args.ceph_fence, login.exists()) {
-        (Some(true), false) => Err(failed(format!(
-            "--ceph-fence needs {}; run `compute-ha setup ADMIN_FILE --ceph-conf FILE` first",
-            login.display()
-        ))),
-        (Some(is_wanted), _) => Ok(is_wanted),
-        (None, false) => Ok(false),
-        (None, true) => match DevicesFile::load(output) {
-            Ok(existing) => Ok(existing.has_ceph_level()),
-            Err(_) => Ok(true),
-        },
+    let has_login = login.exists();
+    if let Some(is_wanted) = args.ceph_fence {
+        if is_wanted && !has_login {
+            return Err(failed(format!(
+                "--ceph-fence needs {}; run `compute-ha setup ADMIN_FILE --ceph-conf FILE` first",
+                login.display()
+            )));
+        }
+        return Ok(is_wanted);
+    }
+    if !has_login {
+        return Ok(false);
+    }
+    match DevicesFile::load(output) {
+        Ok(existing) => Ok(existing.has_ceph_level()),
+        Err(_) => Ok(true),
     }
 }
 
-/// Prints the devices that were left out. Fails if `is_empty`, which means that no device was imported.
-fn report_skipped(imported: &Imported, is_empty: bool) -> Result<(), DaemonError> {
+/// Prints the devices that were left out.
+fn print_skipped(imported: &Imported) -> Result<(), DaemonError> {
     for problem in &imported.skipped {
         print_line!("skipped {}", sanitize(&problem.to_string()))?;
     }
-    if is_empty {
-        Err(failed("no BMC could be imported"))
-    } else {
-        Ok(())
-    }
+    Ok(())
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {

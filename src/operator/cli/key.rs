@@ -20,6 +20,9 @@ use serde::Serialize;
 
 use super::{log, with_database};
 
+/// Passed to `KeyRing::is_retired` in place of a host name, asks whether a number is retired for all hosts.
+const ALL_HOSTS: &str = "";
+
 /// The subcommands of `compute-ha key`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -165,8 +168,7 @@ fn retire_key(
     if !is_master && !is_individual {
         return Err(failed("the keys file has no key with that number"));
     }
-    // Without `--host`, the empty name asks whether the number is retired for all hosts.
-    if ring.is_retired(host.unwrap_or_default(), number) {
+    if ring.is_retired(host.unwrap_or(ALL_HOSTS), number) {
         return Err(failed("it is already retired"));
     }
     // New host keys are derived from an active master key, so one must remain.
@@ -223,22 +225,22 @@ struct ListedUse {
 impl KeyListing {
     fn new(ring: &KeyRing, uses: &[HostKeyUse]) -> Self {
         let mut keys: BTreeMap<u32, ListedKey> = BTreeMap::new();
-        let mut add = |number, is_master, is_retired, host: Option<&str>| {
-            let key = keys.entry(number).or_insert_with(|| ListedKey {
+        for (number, is_retired) in ring.masters() {
+            keys.entry(number).or_insert_with(|| ListedKey {
                 number,
-                is_master,
+                is_master: true,
                 is_retired,
                 hosts: BTreeSet::new(),
             });
-            key.hosts.extend(host.map(str::to_owned));
-        };
-        for (number, is_retired) in ring.masters() {
-            // `true` marks a master key, which belongs to no single host.
-            add(number, true, is_retired, None);
         }
         for (host, number) in ring.keys() {
-            // The empty host name asks whether the number is retired for all hosts.
-            add(number, false, ring.is_retired("", number), Some(host));
+            let key = keys.entry(number).or_insert_with(|| ListedKey {
+                number,
+                is_master: false,
+                is_retired: ring.is_retired(ALL_HOSTS, number),
+                hosts: BTreeSet::new(),
+            });
+            key.hosts.insert(host.to_owned());
         }
         let uses = uses.iter().map(|used| ListedUse {
             host: used.host.clone(),

@@ -1,4 +1,7 @@
 //! `compute-ha maintenance`: starts, ends or lists the maintenance of hosts.
+//!
+//! Maintenance is a period with an end time and a reason, stored in the database. While it lasts, the host's alerts are
+//! muted and the host is not fenced.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
@@ -12,7 +15,7 @@ use ha_support::text::printable;
 use nix::unistd::{User, getuid};
 use serde::Serialize;
 
-use super::{log, unknown_host, with_database};
+use super::{Failure, log, unknown_host, with_database};
 
 /// Maximum length of a reason, in characters. This is the size of the database column that stores it.
 const REASON_CHARS_MAX: usize = 255;
@@ -77,19 +80,13 @@ async fn change_maintenance(
 ) -> Result<(), DaemonError> {
     let what = format!("changing the maintenance of {}", printable(name));
     let database = Database::open(&settings.database.connection);
-    // The outer result holds a database error, and the inner one an invalid `--until`.
-    let outcome = with_database(&what, database, async |database| {
+    let store_period = async |database: &Database| -> Result<_, Failure> {
         let now = database.now().await?;
-        let period = match requested_period(settings, args, now) {
-            Ok(period) => period,
-            Err(why) => return Ok(Err(why)),
-        };
+        let period = requested_period(settings, args, now)?;
         let change = database.set_maintenance(name, period.as_ref()).await?;
-        Ok(Ok((change, period)))
-    });
-    let (change, period) = outcome
-        .await?
-        .map_err(|why| DaemonError::failed(&what, why))?;
+        Ok((change, period))
+    };
+    let (change, period) = with_database(&what, database, store_period).await?;
     let host = match change {
         MaintenanceChange::Done(host) => printable(&host),
         MaintenanceChange::NotActive(host) => {

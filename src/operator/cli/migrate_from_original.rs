@@ -22,6 +22,11 @@ use super::upstart_job::{Job, Source};
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
 
+/// The default for the option `host` when files are loaded here. The conversion must not depend on this machine.
+const NO_HOST_NAME: &str = "";
+/// Loads files without `--strict`, so that warnings do not become errors.
+const LENIENT: bool = false;
+
 /// Despite its name, the original compared `ping_loss_ratio` with the share of pings that were answered, not lost. This
 /// setting keeps that meaning. It applies unless the original's files set the option themselves.
 const ORIGINAL_RATIO_MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
@@ -117,6 +122,62 @@ impl Roles {
     }
 }
 
+/// The original's configuration.
+struct Original {
+    /// Only the options that its files set.
+    as_written: Loaded,
+    /// The same options on top of the original's defaults.
+    effective: Loaded,
+    roles: Roles,
+}
+
+impl Original {
+    fn load(
+        texts: &[ConfigText],
+        job_scope: Option<Scope>,
+        is_strict: bool,
+    ) -> Result<Self, DaemonError> {
+        // The first load only reads the option values. Configuration problems are reported by the second load, once it
+        // is known whether the files belong to an agent or a collector.
+        let no_defaults = "";
+        let as_written = load_original(texts, Scope::Agent, LENIENT, no_defaults)?;
+        let roles = Roles::infer(&as_written, job_scope);
+
+        let mut defaults = String::new();
+        if roles.is_collector {
+            defaults += ORIGINAL_PORT_DEFAULT;
+        }
+        if lacks_secret(&as_written) {
+            defaults += ORIGINAL_SECRET_DEFAULT;
+        }
+        let mut effective = load_original(texts, roles.scope(), is_strict, &defaults)?;
+        // oslo.db appends its option `connection_parameters` to the database URL. Replace the URL as it was written
+        // with the complete one, so that the new file has those parameters too.
+        for option in &mut effective.options {
+            if option.spec.name == "connection" {
+                option.value = Secret::new(effective.settings.database.connection.expose());
+            }
+        }
+        Ok(Original {
+            as_written,
+            effective,
+            roles,
+        })
+    }
+}
+
+/// The result of the migration, which each step adds to.
+#[derive(Default)]
+struct Plan {
+    /// The name and contents of each file to write.
+    files: Vec<(&'static str, String)>,
+    /// The daemons that replace the original's.
+    daemons: Vec<&'static str>,
+    /// What the operator must check by hand.
+    to_review: Vec<String>,
+    uses_broker: bool,
+}
+
 /// Prints the migration plan and, with `--output`, writes the converted files.
 pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let mut job = match &args.upstart_job {
@@ -124,91 +185,129 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         None => Job::default(),
     };
     let texts = read_sources(config, args, &mut job)?;
-    // This first load only reads the option values. Configuration problems are reported by the second load, once it is
-    // known whether the files belong to an agent or a collector.
-    let is_strict = false;
-    // The empty string means that no further defaults are applied.
-    let as_written = load_original(&texts, Scope::Agent, is_strict, "")?;
-    let roles = Roles::infer(&as_written, job.scope);
-    let secret = find_option(&as_written, "telemetry_secret");
-    let lacks_secret =
-        secret.is_none() && find_option(&as_written, "telemetry_secret_file").is_none();
-    let mut defaults = String::new();
-    if roles.is_collector {
-        defaults += ORIGINAL_PORT_DEFAULT;
-    }
-    if lacks_secret {
-        defaults += ORIGINAL_SECRET_DEFAULT;
-    }
-    let mut old = load_original(&texts, roles.scope(), config.strict, &defaults)?;
-    // oslo.db appends its option `connection_parameters` to the database URL. Replace the URL as it was written with
-    // the complete one, so that the new file has those parameters too.
-    for option in &mut old.options {
-        if option.spec.name == "connection" {
-            option.value = Secret::new(old.settings.database.connection.expose());
-        }
-    }
+    let original = Original::load(&texts, job.scope, config.strict)?;
+    let kept = options_to_keep(&original.effective.options);
 
-    let kept = options_to_keep(&old.options);
-    let text = render_configuration(&kept);
-    let mut files_to_write = vec![(CONFIGURATION, text.clone())];
-    // Load the new file too, to find the problems that remain and the values that the conversion changed. The last
-    // three arguments mean no environment variables, no host name and no strict checking.
-    let path = PathBuf::from(CONFIGURATION);
-    let new = ha_config::load(roles.scope(), &[ConfigText { path, text }], &[], "", false)
-        .map_err(DaemonError::Config)?;
-    print_options(&kept, &old, &new)?;
+    // Each step prints its own sections of the plan.
+    let mut plan = Plan {
+        to_review: job.notes,
+        ..Plan::default()
+    };
+    plan_configuration(&mut plan, &original, &kept)?;
+    if original.roles.is_collector {
+        plan_collector(&mut plan, &original, &kept)?;
+    }
+    if original.roles.is_agent {
+        plan_agent(&mut plan, &original, &kept, args)?;
+    }
+    if plan.uses_broker && find_option(&original.effective, "metering_topic").is_none() {
+        plan.to_review.push(NOTE_NO_TOPIC.to_owned());
+    }
+    print_section("to review", plan.to_review)?;
 
-    let mut to_review = job.notes;
-    to_review.extend(new.warnings.iter().map(Problem::to_string));
-    to_review.extend(altered_value_warnings(&kept, &new));
-    if lacks_secret {
-        to_review.push(NOTE_DEFAULT_SECRET.to_owned());
-    } else if secret.is_some_and(|secret| secret.is_default) {
-        // The files set the secret, but to this project's default value, which is empty.
-        to_review.push(NOTE_EMPTY_SECRET.to_owned());
-    }
-    let mut daemons = Vec::new();
-    let is_kept = |name| kept.iter().any(|option| option.spec.name == name);
-    let mut uses_broker = roles.is_collector && old.settings.broker.is_chosen;
-    if roles.is_collector {
-        daemons.push(COLLECTOR);
-        print_section("database", [check_database(&old.settings.database)?])?;
-        if !is_kept("history_interval") {
-            to_review.push(NOTE_EVERY_READING.to_owned());
-        }
-    }
-    if roles.is_agent {
-        daemons.push(AGENT);
-        let (file, pipeline, warnings) = read_pipeline(&old.settings, args)?;
-        let verdict = if warnings.is_empty() {
-            "needs no changes"
-        } else {
-            "is copied unchanged, with the warnings below"
-        };
-        print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
-        files_to_write.push((PIPELINE, file.text));
-        to_review.extend(warnings.iter().map(Problem::to_string));
-        uses_broker |=
-            publishers(&pipeline).any(|publisher| matches!(publisher, Publisher::Notifier(_)));
-        to_review.extend(agent_notes(args, &as_written, &old, &pipeline));
-        if is_kept("reserved_metadata_keys") {
-            to_review.push(NOTE_NO_USER_METADATA.to_owned());
-        }
-    }
-    if uses_broker && find_option(&old, "metering_topic").is_none() {
-        to_review.push(NOTE_NO_TOPIC.to_owned());
-    }
-    print_section("to review", to_review)?;
     match &args.output {
         Some(directory) if !config.check_config => {
-            config_files::create(directory, &files_to_write)?;
-            print_next_steps(directory, &daemons, args)
+            config_files::create(directory, &plan.files)?;
+            print_next_steps(directory, &plan.daemons, args)
         }
         _ => output::print_line!(
             "nothing was written; use --output DIR to write the files and list the next steps"
         ),
     }
+}
+
+/// Plans the new configuration file with the options `kept`, and prints how it differs from the original's.
+fn plan_configuration(
+    plan: &mut Plan,
+    original: &Original,
+    kept: &[&SetOption],
+) -> Result<(), DaemonError> {
+    let text = render_configuration(kept);
+    plan.files.push((CONFIGURATION, text.clone()));
+
+    // Load the new file, to find the problems that remain and the values that the conversion changed.
+    let path = PathBuf::from(CONFIGURATION);
+    let scope = original.roles.scope();
+    let new = ha_config::load(
+        scope,
+        &[ConfigText { path, text }],
+        &[],
+        NO_HOST_NAME,
+        LENIENT,
+    )
+    .map_err(DaemonError::Config)?;
+    print_options(kept, &original.effective, &new)?;
+
+    plan.to_review
+        .extend(new.warnings.iter().map(Problem::to_string));
+    plan.to_review.extend(altered_value_warnings(kept, &new));
+    plan.to_review
+        .extend(secret_note(&original.as_written).map(str::to_owned));
+    Ok(())
+}
+
+/// Plans the collector, and prints whether it can take over the database.
+fn plan_collector(
+    plan: &mut Plan,
+    original: &Original,
+    kept: &[&SetOption],
+) -> Result<(), DaemonError> {
+    let settings = &original.effective.settings;
+    plan.daemons.push(COLLECTOR);
+    plan.uses_broker |= settings.broker.is_chosen;
+    print_section("database", [check_database(&settings.database)?])?;
+    if !contains_option(kept, "history_interval") {
+        plan.to_review.push(NOTE_EVERY_READING.to_owned());
+    }
+    Ok(())
+}
+
+/// Plans the agent, which gets a copy of the original's pipeline, and prints whether that pipeline has warnings.
+fn plan_agent(
+    plan: &mut Plan,
+    original: &Original,
+    kept: &[&SetOption],
+    args: &MigrateArgs,
+) -> Result<(), DaemonError> {
+    plan.daemons.push(AGENT);
+    let (file, pipeline, warnings) = read_pipeline(&original.effective.settings, args)?;
+    let verdict = if warnings.is_empty() {
+        "needs no changes"
+    } else {
+        "is copied unchanged, with the warnings below"
+    };
+    print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
+    plan.files.push((PIPELINE, file.text));
+    plan.uses_broker |=
+        publishers(&pipeline).any(|publisher| matches!(publisher, Publisher::Notifier(_)));
+
+    plan.to_review
+        .extend(warnings.iter().map(Problem::to_string));
+    plan.to_review
+        .extend(agent_notes(args, original, &pipeline));
+    if contains_option(kept, "reserved_metadata_keys") {
+        plan.to_review.push(NOTE_NO_USER_METADATA.to_owned());
+    }
+    Ok(())
+}
+
+fn contains_option(options: &[&SetOption], name: &str) -> bool {
+    options.iter().any(|option| option.spec.name == name)
+}
+
+fn lacks_secret(as_written: &Loaded) -> bool {
+    find_option(as_written, "telemetry_secret").is_none()
+        && find_option(as_written, "telemetry_secret_file").is_none()
+}
+
+/// Returns a note if the original's files set no signing secret, or an empty one.
+fn secret_note(as_written: &Loaded) -> Option<&'static str> {
+    if lacks_secret(as_written) {
+        return Some(NOTE_DEFAULT_SECRET);
+    }
+    // This project's default value of the secret is empty.
+    let is_empty = find_option(as_written, "telemetry_secret")?.is_default;
+    is_empty.then_some(NOTE_EMPTY_SECRET)
 }
 
 fn has_gateways(loaded: &Loaded) -> bool {
@@ -219,14 +318,9 @@ fn publishers(pipeline: &Pipeline) -> impl Iterator<Item = &Publisher> {
     pipeline.sinks.iter().flat_map(|sink| &sink.publishers)
 }
 
-/// Lists what the operator should review on an agent's host. `as_written` has only the options in the original's files,
-/// and `old` has them on top of the original's defaults.
-fn agent_notes(
-    args: &MigrateArgs,
-    as_written: &Loaded,
-    old: &Loaded,
-    pipeline: &Pipeline,
-) -> Vec<String> {
+/// Lists what the operator should review on an agent's host.
+fn agent_notes(args: &MigrateArgs, original: &Original, pipeline: &Pipeline) -> Vec<String> {
+    let as_written = &original.as_written;
     let mut notes = Vec::new();
     if !has_gateways(as_written) {
         notes.push(NOTE_NO_GATEWAYS.to_owned());
@@ -240,7 +334,7 @@ fn agent_notes(
     if has_other_port && sends_to_default_port {
         notes.push(NOTE_OTHER_PORT.to_owned());
     }
-    if args.pipeline.is_none() && find_option(old, "pipeline_cfg_file").is_none() {
+    if args.pipeline.is_none() && find_option(&original.effective, "pipeline_cfg_file").is_none() {
         notes.push(NOTE_DEFAULT_PIPELINE.to_owned());
     }
     let intervals = pipeline.sources.iter().map(|source| source.interval);
@@ -367,7 +461,7 @@ fn load_original(
         let path = texts.first().map(|first| first.path.clone());
         let path = path.unwrap_or_default();
         let files = [&[ConfigText { path, text }], texts].concat();
-        ha_config::load(scope, &files, &[], "", strict)
+        ha_config::load(scope, &files, &[], NO_HOST_NAME, strict)
     };
     let defaults = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
     // A weak secret makes the first attempt fail, and the second attempt then allows it. `allow_weak_secret` is not set

@@ -33,6 +33,9 @@ use ha_db::{Database, StoreError};
 use ha_support::text::printable;
 use ha_wire::Signing;
 
+/// Why a command failed: an error of any type, or a message.
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
 /// Loads the configuration and runs a database command. With `--check-config`, prints the configuration instead.
 fn run(
     config: &ConfigArgs,
@@ -51,26 +54,27 @@ fn all_settings(config: &ConfigArgs) -> Result<AllSettings, DaemonError> {
 }
 
 /// Opens the database, runs `query` and closes it. `what` names the operation in errors.
-pub(crate) async fn with_database<T>(
+pub(crate) async fn with_database<T, E: Into<Failure>>(
     what: &str,
     database: impl Future<Output = Result<Database, StoreError>>,
-    query: impl AsyncFnOnce(&Database) -> Result<T, StoreError>,
+    query: impl AsyncFnOnce(&Database) -> Result<T, E>,
 ) -> Result<T, DaemonError> {
-    let failed = |error| DaemonError::failed(what, error);
-    let database = database.await.map_err(failed)?;
+    let database = database
+        .await
+        .map_err(|error| DaemonError::failed(what, error))?;
     let answer = query(&database).await;
     database.close().await;
-    answer.map_err(failed)
+    answer.map_err(|error| DaemonError::failed(what, error))
 }
 
 /// Sends readings to the publisher URLs and prints a summary. Without URLs, sends to the `[collector]` UDP port on this
-/// machine, with `default_options` appended to the URL. `readings` does the sending, and returns the summary line and
-/// the statistics. Fails if any reading was not sent, or if a broker did not confirm one.
+/// machine, with `default_options` appended to the URL. `send_readings` does the sending, and returns the summary line
+/// and the statistics. Fails if any reading was not sent, or if a broker did not confirm one.
 fn send(
     config: &ConfigArgs,
     urls: &[String],
     default_options: &str,
-    readings: impl FnOnce(
+    send_readings: impl FnOnce(
         &Settings,
         &Signing,
         CommandPublishers,
@@ -78,25 +82,10 @@ fn send(
     ) -> Result<(String, Sent), DaemonError>,
 ) -> Result<(), DaemonError> {
     let Loaded { settings, .. } = files::load_settings(config, Scope::Wire)?;
-    let local_url = || {
-        // A wildcard address is not a valid destination, so fall back to localhost.
-        let address = match settings.collector.udp_address {
-            Some(address) if !address.is_unspecified() => address,
-            _ => Ipv4Addr::LOCALHOST.into(),
-        };
-        let address = SocketAddr::new(address, settings.collector.udp_port);
-        format!("udp://{address}{default_options}")
+    let publishers = match urls {
+        [] => parse_publishers(&settings, &[local_udp_url(&settings) + default_options])?,
+        urls => parse_publishers(&settings, urls)?,
     };
-    let urls = match urls {
-        [] => vec![local_url()],
-        urls => urls.to_vec(),
-    };
-    let topic = &settings.publisher_notifier.metering_topic;
-    let publishers = urls
-        .iter()
-        .map(|url| Publisher::read(url, topic))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| DaemonError::failed("parsing --publisher", error))?;
     if config.check_config {
         let paths: Vec<_> = publishers.iter().map(Publisher::path).collect();
         return output::print_line!("sends to {}", paths.join(" and "));
@@ -105,20 +94,43 @@ fn send(
     let stop = signals::stop_on_signal(&runtime)?;
     let signing = Signing::new(&settings.sample_source, secret::known_secret(&settings)?);
     let sending = CommandPublishers::start(&publishers, &settings, signing.clone())?;
-    let sent = readings(&settings, &signing, sending, &stop);
+    let sent = send_readings(&settings, &signing, sending, &stop);
     runtime.shutdown_background();
     let (summary, outcome) = sent?;
     output::print_line!("{summary}")?;
-    match outcome.failed() {
-        0 => Ok(()),
-        failed => {
-            let why = outcome
-                .last_error
-                .unwrap_or("timed out waiting for confirmation".to_owned());
-            let what = format!("sending {failed} of {} readings", outcome.given);
-            Err(DaemonError::failed(what, why))
-        }
+    check_all_sent(outcome)
+}
+
+/// Returns the URL of the collector's UDP port on this machine.
+fn local_udp_url(settings: &Settings) -> String {
+    // A wildcard address is not a valid destination, so fall back to localhost.
+    let address = match settings.collector.udp_address {
+        Some(address) if !address.is_unspecified() => address,
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    let address = SocketAddr::new(address, settings.collector.udp_port);
+    format!("udp://{address}")
+}
+
+fn parse_publishers(settings: &Settings, urls: &[String]) -> Result<Vec<Publisher>, DaemonError> {
+    let topic = &settings.publisher_notifier.metering_topic;
+    urls.iter()
+        .map(|url| Publisher::read(url, topic))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| DaemonError::failed("parsing --publisher", error))
+}
+
+/// Fails if any reading was not sent, or was not confirmed.
+fn check_all_sent(outcome: Sent) -> Result<(), DaemonError> {
+    let failed = outcome.failed();
+    if failed == 0 {
+        return Ok(());
     }
+    let what = format!("sending {failed} of {} readings", outcome.given);
+    let why = outcome
+        .last_error
+        .unwrap_or("timed out waiting for confirmation".to_owned());
+    Err(DaemonError::failed(what, why))
 }
 
 /// Logs an operator's change, if a log destination other than the terminal is configured.

@@ -38,80 +38,76 @@ pub(super) enum Source {
     Directory(PathBuf),
 }
 
-impl Job {
-    /// Reads a job file line by line, tracks its variables, and converts the arguments of the daemon's command.
-    pub(super) fn parse(text: &str) -> Self {
-        let mut job = Job::default();
-        let mut variables = BTreeMap::new();
-        let mut directory = PathBuf::new();
-        // The number of `if` and `case` blocks around the current line.
-        let mut depth = 0_usize;
-        let mut commands = Vec::new();
-        // Join lines that are continued with a backslash, and cut off each line's trailing comment.
-        for line in text.replace("\\\n", " ").lines() {
-            let line = line.split(" #").next().unwrap_or_default().trim();
-            let (first, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
-            if first.starts_with('#') || matches!(first, "description" | "author") {
-                continue;
-            }
-            let words = split_words(&expand_variables(line, &variables));
-            let has = |wanted: &str| words.iter().any(|word| word == wanted);
-            if has("if") || has("case") {
-                depth += 1;
-            }
-            let is_conditional = depth > 0 || has("&&") || has("||");
-            if has("fi") || has("esac") {
-                depth = depth.saturating_sub(1);
-            }
-            let assignment = match first {
-                "env" | "export" => rest.trim(),
-                _ => line,
-            };
-            // The word after `.` or `source`, as in `. /etc/default/ceilometer`.
-            let sourced_file = words
-                .iter()
-                .skip_while(|word| !is_source_command(word))
-                .nth(1);
-            if let Some(file) = sourced_file {
-                job.notes
-                    .push(format!("the job sources {file}, which was not read"));
-            } else if has("exec") {
-                commands.push(words);
-            } else if first == "chdir" {
-                directory = rest.trim().into();
-            } else if let Some((name, value)) = assignment.split_once('=')
-                && is_variable_name(name)
-            {
-                let value = split_words(&expand_variables(value, &variables)).join(" ");
-                // A variable such as `OS_USERNAME` may configure the daemon through its environment.
-                if name.starts_with("OS_") {
-                    job.notes
-                        .push(format!("the job sets {name}, which was not converted"));
-                } else if is_conditional {
-                    job.notes.push(format!(
-                        "the job sets {name} conditionally, which was not converted"
-                    ));
-                } else if value.len() <= VARIABLE_BYTES_MAX {
-                    variables.insert(name.to_owned(), value);
-                }
-            } else if is_conditional && line.contains("=\"") {
-                // A line such as `[ -n "$DEBUG" ] && ARGS="$ARGS --debug"`.
-                job.note_conditional_flags(&words);
-            } else if line.contains("--config-") {
-                commands.push(words);
-            }
+/// What the lines of a job file have established so far.
+#[derive(Default)]
+struct Script {
+    variables: BTreeMap<String, String>,
+    /// The argument of `chdir`.
+    directory: PathBuf,
+    /// The number of `if` and `case` blocks around the current line.
+    open_blocks: usize,
+    /// The words of each line that may be the one that starts the daemon.
+    commands: Vec<Vec<String>>,
+    /// See [`Job::notes`].
+    notes: Vec<String>,
+}
+
+impl Script {
+    /// Processes one trimmed line.
+    fn read_line(&mut self, line: &str) {
+        let (first, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+        if first.starts_with('#') || matches!(first, "description" | "author") {
+            return;
         }
-        match daemon_command(&commands) {
-            Some(words) => job.read_command(words),
-            None => job
-                .notes
-                .push("the job's daemon command was not found".to_owned()),
+        let words = split_words(&expand_variables(line, &self.variables));
+        let has = |wanted: &str| words.iter().any(|word| word == wanted);
+
+        // A block may begin and end on this line, so its end is counted only afterwards.
+        if has("if") || has("case") {
+            self.open_blocks += 1;
         }
-        // Relative paths are relative to the job's `chdir`.
-        for Source::File(path) | Source::Directory(path) in &mut job.sources {
-            *path = directory.join(&*path);
+        let is_conditional = self.open_blocks > 0 || has("&&") || has("||");
+        if has("fi") || has("esac") {
+            self.open_blocks = self.open_blocks.saturating_sub(1);
         }
-        job
+
+        let statement = match first {
+            "env" | "export" => rest.trim(),
+            _ => line,
+        };
+        if let Some(file) = sourced_file(&words) {
+            self.notes
+                .push(format!("the job sources {file}, which was not read"));
+        } else if has("exec") {
+            self.commands.push(words);
+        } else if first == "chdir" {
+            self.directory = rest.trim().into();
+        } else if let Some((name, value)) = statement.split_once('=')
+            && is_variable_name(name)
+        {
+            self.assign(name, value, is_conditional);
+        } else if is_conditional && line.contains("=\"") {
+            // A line such as `[ -n "$DEBUG" ] && ARGS="$ARGS --debug"`.
+            self.note_conditional_flags(&words);
+        } else if line.contains("--config-") {
+            self.commands.push(words);
+        }
+    }
+
+    /// Sets a variable, or adds a note if the assignment cannot be converted.
+    fn assign(&mut self, name: &str, value: &str, is_conditional: bool) {
+        let value = split_words(&expand_variables(value, &self.variables)).join(" ");
+        // A variable such as `OS_USERNAME` may configure the daemon through its environment.
+        if name.starts_with("OS_") {
+            self.notes
+                .push(format!("the job sets {name}, which was not converted"));
+        } else if is_conditional {
+            self.notes.push(format!(
+                "the job sets {name} conditionally, which was not converted"
+            ));
+        } else if value.len() <= VARIABLE_BYTES_MAX {
+            self.variables.insert(name.to_owned(), value);
+        }
     }
 
     /// Adds a note for each flag in a conditional assignment, since the condition cannot be evaluated here.
@@ -123,27 +119,41 @@ impl Job {
             ));
         }
     }
+}
+
+impl Job {
+    /// Reads a job file, and converts the arguments of the command that starts the daemon.
+    pub(super) fn parse(text: &str) -> Self {
+        let mut script = Script::default();
+        // Join lines that are continued with a backslash, and cut off each line's trailing comment.
+        for line in text.replace("\\\n", " ").lines() {
+            script.read_line(line.split(" #").next().unwrap_or_default().trim());
+        }
+
+        let mut job = Job {
+            notes: script.notes,
+            ..Job::default()
+        };
+        match daemon_command(&script.commands) {
+            Some(words) => job.read_command(words),
+            None => job
+                .notes
+                .push("the job's daemon command was not found".to_owned()),
+        }
+        // Relative paths are relative to the job's `chdir`.
+        for Source::File(path) | Source::Directory(path) in &mut job.sources {
+            *path = script.directory.join(&*path);
+        }
+        job
+    }
 
     /// Finds the daemon's arguments among the words of its command, and applies each option.
     fn read_command(&mut self, words: &[String]) {
         self.scope = words.iter().rev().find_map(|word| daemon_named_by(word));
-        // Skip the options before `--` or the daemon's name. They belong to a wrapper such as start-stop-daemon or su.
-        let start = words.iter().position(|word| word == "--");
-        let start = start.or_else(|| {
-            words
-                .iter()
-                .position(|word| daemon_named_by(word).is_some())
-        });
-        let arguments = words.iter().skip(start.map_or(0, |at| at + 1));
-        // The daemon's arguments end at a redirection, a pipe or `&`.
-        let arguments = arguments.take_while(|word| !word.contains(['>', '|', '&']));
-        let mut arguments = arguments.peekable();
+        let mut arguments = daemon_arguments(words).peekable();
         while let Some(argument) = arguments.next() {
             let (flag, value) = argument.split_once('=').unwrap_or((argument, ""));
-            if flag.starts_with('$') {
-                self.notes
-                    .push(format!("the job's arguments in {flag} are unknown"));
-            }
+            self.note_if_variable(flag);
             if !flag.starts_with('-') {
                 continue;
             }
@@ -156,12 +166,17 @@ impl Job {
             }
             values.retain(|value| !value.is_empty());
             let used = self.read_option(flag, &values);
-            for name in values.iter().skip(used) {
-                if name.starts_with('$') {
-                    self.notes
-                        .push(format!("the job's arguments in {name} are unknown"));
-                }
+            for word in values.iter().skip(used) {
+                self.note_if_variable(word);
             }
+        }
+    }
+
+    /// Adds a note if `word` is a variable that could not be expanded.
+    fn note_if_variable(&mut self, word: &str) {
+        if word.starts_with('$') {
+            self.notes
+                .push(format!("the job's arguments in {word} are unknown"));
         }
     }
 
@@ -223,6 +238,21 @@ fn daemon_command(commands: &[Vec<String>]) -> Option<&Vec<String>> {
         .or_else(|| commands.iter().rfind(|words| names_daemon(words)))
 }
 
+/// Returns the words of a command that are passed to the daemon.
+fn daemon_arguments(words: &[String]) -> impl Iterator<Item = &String> {
+    // The options before `--` or the daemon's name belong to a wrapper such as start-stop-daemon or su.
+    let separator = words.iter().position(|word| word == "--");
+    let daemon = words
+        .iter()
+        .position(|word| daemon_named_by(word).is_some());
+    let start = separator.or(daemon).map_or(0, |index| index + 1);
+    // The daemon's arguments end at a redirection, a pipe or `&`.
+    words
+        .iter()
+        .skip(start)
+        .take_while(|word| !word.contains(['>', '|', '&']))
+}
+
 /// Returns the kind of Ceilometer daemon that a word names, if any.
 fn daemon_named_by(word: &str) -> Option<Scope> {
     // Keep only the program's name from a word such as `--exec=/usr/bin/ceilometer-collector`.
@@ -237,8 +267,12 @@ fn daemon_named_by(word: &str) -> Option<Scope> {
     }
 }
 
-fn is_source_command(word: &str) -> bool {
-    matches!(word, "." | "source")
+/// Returns the word after `.` or `source`, as in `. /etc/default/ceilometer`.
+fn sourced_file(words: &[String]) -> Option<&String> {
+    let command = words
+        .iter()
+        .position(|word| word == "." || word == "source")?;
+    words.get(command + 1)
 }
 
 fn is_name_character(c: char) -> bool {

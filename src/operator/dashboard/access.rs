@@ -43,37 +43,43 @@ impl Access {
 
     /// Returns the error response for an unauthorized request, or `None` if access is allowed.
     fn refusal(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Option<Response> {
-        // Any client can set the user header, so it counts only on a connection from a trusted proxy.
+        if self.is_authenticated_by_proxy(headers, peer) {
+            return None;
+        }
+        if let Some(token) = &self.token {
+            if has_token(token, headers) {
+                return None;
+            }
+            let challenge = [(
+                WWW_AUTHENTICATE,
+                "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
+            )];
+            let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
+            return Some((StatusCode::UNAUTHORIZED, challenge, message).into_response());
+        }
+        // Without a token, a configured proxy is the only way in.
+        let requires_proxy = !self.proxies.is_empty();
+        if requires_proxy {
+            let message = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
+            return Some((StatusCode::FORBIDDEN, message).into_response());
+        }
+        // No authentication is configured. A hostile website could point its own DNS name at this server and read the
+        // pages through a visitor's browser, so requests for such names are refused.
+        if is_ip_or_localhost(headers) {
+            return None;
+        }
+        let message = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
+                       or set [dashboard] token.\n";
+        Some((StatusCode::MISDIRECTED_REQUEST, message).into_response())
+    }
+
+    /// Whether a trusted proxy has named the user. Any client can set that header, so the peer's address matters too.
+    fn is_authenticated_by_proxy(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> bool {
         let has_user = headers
             .get(USER_HEADER)
             .is_some_and(|user| !user.is_empty());
         let is_from_proxy = peer.is_some_and(|peer| self.proxies.contains(&peer));
-        if has_user && is_from_proxy {
-            return None;
-        }
-        match &self.token {
-            Some(token) if !has_token(token, headers) => {
-                let challenge = [(
-                    WWW_AUTHENTICATE,
-                    "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
-                )];
-                let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
-                Some((StatusCode::UNAUTHORIZED, challenge, message).into_response())
-            }
-            // Without a token, a configured proxy is the only way in, and this request was not authenticated by one.
-            None if !self.proxies.is_empty() => {
-                let message = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
-                Some((StatusCode::FORBIDDEN, message).into_response())
-            }
-            // No authentication is configured. A hostile website could point its own DNS name at this server and read
-            // the pages through a visitor's browser, so requests for such names are refused.
-            None if !is_ip_or_localhost(headers) => {
-                let message = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
-                             or set [dashboard] token.\n";
-                Some((StatusCode::MISDIRECTED_REQUEST, message).into_response())
-            }
-            _ => None,
-        }
+        has_user && is_from_proxy
     }
 }
 

@@ -1,4 +1,9 @@
 //! Implements the JSON API under `/v1` and generates its OpenAPI description.
+//!
+//! The handlers start from a *snapshot*: the status of all hosts, which a background task keeps current. It leaves out
+//! the instances' details, so a handler reads those from the database for the hosts that it returns. A hash of the
+//! snapshot serves as the ETag, and if the client already has it, nothing is read. The handlers' doc comments are the
+//! text of the OpenAPI description.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -182,6 +187,16 @@ pub(super) struct InstanceFilter {
 }
 
 impl InstanceFilter {
+    /// Whether an instance passes the `uuid` and `affected` filters. `host` is applied by reading only that host.
+    fn matches(&self, detailed: &DetailedInstance<'_>) -> bool {
+        let uuid = &detailed.instance.uuid;
+        let uuid_matches = self.uuid.as_ref().is_none_or(|wanted| uuid == wanted);
+        let affected_matches = self
+            .affected
+            .is_none_or(|wanted| detailed.affected == wanted);
+        uuid_matches && affected_matches
+    }
+
     /// Returns the hosts that must be read to list this page of instances.
     fn hosts_to_read<'a>(
         &'a self,
@@ -203,22 +218,23 @@ impl InstanceFilter {
             .host_details
             .iter()
             .map(|(host, details)| (host.as_str(), details.impact.affected_instances.len()));
-        // `skipped` is the number of instances that the filter may drop, and that must be read in addition to fill the
-        // page. With `affected=false`, those are all affected instances. With `affected=true`, no estimate is needed,
-        // because the hosts that have an affected instance are known.
-        let skipped = match self.affected {
-            Some(true) => {
-                let with_affected = affected_counts.filter(|(_, count)| *count > 0);
-                return Ok(with_affected.map(|(host, _)| host).collect());
-            }
-            Some(false) => affected_counts.map(|(_, count)| count).sum(),
-            None => 0,
+        let wants_only_affected = self.affected == Some(true);
+        if wants_only_affected {
+            let with_affected = affected_counts.filter(|(_, count)| *count > 0);
+            return Ok(with_affected.map(|(host, _)| host).collect());
+        }
+        // Instances that the filter drops must be read in addition, to fill the page.
+        let drops_affected = self.affected == Some(false);
+        let dropped_max: usize = if drops_affected {
+            affected_counts.map(|(_, count)| count).sum()
+        } else {
+            0
         };
         let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
         // Select hosts for twice as many instances as requested, in case some instances were deleted after they were
         // indexed.
         let count = limit.map_or(usize::MAX, |limit| {
-            limit.saturating_mul(2).saturating_add(skipped)
+            limit.saturating_mul(2).saturating_add(dropped_max)
         });
         Ok(snapshot.index.hosts_of_page(&page.after, count))
     }
@@ -231,6 +247,14 @@ struct DetailedInstance<'a> {
     instance: &'a PlacedInstanceView,
     /// Whether the instance depends on failed storage. If so, it is also listed in the host's `affected_instances`.
     affected: bool,
+}
+
+impl<'a> DetailedInstance<'a> {
+    fn new(status: &FleetStatus, instance: &'a PlacedInstanceView) -> Self {
+        let details = status.host_details.get(&instance.host);
+        let affected = details.is_some_and(|details| details.is_affected(&instance.uuid));
+        DetailedInstance { instance, affected }
+    }
 }
 
 /// List instances and the hosts that report them, sorted by UUID.
@@ -258,22 +282,8 @@ pub(super) async fn instances(
         let matching: Vec<_> = status
             .instances
             .iter()
-            .filter(|instance| {
-                filter
-                    .uuid
-                    .as_ref()
-                    .is_none_or(|uuid| instance.uuid == *uuid)
-            })
-            .map(|instance| {
-                let details = status.host_details.get(&instance.host);
-                let affected = details.is_some_and(|details| details.is_affected(&instance.uuid));
-                DetailedInstance { instance, affected }
-            })
-            .filter(|detailed| {
-                filter
-                    .affected
-                    .is_none_or(|wanted| detailed.affected == wanted)
-            })
+            .map(|instance| DetailedInstance::new(&status, instance))
+            .filter(|detailed| filter.matches(detailed))
             .collect();
         block_in_place(|| json(&page.select(&matching, |detailed| &detailed.instance.uuid)))
     };

@@ -1,5 +1,9 @@
 //! Draws a gateway's loss ratio and round-trip time as SVG charts, which work without scripts.
 //!
+//! A *gateway* is a storage address that a host's agent pings. Each chart has shaded backgrounds for outages and
+//! missing data, a grid, and a line made of *segments*, which are runs of samples without an interruption. Positions
+//! are in percent of the chart's size. String literals such as `chart-loss` are keys of translated messages.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::storage_probe::is_ping;
@@ -19,6 +23,13 @@ pub(super) struct GatewayCharts<'a> {
     pub(super) series: &'a GatewaySeries,
     /// The periods in which the host was not reporting.
     pub(super) no_data: &'a [Period],
+}
+
+/// The horizontal line that marks the loss ratio above which a gateway counts as down.
+#[derive(Clone, Copy)]
+struct Threshold {
+    ratio: f64,
+    legend_key: &'static str,
 }
 
 /// A value axis that starts at zero.
@@ -69,44 +80,54 @@ impl Scale {
 
 impl GatewayCharts<'_> {
     pub(super) fn render(&self) -> Markup {
-        let GatewaySeries {
-            loss,
-            rtt,
-            threshold,
-            ..
-        } = self.series;
-        let highest = rtt.iter().map(|(_, value)| *value).fold(0.0, f64::max);
-        let down = self.series.down_periods();
-        let loss = segments(loss, &down, self.no_data, self.axis);
-        let rtt = segments(rtt, &down, self.no_data, self.axis);
-        let threshold = match threshold {
-            Some(ratio) => ("legend-threshold", *ratio),
-            None => ("legend-default-threshold", DEFAULT_THRESHOLD),
+        let series = self.series;
+        let outages = series.down_periods();
+        let loss = segments(&series.loss, &outages, self.no_data, self.axis);
+        let rtt = segments(&series.rtt, &outages, self.no_data, self.axis);
+        let highest_rtt = series
+            .rtt
+            .iter()
+            .map(|(_, value)| *value)
+            .fold(0.0, f64::max);
+        let rtt_scale = Scale::rtt(highest_rtt);
+        let threshold = match series.threshold {
+            Some(ratio) => Threshold {
+                ratio,
+                legend_key: "legend-threshold",
+            },
+            None => Threshold {
+                ratio: DEFAULT_THRESHOLD,
+                legend_key: "legend-default-threshold",
+            },
         };
         html! {
             div .charts {
                 @if is_ping(self.name) {
                     (self.render_chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
-                    (self.render_chart("chart-rtt", &rtt, &Scale::rtt(highest), None))
+                    (self.render_chart("chart-rtt", &rtt, &rtt_scale, None))
                 } @else {
-                    (self.render_chart("chart-response-time", &rtt, &Scale::rtt(highest), None))
+                    (self.render_chart("chart-response-time", &rtt, &rtt_scale, None))
                 }
             }
         }
     }
 
-    /// Renders one chart with its legend. `threshold` is the legend's message key and the value of a horizontal line.
+    /// Renders one chart with its legend.
     fn render_chart(
         &self,
         title_key: &str,
         line: &[Segment],
         scale: &Scale,
-        threshold: Option<(&str, f64)>,
+        threshold: Option<Threshold>,
     ) -> Markup {
         let language = self.language;
         let title = tr!(language, title_key, gateway = printable(self.name));
         // Where one segment ends exactly as the next begins, at the start or end of an outage, draw them as one line.
-        let connected_runs = line.chunk_by(|earlier, later| earlier.period.1 == later.period.0);
+        let connected_runs = line.chunk_by(|earlier, later| {
+            let (_, earlier_end) = earlier.period;
+            let (later_start, _) = later.period;
+            earlier_end == later_start
+        });
         let outage_key = if is_ping(self.name) {
             "legend-outage"
         } else {
@@ -119,15 +140,15 @@ impl GatewayCharts<'_> {
                     (self.render_backgrounds())
                     (scale.ticks())
                     (self.axis.ticks())
-                    @if let Some((_, value)) = threshold { (scale.horizontal_line("threshold", value)) }
+                    @if let Some(threshold) = threshold { (scale.horizontal_line("threshold", threshold.ratio)) }
                     @for adjacent in connected_runs { (self.render_line(adjacent, scale)) }
                     @for segment in line { (self.render_markers(segment, scale)) }
                     @if line.is_empty() { text .empty x="50%" y="40%" { (language.text("chart-empty")) } }
                 }
                 ul .legend {
                     li .samples { (language.text("legend-samples")) }
-                    @if let Some((key, value)) = threshold {
-                        li .threshold { (tr!(language, key, value = (scale.label)(value))) }
+                    @if let Some(threshold) = threshold {
+                        li .threshold { (tr!(language, threshold.legend_key, value = (scale.label)(threshold.ratio))) }
                     }
                     li .outage { (language.text(outage_key)) }
                     li .nodata { (language.text("legend-no-data")) }
@@ -141,11 +162,11 @@ impl GatewayCharts<'_> {
         let language = self.language;
         html! {
             @for period in self.no_data { (self.axis.period("nodata", *period, &language.text("legend-no-data"))) }
-            @for (period, status) in &self.series.outages {
-                @let status = probes::status_words(language, self.name, &gateway_status(*status));
+            @for outage in &self.series.outages {
+                @let status = probes::status_words(language, self.name, &gateway_status(outage.status));
                 @let key = if is_ping(self.name) { "chart-outage" } else { "chart-failure" };
-                @let text = tr!(language, key, status = status, age = age(period.1.seconds_since(period.0)));
-                (self.axis.period("outage", *period, &text))
+                @let text = tr!(language, key, status = status, age = age(outage.until.seconds_since(outage.from)));
+                (self.axis.period("outage", outage.period(), &text))
             }
         }
     }
@@ -175,14 +196,15 @@ impl GatewayCharts<'_> {
 
     /// A dot for each sample, with a hover area that reaches halfway to its neighbours.
     fn render_markers(&self, segment: &Segment, scale: &Scale) -> Markup {
-        let Segment { period, points } = segment;
+        let points = &segment.points;
+        let (from, until) = segment.period;
         let x = |at| self.axis.x(at);
         // The horizontal positions at which one sample's hover area ends and the next one's begins.
-        let mut borders = vec![x(period.0)];
+        let mut borders = vec![x(from)];
         for [(earlier, _), (later, _)] in points.array_windows() {
             borders.push(x(*earlier).midpoint(x(*later)));
         }
-        borders.push(x(period.1));
+        borders.push(x(until));
         html! {
             @for ((at, value), &[left, right]) in points.iter().zip(borders.array_windows()) {
                 g .sample {

@@ -1,5 +1,8 @@
 //! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read only when the
 //! report or an incident changes.
+//!
+//! The report predicts which instances would be recovered if their host died now. The leading decider *publishes* it in
+//! the *journal*, its tables in the database: one small record about its latest attempt, and one row per host.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,52 +26,74 @@ pub(super) struct Report {
     pub(super) latest: Option<Latest>,
     /// Sorted by name.
     pub(super) hosts: Vec<HostRow>,
-    /// What this report was built from: the published attempt, and the IDs and states of the open incidents. As long as
-    /// these stay the same, the hosts' rows are not read again.
-    cache_key: (Option<Latest>, Vec<(u64, &'static str)>),
+    /// What this report was built from. As long as that stays the same, the hosts' rows are not read again.
+    sources: Sources,
 }
 
-/// The latest report, and when to check for a newer one.
+/// The small records whose change makes a report outdated.
+#[derive(Debug, Default, PartialEq)]
+struct Sources {
+    /// The latest attempt as it was published, without the open incidents.
+    latest: Option<Latest>,
+    /// The ID and state of each open incident.
+    incident_states: Vec<(u64, &'static str)>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct CoverageCache(Mutex<(Arc<Report>, Option<Instant>)>);
+pub(super) struct CoverageCache(Mutex<Cached>);
+
+#[derive(Debug, Default)]
+struct Cached {
+    report: Arc<Report>,
+    /// `None` until the report is first read.
+    next_check_at: Option<Instant>,
+}
 
 impl CoverageCache {
     /// Returns the cached report. At most once per `CHECK_PERIOD`, checks whether it has changed, and then reads it
     /// again.
     pub(super) async fn latest(&self, journal: &Journal) -> Result<Arc<Report>, Arc<str>> {
         let mut cached = self.0.lock().await;
-        let (report, next_check_at) = &mut *cached;
-        if next_check_at.is_some_and(|next_check_at| clock::now() < next_check_at) {
-            return Ok(Arc::clone(report));
+        let is_check_due = cached.next_check_at.is_none_or(|due| clock::now() >= due);
+        if is_check_due {
+            if let Some(report) = read_if_changed(journal, &cached.report.sources).await? {
+                cached.report = Arc::new(report);
+            }
+            cached.next_check_at = Some(clock::now() + CHECK_PERIOD);
         }
-        let latest = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
-        let mut latest = latest.map(|(_, latest)| latest);
-        let open = or_empty(journal.open_incidents().await)?;
-        let states = open
+        Ok(Arc::clone(&cached.report))
+    }
+}
+
+/// Reads the report, or returns `None` if it would be built from the `known` sources again.
+async fn read_if_changed(journal: &Journal, known: &Sources) -> Result<Option<Report>, Arc<str>> {
+    let published = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
+    let open_incidents = or_empty(journal.open_incidents().await)?;
+    let sources = Sources {
+        latest: published.map(|(_, latest)| latest),
+        incident_states: open_incidents
             .iter()
             .map(|incident| (incident.id, incident.state()))
-            .collect();
-        // Copy the attempt before `add_incidents` changes its summary. Otherwise, the key would not match the published
-        // attempt at the next check.
-        let cache_key = (latest.clone(), states);
-        if cache_key != report.cache_key {
-            let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
-            let mut hosts: Vec<_> = rows.into_iter().map(|(_, _, row)| row).collect();
-            hosts.sort_by(|a, b| a.host.cmp(&b.host));
-            if let Some(latest) = &mut latest
-                && let Some(summary) = &mut latest.summary
-            {
-                add_incidents(summary, &mut hosts, &open);
-            }
-            *report = Arc::new(Report {
-                latest,
-                hosts,
-                cache_key,
-            });
-        }
-        *next_check_at = Some(clock::now() + CHECK_PERIOD);
-        Ok(Arc::clone(report))
+            .collect(),
+    };
+    if sources == *known {
+        return Ok(None);
     }
+
+    let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
+    let mut hosts: Vec<_> = rows.into_iter().map(|(_, _, row)| row).collect();
+    hosts.sort_by(|a, b| a.host.cmp(&b.host));
+    let mut latest = sources.latest.clone();
+    if let Some(latest) = &mut latest
+        && let Some(summary) = &mut latest.summary
+    {
+        add_incidents(summary, &mut hosts, &open_incidents);
+    }
+    Ok(Some(Report {
+        latest,
+        hosts,
+        sources,
+    }))
 }
 
 impl Report {

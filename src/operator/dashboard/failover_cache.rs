@@ -84,7 +84,7 @@ impl FailoverCache {
     }
 
     /// Polls until the runtime ends.
-    pub(super) async fn read(&self) -> Infallible {
+    pub(super) async fn poll_forever(&self) -> Infallible {
         loop {
             // Each client holds a receiver while it waits for or follows the state.
             if self.newest.receiver_count() == 0 {

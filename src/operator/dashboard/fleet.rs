@@ -1,5 +1,8 @@
 //! Renders the fleet page: open incidents, problem groups, a map of hosts by cluster, and the host table.
 //!
+//! The *fleet* is all monitored hosts. A *problem group* is one problem that several hosts may share, and an *incident*
+//! is a failover in progress. String literals such as `fleet-empty` are keys of translated messages.
+//!
 //! Filters are query parameters, so a filtered view can be shared as a link.
 //!
 //! Pure: no I/O and no clock.
@@ -35,6 +38,9 @@ const MAP_HOSTS_MIN: usize = 20;
 /// Maximum number of hosts for which every map cell has a name tooltip. In a larger fleet, only unhealthy hosts have
 /// one.
 const NAMED_MAX: usize = 1000;
+
+/// The value of the `state` filter that selects the hosts without a state.
+const NO_STATE: &str = "no storage";
 
 /// Host filters. An empty value matches all hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, utoipa::IntoParams)]
@@ -109,16 +115,14 @@ fn heading_text(
     );
     let open_count = open_incidents(failover).len();
     let has_problems = !snapshot.view.problems.is_empty();
-    let key = if urgent_count > 0 {
-        "fleet-urgent"
-    } else if open_count > 0 {
-        return tr!(
-            cx.language,
-            "fleet-incidents",
-            hosts = hosts,
-            count = open_count
-        );
-    } else if is_blocked(failover) {
+    let heading = |key: &str, count: usize| tr!(cx.language, key, hosts = &hosts, count = count);
+    if urgent_count > 0 {
+        return heading("fleet-urgent", urgent_count);
+    }
+    if open_count > 0 {
+        return heading("fleet-incidents", open_count);
+    }
+    let key = if is_blocked(failover) {
         "fleet-blocked"
     } else if !has_problems && snapshot.view.hosts.is_empty() {
         "fleet-empty"
@@ -129,7 +133,7 @@ fn heading_text(
     } else {
         "fleet-healthy"
     };
-    tr!(cx.language, key, hosts = hosts, count = urgent_count)
+    heading(key, urgent_count)
 }
 
 fn render_problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
@@ -188,7 +192,7 @@ fn count_by_state<'v>(
 /// Renders one cell per host, sorted by cluster and name so that a cell keeps its position when the host's state
 /// changes.
 fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
-    let has_names = hosts.len() <= NAMED_MAX;
+    let names_all_hosts = hosts.len() <= NAMED_MAX;
     let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
     for host in hosts {
         let cluster = host.cluster.as_deref().unwrap_or_default();
@@ -216,7 +220,8 @@ fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
                     p .cells aria-hidden="true" {
                         @for host in hosts {
                             @let class = class_of(host);
-                            i .(class) title=[(has_names || class != "reachable").then_some(&host.host)] {}
+                            @let has_tooltip = names_all_hosts || class != "reachable";
+                            i .(class) title=[has_tooltip.then_some(&host.host)] {}
                         }
                     }
                 }
@@ -319,12 +324,13 @@ fn render_host_table(
 
 /// Formats the number of a host's instances. A stale count is hidden while the host has an open incident.
 fn instance_count(failover: &FailoverResult, host: &HostView) -> String {
-    match &host.instances {
-        Some(instances) if !instances.stale || incident_of(failover, &host.host).is_none() => {
-            instances.there.to_string()
-        }
-        _ => "–".to_owned(),
+    let Some(instances) = &host.instances else {
+        return "–".to_owned();
+    };
+    if instances.stale && incident_of(failover, &host.host).is_some() {
+        return "–".to_owned();
     }
+    instances.there.to_string()
 }
 
 /// Describes how many of a host's gateways respond.
@@ -346,9 +352,8 @@ impl Filter {
     /// Returns an error message if the state or problem filter is invalid.
     pub(super) fn validation_error(&self) -> Option<String> {
         let Filter { state, problem, .. } = self;
-        // `no storage` selects the hosts that have none of the four states.
         let is_state =
-            state == "no storage" || HostState::ALL.iter().any(|known| known.as_str() == state);
+            state == NO_STATE || HostState::ALL.iter().any(|known| known.as_str() == state);
         let is_problem = ProblemKind::ALL
             .iter()
             .any(|kind| code_name(*kind) == *problem);
@@ -373,26 +378,30 @@ impl Filter {
     ) -> Vec<&'v HostView> {
         let name = self.name.trim().to_lowercase();
         let with_instance = index.search(&name);
-        let with_problem: BTreeSet<&str> = view
-            .problems
+        let with_problem = self.hosts_with_problem(view);
+        let matches = |host: &HostView| {
+            let host_name = host.host.as_str();
+            let name_matches =
+                host_name.to_lowercase().contains(&name) || with_instance.contains(host_name);
+            let cluster_matches =
+                self.cluster.is_empty() || host.cluster.as_deref() == Some(self.cluster.as_str());
+            let state_matches = self.state.is_empty()
+                || self.state == host.state().map_or(NO_STATE, HostState::as_str);
+            let problem_matches = self.problem.is_empty() || with_problem.contains(host_name);
+            name_matches && cluster_matches && state_matches && problem_matches
+        };
+        view.hosts.iter().filter(|&host| matches(host)).collect()
+    }
+
+    /// Returns the hosts that have a problem of the selected kind, or none if no kind is selected.
+    fn hosts_with_problem<'v>(&self, view: &'v FleetView) -> BTreeSet<&'v str> {
+        if self.problem.is_empty() {
+            return BTreeSet::new();
+        }
+        view.problems
             .iter()
-            .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem)
+            .filter(|problem| code_name(problem.kind) == self.problem)
             .filter_map(|problem| problem.host.as_deref())
-            .collect();
-        view.hosts
-            .iter()
-            .filter(|host| {
-                host.host.to_lowercase().contains(&name)
-                    || with_instance.contains(host.host.as_str())
-            })
-            .filter(|host| {
-                self.cluster.is_empty() || host.cluster.as_deref() == Some(&self.cluster)
-            })
-            .filter(|host| {
-                self.state.is_empty()
-                    || self.state == host.state().map_or("no storage", HostState::as_str)
-            })
-            .filter(|host| self.problem.is_empty() || with_problem.contains(host.host.as_str()))
             .collect()
     }
 }

@@ -1,5 +1,9 @@
 //! Renders the host page: problems with advice, history, gateways, publishers, instances and raw readings.
 //!
+//! A *gateway* is a storage address that the host's agent pings. A value is *stale* if the agent has stopped reporting
+//! it. String literals such as `host-gateways` are keys of translated messages. The CSS classes `reachable`, `silent`,
+//! `unknown` and `lost` colour text like the host states of those names.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_decider_core::{Incident, InstanceState};

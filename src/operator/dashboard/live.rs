@@ -15,8 +15,9 @@ use futures_util::{Stream, StreamExt as _};
 use ha_model::UtcTime;
 use ha_status::DetailedEvent;
 use ha_status::i18n::Language;
-use tokio::sync::{Semaphore, TryAcquireError};
+use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError, watch};
 
+use super::failover_cache::Poll;
 use super::snapshot::{SnapshotCache, SnapshotResult};
 
 /// Maximum number of concurrent event streams. The limit leaves connections free for other requests. A page that gets
@@ -31,37 +32,59 @@ pub(super) async fn changes(
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
     let permit = STREAM_PERMITS.try_acquire();
     let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
-    // The state that the stream carries from one event to the next: a receiver for each of the two caches, the
-    // fingerprint that was last sent (none so far), and the permit, which is released when the client leaves.
-    let state = (cache.follow(), cache.failover.follow(), None, permit);
-    let changes = unfold(
-        state,
-        async |(mut fleet, mut failover, sent_fingerprint, permit)| {
-            loop {
-                tokio::select! {
-                    changed = fleet.changed() => changed.ok()?,
-                    changed = failover.changed() => changed.ok()?,
-                }
-                let fleet_fingerprint = match &*fleet.borrow_and_update() {
-                    Some(Ok(snapshot)) => snapshot.fingerprint,
-                    // There is no snapshot, so the page shows the database error.
-                    _ => 0,
-                };
-                let failover_fingerprint = failover
-                    .borrow_and_update()
-                    .as_ref()
-                    .map(|poll| poll.fingerprint);
-                let fingerprint = fleet_fingerprint ^ failover_fingerprint.unwrap_or(0);
-                if sent_fingerprint != Some(fingerprint) {
-                    let event = Event::default()
-                        .event("change")
-                        .data(format!("{fingerprint:016x}"));
-                    return Some((Ok(event), (fleet, failover, Some(fingerprint), permit)));
-                }
-            }
-        },
-    );
+    let watcher = ChangeWatcher {
+        fleet: cache.follow(),
+        failover: cache.failover.follow(),
+        sent_fingerprint: None,
+        _permit: permit,
+    };
+    let changes = unfold(watcher, |mut watcher| async move {
+        let fingerprint = watcher.next_fingerprint().await?;
+        let event = Event::default()
+            .event("change")
+            .data(format!("{fingerprint:016x}"));
+        Some((Ok(event), watcher))
+    });
     Ok(Sse::new(changes).keep_alive(KeepAlive::default()))
+}
+
+/// Follows the fleet's and the decider's state on behalf of one open page.
+struct ChangeWatcher {
+    fleet: watch::Receiver<Option<SnapshotResult>>,
+    failover: watch::Receiver<Option<Poll>>,
+    sent_fingerprint: Option<u64>,
+    /// Released when the client leaves.
+    _permit: SemaphorePermit<'static>,
+}
+
+impl ChangeWatcher {
+    /// Waits until the fingerprint differs from the one returned last. Returns `None` if the server is shutting down.
+    async fn next_fingerprint(&mut self) -> Option<u64> {
+        loop {
+            tokio::select! {
+                changed = self.fleet.changed() => changed.ok()?,
+                changed = self.failover.changed() => changed.ok()?,
+            }
+            let fingerprint = self.read_fingerprint();
+            if self.sent_fingerprint != Some(fingerprint) {
+                self.sent_fingerprint = Some(fingerprint);
+                return Some(fingerprint);
+            }
+        }
+    }
+
+    /// Combines the fingerprints of both states, and marks them as seen. A state that is unavailable counts as 0.
+    fn read_fingerprint(&mut self) -> u64 {
+        let fleet = match &*self.fleet.borrow_and_update() {
+            Some(Ok(snapshot)) => snapshot.fingerprint,
+            _ => 0,
+        };
+        let failover = match &*self.failover.borrow_and_update() {
+            Some(poll) => poll.fingerprint,
+            None => 0,
+        };
+        fleet ^ failover
+    }
 }
 
 /// Maximum delay, in seconds, between an event and the first snapshot that shows it.
@@ -79,16 +102,17 @@ pub(super) async fn events(
         ..EventCursor::default()
     };
     // If the client sent no `Last-Event-ID`, this call only marks the existing events as seen and returns none of them.
-    let missed = cursor.next(&cache, Some(cache.latest().await)).await;
+    let missed = cursor.advance(&cache, Some(cache.latest().await)).await;
+
+    // Each further snapshot yields a batch of events, which may be empty. The stream owns the permit, so that it is
+    // released when the client leaves.
     let state = (cache.follow(), cache, cursor, permit);
-    let batches = unfold(state, async |(mut newest, cache, mut cursor, permit)| {
-        newest.changed().await.ok()?;
-        let latest = newest.borrow_and_update().clone();
-        let new = cursor.next(&cache, latest).await;
-        Some((
-            stream::iter(new.into_iter().map(Ok)),
-            (newest, cache, cursor, permit),
-        ))
+    let batches = unfold(state, async |(mut snapshots, cache, mut cursor, permit)| {
+        snapshots.changed().await.ok()?;
+        let latest = snapshots.borrow_and_update().clone();
+        let events = cursor.advance(&cache, latest).await;
+        let batch = stream::iter(events.into_iter().map(Ok));
+        Some((batch, (snapshots, cache, cursor, permit)))
     });
     // Send a comment, so that the response starts immediately and not with the first event.
     let initial = [Event::default().comment("connected")].into_iter();
@@ -108,14 +132,19 @@ struct EventCursor {
 }
 
 impl EventCursor {
-    /// Returns the events that the client has not received yet, according to the snapshot in `latest`.
-    async fn next(&mut self, cache: &SnapshotCache, latest: Option<SnapshotResult>) -> Vec<Event> {
+    /// Moves the cursor to the snapshot in `latest`, and returns the events that the client has not received yet.
+    async fn advance(
+        &mut self,
+        cache: &SnapshotCache,
+        latest: Option<SnapshotResult>,
+    ) -> Vec<Event> {
         let Some(Ok(snapshot)) = latest else {
             return Vec::new();
         };
         let now = snapshot.view.now;
         let is_first_read = self.since.is_none();
-        if !is_first_read && snapshot.full_fingerprint == self.fingerprint {
+        let needs_read = is_first_read || snapshot.full_fingerprint != self.fingerprint;
+        if !needs_read {
             return Vec::new();
         }
         let since = *self.since.get_or_insert(now);

@@ -123,7 +123,7 @@ async fn read_history(
     let range = (axis.start(), axis.end);
     let changes = cache.changes(range, Some(name)).await?;
     let events = cache
-        .events_of(cx.language, snapshot, range, Some(name), &changes)
+        .events_from_changes(cx.language, snapshot, range, Some(name), &changes)
         .await?;
     let clock_behind = estimate_clock_behind(host, &states, now).unwrap_or(0.0);
     // Samples are stored with the times of the host's own clock.
@@ -131,7 +131,7 @@ async fn read_history(
         shifted(range.0, -clock_behind),
         shifted(range.1, -clock_behind),
     );
-    let samples = cache.figures(name, by_host_clock).await?;
+    let samples = cache.gateway_samples(name, by_host_clock).await?;
     Ok(History {
         axis,
         events,

@@ -34,6 +34,33 @@ const ALWAYS_JOINED_GAP_SECONDS: f64 = 90.0;
 /// A time by the database clock, and a value.
 pub(super) type Point = (UtcTime, f64);
 
+/// The status code of a gateway that answers. Any other code means an outage.
+const ANSWERED: f64 = 0.0;
+
+/// A period in which a gateway was down.
+#[derive(Debug, PartialEq)]
+pub(super) struct Outage {
+    pub(super) from: UtcTime,
+    /// The same as `from` while the end is not yet known.
+    pub(super) until: UtcTime,
+    /// The gateway's status code at the start.
+    pub(super) status: f64,
+}
+
+impl Outage {
+    fn new(from: UtcTime, until: UtcTime, status: f64) -> Self {
+        Outage {
+            from,
+            until,
+            status,
+        }
+    }
+
+    pub(super) fn period(&self) -> Period {
+        (self.from, self.until)
+    }
+}
+
 /// The history of one gateway.
 #[derive(Debug, Default)]
 pub(super) struct GatewaySeries {
@@ -41,8 +68,8 @@ pub(super) struct GatewaySeries {
     pub(super) loss: Vec<Point>,
     /// Round-trip times in microseconds, oldest first.
     pub(super) rtt: Vec<Point>,
-    /// The periods in which the gateway was down, each with its initial status code, oldest first.
-    pub(super) outages: Vec<(Period, f64)>,
+    /// The periods in which the gateway was down, oldest first.
+    pub(super) outages: Vec<Outage>,
     /// The loss ratio above which the agent considers the gateway down.
     pub(super) threshold: Option<f64>,
 }
@@ -83,13 +110,10 @@ impl HostData {
                 series.add(&row.meter, (shifted(at, self.clock_behind), value));
             }
         }
-        let is_status = |meter: &str| meter == meters::GATEWAY_STATUS.name;
-        let status = self.states.iter().find(|row| is_status(&row.meter));
-        // The agent's polling interval determines how long a reading stays valid without a newer one.
-        let interval = status.and_then(|row| declared_interval(row.metadata.get(INTERVAL)?));
+        let valid_seconds = self.status_valid_seconds();
         for row in self.changes.iter().filter(|row| is_status(&row.meter)) {
             let series = by_resource.entry(&row.resource_id).or_default();
-            series.add_change(row, axis.start(), believed_for(interval).as_secs_f64());
+            series.add_change(row, axis.start(), valid_seconds);
         }
         for row in &self.states {
             // When the value was last seen, converted to the database's clock. The conversion is inexact, so keep the
@@ -105,15 +129,28 @@ impl HostData {
         let mut by_gateway = BTreeMap::new();
         for (resource, mut series) in by_resource {
             series.finish(axis);
-            let is_empty =
-                series.loss.is_empty() && series.rtt.is_empty() && series.outages.is_empty();
+            if series.is_empty() {
+                continue;
+            }
             // A gateway's resource ID has the form `host/gateway`.
-            if !is_empty && let Some((_, gateway)) = resource.split_once('/') {
+            if let Some((_, gateway)) = resource.split_once('/') {
                 by_gateway.insert(gateway, series);
             }
         }
         by_gateway
     }
+
+    /// Returns how long a gateway's status stays valid without a newer reading. That depends on the polling interval,
+    /// which the agent reports with each status.
+    fn status_valid_seconds(&self) -> f64 {
+        let status = self.states.iter().find(|row| is_status(&row.meter));
+        let interval = status.and_then(|row| declared_interval(row.metadata.get(INTERVAL)?));
+        believed_for(interval).as_secs_f64()
+    }
+}
+
+fn is_status(meter: &str) -> bool {
+    meter == meters::GATEWAY_STATUS.name
 }
 
 impl GatewaySeries {
@@ -127,26 +164,27 @@ impl GatewaySeries {
         }
     }
 
-    /// Applies a change of the gateway's status, where 0 means "answered" and any other code means an outage. If the
-    /// previous status was an outage, the change ends it. If the new status is one, an outage of zero length is added,
-    /// and the next change or the current state later supplies its end.
+    /// Applies a change of the gateway's status. If the previous status was an outage, the change ends it. If the new
+    /// status is one, an outage of zero length is added, and the next change or the current state later supplies its
+    /// end.
     ///
     /// `start` is the start of the chart, and `valid_seconds` is how long a reading stays valid without a newer one.
     fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
         if let Some((status, last_seen)) = row.before
-            && status != 0.0
+            && status != ANSWERED
         {
             // If the readings stopped before this change, the outage is known only up to the last of them.
             let has_gap = row.since.seconds_since(last_seen) > valid_seconds;
             let end = if has_gap { last_seen } else { row.since };
             match self.outages.last_mut() {
-                Some(((_, until), _)) => *until = end,
+                Some(outage) => outage.until = end,
                 // The outage began before the first change in the range.
-                None => self.outages.push(((start.min(end), end), status)),
+                None => self.outages.push(Outage::new(start.min(end), end, status)),
             }
         }
-        if row.volume != 0.0 {
-            self.outages.push(((row.since, row.since), row.volume));
+        if row.volume != ANSWERED {
+            self.outages
+                .push(Outage::new(row.since, row.since, row.volume));
         }
     }
 
@@ -164,53 +202,68 @@ impl GatewaySeries {
             let reported = reported.and_then(|value| value.as_str()?.parse().ok());
             self.threshold = reported.filter(|ratio| (0.0..=1.0).contains(ratio));
         }
-        if row.meter == meters::GATEWAY_STATUS.name && row.volume != 0.0 {
+        if is_status(&row.meter) && row.volume != ANSWERED {
             // While the reading is valid, the outage lasts to the end of the chart. Otherwise, it is known only up to
             // the last reading.
-            let end = if row.verdict.reason().is_none() {
-                axis.end
-            } else {
-                seen
-            };
-            match self.outages.last_mut() {
-                // The last change opened this outage, and nothing has ended it.
-                Some(((from, until), _)) if from == until => *until = end.max(*from),
-                // The changes already show the end of this outage, because they were read after the state.
-                Some(((_, until), _)) if *until > row.since => {}
-                _ => self.outages.push(((row.since, end), row.volume)),
-            }
+            let is_reading_valid = row.verdict.reason().is_none();
+            let until = if is_reading_valid { axis.end } else { seen };
+            self.add_current_outage(Outage::new(row.since, until, row.volume));
         }
     }
 
-    /// Merges adjacent outages, which differ only in their status code. Drops the data outside the time range and sorts
-    /// the remaining points.
-    fn finish(&mut self, axis: TimeAxis) {
-        self.outages
-            .dedup_by(|((next_from, next_until), _), ((_, kept_until), _)| {
-                let is_adjacent = next_from == kept_until;
-                if is_adjacent {
-                    *kept_until = *next_until;
-                }
-                is_adjacent
-            });
-        self.outages
-            .retain(|((_, until), _)| *until >= axis.start());
-        let down = self.down_periods();
-        let threshold = self.threshold.unwrap_or(DEFAULT_THRESHOLD);
-        // A point above `limit` indicates an outage. No round-trip time does, so its limit is infinite.
-        for (points, limit) in [(&mut self.loss, threshold), (&mut self.rtt, f64::INFINITY)] {
-            points.retain(|(at, _)| *at >= axis.start());
-            for (at, value) in points.iter_mut() {
-                *at = align_with_outages(*at, *value > limit, &down);
-            }
-            points.sort_by_key(|(at, _)| *at);
-            points.dedup();
+    /// Adds the outage that the current state shows, unless the status changes have already added it.
+    fn add_current_outage(&mut self, current: Outage) {
+        match self.outages.last_mut() {
+            // The last change opened this outage, and nothing has ended it.
+            Some(last) if last.from == last.until => last.until = current.until.max(last.from),
+            // The changes already show the end of this outage, because they were read after the state.
+            Some(last) if last.until > current.from => {}
+            _ => self.outages.push(current),
         }
+    }
+
+    /// Prepares the series for drawing: drops the data before the chart's start, and aligns and sorts the points.
+    fn finish(&mut self, axis: TimeAxis) {
+        self.merge_adjacent_outages();
+        self.outages.retain(|outage| outage.until >= axis.start());
+        let outages = self.down_periods();
+        let threshold = self.threshold.unwrap_or(DEFAULT_THRESHOLD);
+        prepare_points(&mut self.loss, threshold, &outages, axis);
+        // No round-trip time indicates an outage, however long it is.
+        prepare_points(&mut self.rtt, f64::INFINITY, &outages, axis);
+    }
+
+    /// Joins outages that follow each other without a gap, and so differ only in their status code.
+    fn merge_adjacent_outages(&mut self) {
+        let mut merged: Vec<Outage> = Vec::new();
+        for outage in self.outages.drain(..) {
+            match merged.last_mut() {
+                Some(previous) if previous.until == outage.from => previous.until = outage.until,
+                _ => merged.push(outage),
+            }
+        }
+        self.outages = merged;
+    }
+
+    fn is_empty(&self) -> bool {
+        self.loss.is_empty() && self.rtt.is_empty() && self.outages.is_empty()
     }
 
     pub(super) fn down_periods(&self) -> Vec<Period> {
-        self.outages.iter().map(|(period, _)| *period).collect()
+        self.outages.iter().map(Outage::period).collect()
     }
+}
+
+/// Drops the points before the chart's start, aligns the others with the outages, and sorts them by time. A value above
+/// `down_above` indicates an outage.
+fn prepare_points(points: &mut Vec<Point>, down_above: f64, outages: &[Period], axis: TimeAxis) {
+    points.retain(|(at, _)| *at >= axis.start());
+    for (at, value) in points.iter_mut() {
+        let is_down = *value > down_above;
+        *at = align_with_outages(*at, is_down, outages);
+    }
+    points.sort_by_key(|(at, _)| *at);
+    points.dedup();
 }
 
 /// Returns a sample's time, adjusted to agree with the outages. `is_down` is whether the sample's value indicates an
@@ -423,7 +476,10 @@ mod tests {
             line(&data, &[]),
             [(250.0, 290.0, vec![0.0; 2]), (290.0, 300.0, vec![1.0; 2])]
         );
-        assert_eq!(series(&data).outages, [((at(290.0), at(300.0)), 1.0)]);
+        assert_eq!(
+            series(&data).outages,
+            [Outage::new(at(290.0), at(300.0), 1.0)]
+        );
         assert_eq!(series(&data).threshold, Some(0.25));
     }
 
@@ -479,7 +535,10 @@ mod tests {
                 change(50.0, 0.0, 49.0),
             ],
         );
-        assert_eq!(series(&data).outages, [((at(40.0), at(50.0)), 1.0)]);
+        assert_eq!(
+            series(&data).outages,
+            [Outage::new(at(40.0), at(50.0), 1.0)]
+        );
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Dashboard {
         let routes =
             build_router(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
         tokio::select! {
-            never = cache.read() => never,
+            never = cache.poll_forever() => never,
             never = accept_connections(&self.listener, self.tls.as_ref(), &routes) => never,
         }
     }

@@ -46,6 +46,8 @@ const SAMPLES_MAX: usize = 20_000;
 /// The possible values of n when only every n-th sample is read. Each poll stores the same meters in the same order, so
 /// a step that is a multiple of their number would pick the same meter every time. Primes make that unlikely.
 const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
+/// The stride that skips no sample.
+const EVERY_SAMPLE: i64 = 1;
 /// How long the fleet page waits for a full snapshot before it falls back to a partial one.
 const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -114,32 +116,24 @@ impl SnapshotCache {
     }
 
     /// Polls the fleet and the journal until the runtime ends.
-    pub(super) async fn read(&self) -> Infallible {
+    pub(super) async fn poll_forever(&self) -> Infallible {
         tokio::select! {
-            never = self.poll() => never,
-            never = self.failover.read() => never,
+            never = self.poll_fleet() => never,
+            never = self.failover.poll_forever() => never,
         }
     }
 
     /// Polls the fleet while there are clients, and publishes each result in `newest`.
-    async fn poll(&self) -> Infallible {
+    async fn poll_fleet(&self) -> Infallible {
         let mut tracker = Tracker::default();
         loop {
             if self.newest.receiver_count() == 0 {
                 self.poll_requested.notified().await;
             }
             let began = clock::now();
-            let step = async {
-                tracker
-                    .step(self.open(&self.polling_database).await?, began)
-                    .await
-            };
             let mut pause = POLL_PAUSE;
-            let result = match step.await {
-                Ok(Some(overview)) => {
-                    let snapshot = block_in_place(|| FleetSnapshot::new(overview));
-                    Some(Ok(Arc::new(snapshot)))
-                }
+            let result = match self.poll_once(&mut tracker, began).await {
+                Ok(Some(snapshot)) => Some(Ok(snapshot)),
                 // Nothing has changed, so the previous snapshot is still current.
                 Ok(None) => match self.last_result() {
                     Some(Ok(snapshot)) => Some(Ok(snapshot.with_renewed_check_time())),
@@ -161,6 +155,20 @@ impl SnapshotCache {
             }
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Reads the changes since the tracker's last step. Returns a new snapshot, or `None` if none is needed.
+    async fn poll_once(
+        &self,
+        tracker: &mut Tracker,
+        now: Instant,
+    ) -> Result<Option<Arc<FleetSnapshot>>, StoreError> {
+        let database = self.open(&self.polling_database).await?;
+        let Some(overview) = tracker.step(database, now).await? else {
+            return Ok(None);
+        };
+        let snapshot = block_in_place(|| FleetSnapshot::new(overview));
+        Ok(Some(Arc::new(snapshot)))
     }
 
     /// Returns the newest snapshot. If a large fleet's full snapshot takes too long, returns a partial one with only
@@ -185,26 +193,32 @@ impl SnapshotCache {
         if let Some(snapshot) = recent_partial {
             return Ok(snapshot);
         }
+        // Free the outdated partial snapshot before building the next.
         *partial = None;
+        let snapshot = self.read_partial_snapshot().await?;
+        *partial = Some(Arc::clone(&snapshot));
+        Ok(snapshot)
+    }
+
+    /// Builds a snapshot that has only the hosts' liveness and storage connectivity.
+    async fn read_partial_snapshot(&self) -> SnapshotResult {
         let read = async {
             let database = self.database().await?;
             Ok((database.fleet_in_brief().await?, database.liveness().await?))
         };
         let (fleet, liveness) = read.await.map_err(|error| describe_error(&error))?;
-        let make = move || {
+        let build = move || {
             FleetSnapshot::new(Overview {
                 status: FleetStatus::new(&fleet, liveness),
                 index: InstanceIndex::default(),
                 contested: Contested::default(),
             })
         };
-        let built = tokio::task::spawn_blocking(make).await;
-        let snapshot = Arc::new(FleetSnapshot {
-            is_partial: true,
-            ..built.map_err(|error| error.to_string())?
-        });
-        *partial = Some(Arc::clone(&snapshot));
-        Ok(snapshot)
+        let mut snapshot = tokio::task::spawn_blocking(build)
+            .await
+            .map_err(|error| error.to_string())?;
+        snapshot.is_partial = true;
+        Ok(Arc::new(snapshot))
     }
 
     /// Returns the result of the latest poll, however old it is.
@@ -285,12 +299,12 @@ impl SnapshotCache {
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
         let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
         let changes = self.changes(range, host).await?;
-        self.events_of(language, snapshot, range, host, &changes)
+        self.events_from_changes(language, snapshot, range, host, &changes)
             .await
     }
 
     /// Like [`Self::events`], for changes that have already been read.
-    pub(super) async fn events_of(
+    pub(super) async fn events_from_changes(
         &self,
         language: Language,
         snapshot: &FleetSnapshot,
@@ -356,32 +370,20 @@ impl SnapshotCache {
     }
 
     /// Reads the loss and round-trip time samples of a host's gateways. Downsamples them if the range holds too many.
-    pub(super) async fn figures(
+    pub(super) async fn gateway_samples(
         &self,
         host: &str,
         range: (UtcTime, UtcTime),
     ) -> Result<Vec<FigureRow>, Arc<str>> {
-        let figures = async {
+        let samples = async {
             let database = self.database().await?;
-            // First try with a step of 1, which returns every sample up to the query's row limit.
-            let all = database.gateway_figures(host, range, 1).await?;
-            let time = |index: usize| all.get(index).and_then(|row| row.at);
-            // If there is no row at the index `SAMPLES_MAX`, the samples are few enough to return them all.
-            let (Some(first), Some(last)) = (time(0), time(SAMPLES_MAX)) else {
-                return Ok(all);
-            };
-            // Estimate how many times too many samples the range holds. For example, if the first `SAMPLES_MAX` samples
-            // cover one hour of a day, the factor is 24, and the smallest sufficient stride is 53.
-            let excess = range.1.seconds_since(first) / last.seconds_since(first);
-            let [.., widest] = STRIDES;
-            let stride = STRIDES
-                .into_iter()
-                .find(|stride| f64::from(*stride) >= excess);
-            database
-                .gateway_figures(host, range, stride.unwrap_or(widest).into())
-                .await
+            let all = database.gateway_figures(host, range, EVERY_SAMPLE).await?;
+            match stride_needed(&all, range.1) {
+                Some(stride) => database.gateway_figures(host, range, stride.into()).await,
+                None => Ok(all),
+            }
         };
-        figures.await.map_err(|error| describe_error(&error))
+        samples.await.map_err(|error| describe_error(&error))
     }
 
     async fn database(&self) -> Result<&Database, StoreError> {
@@ -399,6 +401,21 @@ impl SnapshotCache {
         self.poll_requested.notify_one();
         self.newest.subscribe()
     }
+}
+
+/// Returns n such that every n-th sample up to `range_end` makes at most about `SAMPLES_MAX`, judging by the range's
+/// first `samples`. Returns `None` if there are few enough to show them all.
+fn stride_needed(samples: &[FigureRow], range_end: UtcTime) -> Option<i32> {
+    let first_at = samples.first()?.at?;
+    let limit_reached_at = samples.get(SAMPLES_MAX)?.at?;
+    // Estimate how many times too many samples the range holds. For example, if the first `SAMPLES_MAX` samples cover
+    // one hour of a day, the factor is 24, and the smallest sufficient stride is 53.
+    let excess = range_end.seconds_since(first_at) / limit_reached_at.seconds_since(first_at);
+    let sufficient = STRIDES
+        .into_iter()
+        .find(|stride| f64::from(*stride) >= excess);
+    let [.., widest] = STRIDES;
+    Some(sufficient.unwrap_or(widest))
 }
 
 fn describe_error(error: &StoreError) -> Arc<str> {

@@ -1,5 +1,9 @@
 //! Renders the history section of the host page: state bars, gateway charts and the list of events.
 //!
+//! A *state bar* is a horizontal strip over the selected time range, coloured where something failed or no data
+//! arrived. A *gateway* is a storage address that the host's agent pings. String literals such as `history-title` are
+//! keys of translated messages.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::meters;
@@ -25,6 +29,17 @@ pub(super) struct History {
     pub(super) axis: TimeAxis,
     pub(super) events: Vec<DetailedEvent>,
     pub(super) data: HostData,
+}
+
+/// What one state bar shows.
+struct StateBar {
+    label_key: &'static str,
+    /// The kinds of event that count as a failure on this bar.
+    failures: &'static [EventKind],
+    /// The CSS class in which those events are drawn.
+    failure_class: &'static str,
+    /// A period without data that applies only to this bar.
+    unknown: Option<Period>,
 }
 
 impl History {
@@ -85,42 +100,66 @@ impl History {
         periods
     }
 
-    /// Renders one bar each for storage, reporting and libvirt, with the periods of failure marked on it.
-    fn render_state_bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
+    /// Returns one bar each for storage, reporting and, if the host reports on it, libvirt.
+    fn state_bars(&self, host: &HostView) -> Vec<StateBar> {
+        let end = self.axis.end;
+        let whole_range = (self.axis.start(), end);
+        let last_seconds = |seconds: f64| (end.before(seconds), end);
+
+        let is_storage_unknown = host.storage.verdict == StorageState::Unknown;
+        let storage_state_period = host
+            .storage
+            .verdict_seconds
+            .map_or(whole_range, last_seconds);
+        let was_never_seen = host.heard_seconds.is_none();
+        let mut bars = vec![
+            StateBar {
+                label_key: "column-storage",
+                failures: &[EventKind::StorageLost],
+                failure_class: "failed",
+                unknown: is_storage_unknown.then_some(storage_state_period),
+            },
+            StateBar {
+                label_key: "history-reporting",
+                failures: &NOT_REPORTING,
+                failure_class: "missing",
+                unknown: was_never_seen.then_some(whole_range),
+            },
+        ];
+        if let Some(libvirt) = &host.hypervisor {
+            bars.push(StateBar {
+                label_key: "history-libvirt",
+                failures: &[EventKind::HypervisorSilent],
+                failure_class: "failed",
+                unknown: libvirt.stale.then(|| last_seconds(libvirt.age_seconds)),
+            });
+        }
+        bars
+    }
+
+    /// Draws a bar in three layers: "ok" over the whole range, then the periods without data, and the failures on top.
+    fn render_state_bar(&self, cx: Context, bar: &StateBar, no_data: &[Period]) -> Markup {
         let axis = self.axis;
-        // Returns the period of the last `seconds`, or the whole range for `None`.
-        let last = |seconds: Option<f64>| match seconds {
-            Some(seconds) => (axis.end.before(seconds), axis.end),
-            None => (axis.start(), axis.end),
-        };
-        // Draws one bar in three layers: "ok" over the whole range, then the periods without data, and on top the
-        // events of `kinds` in the CSS class `class`. `key` is the label's message key, and `unknown` is a further
-        // period without data that applies only to this bar.
-        let bar = |key: &str, class: &str, kinds: &[EventKind], unknown: Option<Period>| {
-            html! {
-                span { (cx.text(key)) }
-                svg aria-hidden="true" {
-                    rect .ok width="100%" height="100%" {}
-                    @for period in no_data.iter().chain(&unknown) {
-                        (axis.period("nodata", *period, &cx.text("legend-no-data")))
-                    }
-                    @for event in self.events_of(kinds) { (axis.period(class, self.period(event), &event.words)) }
+        html! {
+            span { (cx.text(bar.label_key)) }
+            svg aria-hidden="true" {
+                rect .ok width="100%" height="100%" {}
+                @for period in no_data.iter().chain(&bar.unknown) {
+                    (axis.period("nodata", *period, &cx.text("legend-no-data")))
+                }
+                @for event in self.events_of(bar.failures) {
+                    (axis.period(bar.failure_class, self.period(event), &event.words))
                 }
             }
-        };
-        let storage = &host.storage;
-        let storage_unknown =
-            (storage.verdict == StorageState::Unknown).then(|| last(storage.verdict_seconds));
-        let never_seen = host.heard_seconds.is_none().then(|| last(None));
+        }
+    }
+
+    /// Renders the state bars with their time axis and legend.
+    fn render_state_bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
         html! {
             div .bars {
-                (bar("column-storage", "failed", &[EventKind::StorageLost], storage_unknown))
-                (bar("history-reporting", "missing", &NOT_REPORTING, never_seen))
-                @if let Some(libvirt) = &host.hypervisor {
-                    @let stale = libvirt.stale.then(|| last(Some(libvirt.age_seconds)));
-                    (bar("history-libvirt", "failed", &[EventKind::HypervisorSilent], stale))
-                }
-                svg .axis aria-hidden="true" { (axis.ticks()) }
+                @for bar in self.state_bars(host) { (self.render_state_bar(cx, &bar, no_data)) }
+                svg .axis aria-hidden="true" { (self.axis.ticks()) }
             }
             ul .legend {
                 li .ok { (cx.text("legend-ok")) }
@@ -152,7 +191,7 @@ impl History {
                 no_data,
             });
         html! {
-            @for pair in charts { (pair.render()) }
+            @for gateway_charts in charts { (gateway_charts.render()) }
             @if is_truncated { p { (tr!(language, "history-truncated", shown = CHARTED_MAX, count = count)) } }
         }
     }

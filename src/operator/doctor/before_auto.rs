@@ -1,5 +1,8 @@
 //! Lists what still stands between the cloud and `auto` mode, in the order in which to do it.
 //!
+//! In `auto` mode, the decider fences and evacuates a failed host without an operator's approval. Each setup step is
+//! judged from the findings of `compute-ha doctor`, which are identified by their codes.
+//!
 //! If a fault, such as an unavailable database, prevented the check of a step, the step is not listed, because it may
 //! already be done. The list then asks the operator to run `doctor` again.
 
@@ -18,7 +21,6 @@ const DEVICES_LACKING: [Code; 7] = [
     Code::devices_entry_unmatched,
 ];
 
-#[derive(PartialEq)]
 enum Progress {
     Done,
     /// The operator still has to take this step.
@@ -27,17 +29,43 @@ enum Progress {
     Unknown,
 }
 
+/// One setup step, and the findings that show its progress.
+struct Step {
+    /// What the operator is told while the step is open.
+    instruction: &'static str,
+    /// The finding that shows that the step is done.
+    done_if: Code,
+    /// The findings that show that the step is open. They take precedence over `done_if`.
+    open_if: &'static [Code],
+    /// Whether the step may be done even if none of those findings was reported.
+    may_be_done_unseen: bool,
+}
+
+impl Step {
+    fn progress(&self, diagnoses: &[Diagnosis]) -> Progress {
+        if has_any(diagnoses, self.open_if) {
+            Progress::Open
+        } else if has_any(diagnoses, &[self.done_if]) {
+            Progress::Done
+        } else if self.may_be_done_unseen || is_database_unreadable(diagnoses) {
+            Progress::Unknown
+        } else {
+            Progress::Open
+        }
+    }
+}
+
 /// Returns the steps that the operator still has to take.
 pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<String> {
-    let steps = checked_steps(diagnoses, controller.has_decider());
-    let mut open: Vec<&str> = steps
-        .iter()
-        .filter(|(progress, _)| *progress == Progress::Open)
-        .map(|(_, step)| *step)
-        .collect();
-    let has_unknown = steps
-        .iter()
-        .any(|(progress, _)| *progress == Progress::Unknown);
+    let mut open = Vec::new();
+    let mut has_unknown = false;
+    for step in setup_steps(diagnoses, controller.has_decider()) {
+        match step.progress(diagnoses) {
+            Progress::Done => {}
+            Progress::Open => open.push(step.instruction),
+            Progress::Unknown => has_unknown = true,
+        }
+    }
     let has_failure = diagnoses
         .iter()
         .any(|diagnosis| diagnosis.finding.verdict == CheckResult::Fail);
@@ -54,78 +82,70 @@ pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<Str
     open.into_iter().map(str::to_owned).collect()
 }
 
-/// Returns each step that the findings can confirm, with its progress.
-fn checked_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [(Progress, &'static str); 8] {
-    let has = |codes: &[Code]| diagnoses.iter().any(|diagnosis| diagnosis.is_any(codes));
-    let is_database_down = has(&[Code::database_unavailable, Code::database_unchecked]);
-    // The schema is fine, and yet the hosts or the deciders could not be read.
-    let has_failed_read =
-        has(&[Code::schema_ok]) && has(&[Code::hosts_unchecked, Code::decider_unchecked]);
-    let is_unreadable = is_database_down || has_failed_read;
-    // Judges one step from the findings. The arguments are the finding that shows that the step is done, the findings
-    // that show that it is not, and whether its check may have been prevented. The last matters only if none of those
-    // findings was reported: the step is then unknown, instead of open.
-    let progress = |done: Code, open: &[Code], is_uncertain: bool| {
-        if has(open) {
-            Progress::Open
-        } else if has(&[done]) {
-            Progress::Done
-        } else if is_uncertain || is_unreadable {
-            // The step has no finding, but a fault may have prevented its check.
-            Progress::Unknown
-        } else {
-            Progress::Open
-        }
-    };
-    // Each entry is a step's progress, and the instruction that is shown while the step is open.
+/// Returns the steps that findings can confirm, in the order in which to take them.
+fn setup_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [Step; 8] {
+    let has = |code: Code| has_any(diagnoses, &[code]);
     [
-        (
-            progress(
-                Code::schema_ok,
-                &[Code::schema_outdated],
-                has(&[Code::schema_newer]),
-            ),
-            "create or migrate the database's tables",
-        ),
-        (
-            progress(Code::hosts_ok, &[], false),
-            "get every compute node to report without a problem; see `compute-ha status`",
-        ),
-        (
-            progress(
-                Code::host_keys_ok,
-                &[Code::host_keys_missing],
-                has(&[Code::key_file_ok]),
-            ),
-            Code::auto_without_keys.remedy,
-        ),
-        (
-            progress(Code::decider_ok, &[], has(&[Code::decider_leaderless])),
-            "get compute-ha-decider to run on two controllers",
-        ),
-        (
-            progress(Code::rights_ok, &[Code::rights_denied], has_decider),
-            "give the decider its rights in OpenStack with `compute-ha setup ADMIN_FILE`",
-        ),
-        (
-            progress(
-                Code::accounts_ok,
-                &[Code::accounts_shared],
-                has(&[Code::accounts_unchecked]),
-            ),
-            Code::accounts_shared.remedy,
-        ),
-        (
-            progress(
-                Code::device_checks_ok,
-                &DEVICES_LACKING,
-                has(&[Code::devices_file_ok, Code::devices_file_unchecked]),
-            ),
-            "give every host a verified fence device with `compute-ha import-devices FILE`",
-        ),
-        (
-            progress(Code::coverage_ok, &[Code::coverage_gaps], has_decider),
-            "close the gaps that `compute-ha coverage` lists",
-        ),
+        Step {
+            instruction: "create or migrate the database's tables",
+            done_if: Code::schema_ok,
+            open_if: &[Code::schema_outdated],
+            may_be_done_unseen: has(Code::schema_newer),
+        },
+        Step {
+            instruction: "get every compute node to report without a problem; see `compute-ha status`",
+            done_if: Code::hosts_ok,
+            open_if: &[],
+            may_be_done_unseen: false,
+        },
+        Step {
+            instruction: Code::auto_without_keys.remedy,
+            done_if: Code::host_keys_ok,
+            open_if: &[Code::host_keys_missing],
+            may_be_done_unseen: has(Code::key_file_ok),
+        },
+        Step {
+            instruction: "get compute-ha-decider to run on two controllers",
+            done_if: Code::decider_ok,
+            open_if: &[],
+            may_be_done_unseen: has(Code::decider_leaderless),
+        },
+        Step {
+            instruction: "give the decider its rights in OpenStack with `compute-ha setup ADMIN_FILE`",
+            done_if: Code::rights_ok,
+            open_if: &[Code::rights_denied],
+            may_be_done_unseen: has_decider,
+        },
+        Step {
+            instruction: Code::accounts_shared.remedy,
+            done_if: Code::accounts_ok,
+            open_if: &[Code::accounts_shared],
+            may_be_done_unseen: has(Code::accounts_unchecked),
+        },
+        Step {
+            instruction: "give every host a verified fence device with `compute-ha import-devices FILE`",
+            done_if: Code::device_checks_ok,
+            open_if: &DEVICES_LACKING,
+            may_be_done_unseen: has(Code::devices_file_ok) || has(Code::devices_file_unchecked),
+        },
+        Step {
+            instruction: "close the gaps that `compute-ha coverage` lists",
+            done_if: Code::coverage_ok,
+            open_if: &[Code::coverage_gaps],
+            may_be_done_unseen: has_decider,
+        },
     ]
+}
+
+/// Whether the database is down, or has the right schema and yet the hosts or the deciders could not be read.
+fn is_database_unreadable(diagnoses: &[Diagnosis]) -> bool {
+    let has = |code: Code| has_any(diagnoses, &[code]);
+    let is_down = has(Code::database_unavailable) || has(Code::database_unchecked);
+    let has_failed_read = has(Code::hosts_unchecked) || has(Code::decider_unchecked);
+    is_down || (has(Code::schema_ok) && has_failed_read)
+}
+
+/// Whether a finding with one of these codes was reported.
+fn has_any(diagnoses: &[Diagnosis], codes: &[Code]) -> bool {
+    diagnoses.iter().any(|diagnosis| diagnosis.is_any(codes))
 }

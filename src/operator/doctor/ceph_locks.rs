@@ -26,18 +26,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     let (clusters, hosts) = controller
         .runtime
         .block_on(async { tokio::join!(file.ceph_clients(), read_compute_hosts(controller)) });
-    let hosts_unreadable =
-        || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
     if clusters.is_empty() {
-        // Without a login, a failover is only slower.
-        let missing = "the decider has no Ceph login, so guests wait up to 30 s for their locks";
-        match hosts {
-            Some(hosts) if hosts.iter().any(uses_ceph) => {
-                findings.add(Code::ceph_login_missing.found(missing));
-            }
-            Some(_) => {}
-            None => findings.add(hosts_unreadable().tolerated_if(true)),
-        }
+        findings.extend(judge_missing_login(hosts.as_deref()));
         return;
     }
     let addresses = hosts.as_deref().map(addresses_of);
@@ -50,6 +40,23 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         };
         findings.add(diagnosis);
     }
+}
+
+/// Warns that the decider has no Ceph login, unless no host uses Ceph. `hosts` is `None` if they could not be read.
+fn judge_missing_login(hosts: Option<&[Host]>) -> Option<Diagnosis> {
+    let Some(hosts) = hosts else {
+        // Without a login, a failover is only slower, so this is never more than a warning.
+        return Some(hosts_unreadable().tolerated_if(true));
+    };
+    if !hosts.iter().any(uses_ceph) {
+        return None;
+    }
+    let found = "the decider has no Ceph login, so guests wait up to 30 s for their locks";
+    Some(Code::ceph_login_missing.found(found))
+}
+
+fn hosts_unreadable() -> Diagnosis {
+    Code::ceph_locks_unchecked.found("the compute nodes could not be read")
 }
 
 fn addresses_of(hosts: &[Host]) -> BTreeSet<IpAddr> {
@@ -86,17 +93,12 @@ async fn read_compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
 /// Reports whether the Ceph users that are connected from the compute nodes may break locks. Nova's Ceph user is among
 /// them while any guest runs.
 fn judge_lock_rights(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
-    let users = |may_break_locks: bool| {
-        let names: BTreeSet<&str> = clients
-            .iter()
-            .filter(|client| nodes.contains(&client.address.ip()))
-            .filter(|client| client.may_break_locks() == may_break_locks)
-            .map(|client| client.user.as_str())
-            .collect();
-        names.into_iter().collect::<Vec<_>>().join(", ")
-    };
-    let unable = users(false);
-    let able = users(true);
+    let (able, unable): (Vec<&CephClient>, Vec<&CephClient>) = clients
+        .iter()
+        .filter(|client| nodes.contains(&client.address.ip()))
+        .partition(|client| client.may_break_locks());
+    let able = user_names(&able);
+    let unable = user_names(&unable);
     if !unable.is_empty() {
         let effect = "so its guests cannot write after a failover";
         Code::ceph_user_unable.found(format!(
@@ -107,4 +109,10 @@ fn judge_lock_rights(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpA
     } else {
         Code::ceph_unused.found(format!("no compute node is connected to ceph {cluster}"))
     }
+}
+
+/// Lists the clients' Ceph users, sorted and without duplicates.
+fn user_names(clients: &[&CephClient]) -> String {
+    let names: BTreeSet<&str> = clients.iter().map(|client| client.user.as_str()).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
 }

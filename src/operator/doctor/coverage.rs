@@ -133,8 +133,9 @@ fn judge_rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
 fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
     let mut gaps: BTreeMap<Reason, usize> = BTreeMap::new();
     for (reason, instances) in hosts.iter().flat_map(HostRow::reasons) {
-        let is_warning = reason.effect() == Protection::Protected;
-        if instances > 0 && !is_warning && !EXPECTED_GAPS.contains(&reason) {
+        let reduces_protection = reason.effect() != Protection::Protected;
+        let is_unexpected = !EXPECTED_GAPS.contains(&reason);
+        if instances > 0 && reduces_protection && is_unexpected {
             *gaps.entry(reason).or_default() += instances;
         }
     }
@@ -162,15 +163,7 @@ fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
             if !outcome.failure.is_stopped_by(*reason) {
                 continue;
             }
-            let names: Vec<_> = hosts
-                .iter()
-                .filter(|row| {
-                    row.reasons()
-                        .get(reason)
-                        .is_some_and(|instances| *instances > 0)
-                })
-                .map(|row| row.host.clone())
-                .collect();
+            let names = hosts_affected_by(*reason, hosts);
             let found = format!(
                 "after a {}, {} on {} would wait for a person ({reason})",
                 failure_name(outcome.failure),
@@ -192,6 +185,18 @@ fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
         findings.push(Code::failures_covered.found(found));
     }
     findings
+}
+
+/// Returns the names of the hosts on which `reason` affects at least one instance.
+fn hosts_affected_by(reason: Reason, hosts: &[HostRow]) -> Vec<String> {
+    let mut names = Vec::new();
+    for row in hosts {
+        let instances = row.reasons().get(&reason).copied().unwrap_or(0);
+        if instances > 0 {
+            names.push(row.host.clone());
+        }
+    }
+    names
 }
 
 /// Returns the cloud-wide warnings that no other finding reports.

@@ -1,4 +1,7 @@
 //! Checks database latency, schema, retention and quarantine, and runs the fleet checks.
+//!
+//! The *quarantine* holds messages that a collector could not store. The *fleet* is all monitored hosts. Functions
+//! named `check_*` query the database, and those named `judge_*` only turn values into findings.
 
 use std::time::Duration;
 
@@ -7,8 +10,7 @@ use ha_config::{HistorySettings, RETENTION_CALM};
 use ha_db::{Database, StoreError, SwitchState};
 use ha_doctor::fleet::diagnose;
 use ha_doctor::runner::Findings;
-use ha_doctor::skew::offset;
-use ha_doctor::{Code, Diagnosis, FleetContext};
+use ha_doctor::{Code, Diagnosis, FleetContext, skew};
 use ha_status::FleetStatus;
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -38,50 +40,57 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 }
 
 async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), StoreError> {
-    let settings = &controller.settings;
-    let database = Database::open_read_only(&settings.database.connection).await?;
-    let started = clock::now();
-    let info = database.info().await;
-    let took = clock::now() - started;
-    if let Ok(info) = &info {
-        let took_ms = took.as_secs_f64() * 1000.0;
-        let found = format!(
-            "{} answered the status queries in {took_ms:.0} ms",
-            info.engine
-        );
-        let code = if took >= SLOW_QUERIES_THRESHOLD {
-            Code::database_slow
-        } else {
-            Code::database_ok
-        };
-        findings.add(code.found(found).about(&settings.database.shown()));
-        let version = info.schema;
-        let found = format!("the schema is up to date (version {version})");
-        findings.add(Code::schema_ok.found(found));
-        findings.add(judge_sample_ids(
-            info.sample_ids_free,
-            info.has_wide_sample_ids,
-        ));
-        let history = settings.database.history();
-        findings.add(judge_retention(history, info.is_taken_over));
-        // With an interval of zero, every reading is written regardless of the layout.
-        if !history.interval(info.is_taken_over).is_zero() {
-            findings.extend(judge_layout(database.layout_state().await?));
-        }
-        let behind = info.now.seconds_since(clock::utc());
-        let tolerance = settings.collector.trust.clock_tolerance;
-
-        findings.add(offset(
-            behind,
-            "the database's clock",
-            "an SQL query",
-            tolerance,
-        ));
-        findings.extend(check_fleet(controller, &database).await);
-        findings.add(check_quarantine(&database).await);
-    }
+    let database = Database::open_read_only(&controller.settings.database.connection).await?;
+    let result = check_open_database(controller, &database, findings).await;
     database.close().await;
-    info.map(drop)
+    result
+}
+
+async fn check_open_database(
+    controller: &Controller,
+    database: &Database,
+    findings: &Findings,
+) -> Result<(), StoreError> {
+    let settings = &controller.settings;
+    let started = clock::now();
+    let info = database.info().await?;
+    let took = clock::now() - started;
+    findings.add(judge_latency(&info.engine, took).about(&settings.database.shown()));
+
+    let found = format!("the schema is up to date (version {})", info.schema);
+    findings.add(Code::schema_ok.found(found));
+    findings.add(judge_sample_ids(
+        info.sample_ids_free,
+        info.has_wide_sample_ids,
+    ));
+
+    let history = settings.database.history();
+    findings.add(judge_retention(history, info.is_taken_over));
+    // With an interval of zero, every reading is written regardless of the layout.
+    if !history.interval(info.is_taken_over).is_zero() {
+        findings.extend(judge_layout(database.layout_state().await?));
+    }
+
+    findings.add(skew::offset(
+        info.now.seconds_since(clock::utc()),
+        "the database's clock",
+        "an SQL query",
+        settings.collector.trust.clock_tolerance,
+    ));
+    findings.extend(check_fleet(controller, database).await);
+    findings.add(check_quarantine(database).await);
+    Ok(())
+}
+
+/// Reports how long the status queries took. `engine` names the database software.
+fn judge_latency(engine: &str, took: Duration) -> Diagnosis {
+    let took_ms = took.as_secs_f64() * 1000.0;
+    let found = format!("{engine} answered the status queries in {took_ms:.0} ms");
+    if took >= SLOW_QUERIES_THRESHOLD {
+        Code::database_slow.found(found)
+    } else {
+        Code::database_ok.found(found)
+    }
 }
 
 /// Converts a database error into a finding. A schema version mismatch is reported under the schema check.
@@ -162,15 +171,15 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagno
         Ok(read) => read,
         Err(error) => return vec![Code::hosts_unchecked.found(Chain(&error).to_string())],
     };
-    let ring = trust.host_keys_file.as_deref();
-    let ring = ring.and_then(|path| keys::ring(path).ok());
+    let keys_file = trust.host_keys_file.as_deref();
+    let key_ring = keys_file.and_then(|path| keys::ring(path).ok());
     let mut findings = diagnose(
         &status,
         &status.problems,
         &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
-            has_keys: ring.is_some_and(|ring| !ring.is_empty()),
+            has_keys: key_ring.is_some_and(|ring| !ring.is_empty()),
             require_proof: trust.require_proof,
         },
         controller.settings.decider.has_auto(),

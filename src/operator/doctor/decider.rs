@@ -1,6 +1,8 @@
 //! Checks the deciders: the lease, the stop file and open incidents.
 //!
-//! An installation without a decider gets no findings.
+//! The *decider* is the daemon that fences failed hosts and evacuates their instances. It keeps its state in the
+//! *journal*, a set of database tables, with one *incident* per failover. An installation without a decider gets no
+//! findings.
 //!
 //! Of several deciders, only the one that holds the *lease* in the database acts. It is the leader, and the others are
 //! standbys. A *stop file* is a file that an operator creates to suspend all actions of the decider on that host.
@@ -35,13 +37,15 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         journal.close().await;
         result
     });
-    match result {
-        Ok(()) => {}
-        // The database is unavailable or lacks the decider's tables, which other checks already report. If nothing in
-        // the configuration suggests that a decider is installed, a second finding would only be noise.
-        Err(JournalError::NotMigrated | JournalError::Store(_))
-            if !settings.may_act() && !has_devices => {}
-        Err(error) => findings.add(unchecked(Code::decider_unchecked, &error)),
+    let Err(error) = result else {
+        return;
+    };
+    // Other checks already report a database that is unavailable or lacks the decider's tables. A second finding is
+    // useful only if the configuration suggests that a decider is installed.
+    let is_reported_elsewhere = matches!(error, JournalError::NotMigrated | JournalError::Store(_));
+    let is_decider_expected = settings.may_act() || has_devices;
+    if is_decider_expected || !is_reported_elsewhere {
+        findings.add(unchecked(Code::decider_unchecked, &error));
     }
 }
 
@@ -55,51 +59,69 @@ async fn check_stored_state(
     let settings = &controller.settings.decider;
     let deciders = journal.deciders().await?;
     let is_failover_enabled = settings.may_act() || deciders.iter().any(may_act);
+    // The final verdicts of all checks depend on this flag.
     controller
         .is_failover_enabled
         .store(is_failover_enabled, Ordering::Relaxed);
+
     let is_running = !deciders.is_empty();
-    let open = journal.open_incidents().await;
-    let is_configured = is_failover_enabled || has_devices;
-    // True if there are open incidents, and also if they could not be read.
-    let may_have_incidents = !open.as_ref().is_ok_and(Vec::is_empty);
-    if !is_running && !is_configured && !may_have_incidents {
+    let open_incidents = journal.open_incidents().await;
+    let may_have_incidents = match &open_incidents {
+        Ok(incidents) => !incidents.is_empty(),
+        Err(_) => true,
+    };
+    let is_decider_in_use = is_running || is_failover_enabled || has_devices || may_have_incidents;
+    if !is_decider_in_use {
         return Ok(());
     }
+
     findings.add(judge_lease(&deciders));
     findings.extend(judge_stop_files(&deciders, &settings.stop_file));
-    findings.add(match open {
-        Ok(open) => judge_incidents(&open, is_running),
+    findings.add(match open_incidents {
+        Ok(incidents) => judge_incidents(&incidents, is_running),
         Err(error) => unchecked(Code::incidents_unchecked, &error),
     });
+    let has_leader = deciders.iter().any(|decider| decider.is_leader);
+    let needs_new_report = is_failover_enabled && has_leader;
     let leader_checks = async {
-        if !is_running {
-            return;
-        }
-        match journal.host_records().await {
-            Ok(records) => {
-                findings.extend(fence_checks::findings(&records, has_devices, clock::utc()));
-            }
-            Err(error) => findings.add(unchecked(Code::device_checks_unchecked, &error)),
-        }
-        let needs_new_report =
-            is_failover_enabled && deciders.iter().any(|decider| decider.is_leader);
-        if let Err(error) =
-            refresh::check(journal, needs_new_report, controller.started, findings).await
-        {
-            findings.add(unchecked(Code::coverage_unchecked, &error));
+        if is_running {
+            check_device_records(journal, has_devices, findings).await;
+            check_coverage(controller, journal, needs_new_report, findings).await;
         }
     };
-    let guest_checks = async {
-        match read_guests(controller).await {
-            Ok(guests) => findings.extend(judge_autostart(&guests)),
-            Err(error) => findings.add(unchecked(Code::autostart_unchecked, &error)),
-        }
-    };
-    tokio::join!(leader_checks, guest_checks);
+    tokio::join!(leader_checks, check_autostart(controller, findings));
     Ok(())
 }
 
+/// Reports the stored results of the leader's checks of the fence devices.
+async fn check_device_records(journal: &Journal, has_devices: bool, findings: &Findings) {
+    match journal.host_records().await {
+        Ok(records) => findings.extend(fence_checks::findings(&records, has_devices, clock::utc())),
+        Err(error) => findings.add(unchecked(Code::device_checks_unchecked, &error)),
+    }
+}
+
+/// Reports which instances the leader could recover.
+async fn check_coverage(
+    controller: &Controller,
+    journal: &Journal,
+    needs_new_report: bool,
+    findings: &Findings,
+) {
+    let result = refresh::check(journal, needs_new_report, controller.started, findings).await;
+    if let Err(error) = result {
+        findings.add(unchecked(Code::coverage_unchecked, &error));
+    }
+}
+
+async fn check_autostart(controller: &Controller, findings: &Findings) {
+    match read_guests(controller).await {
+        Ok(guests) => findings.extend(judge_autostart(&guests)),
+        Err(error) => findings.add(unchecked(Code::autostart_unchecked, &error)),
+    }
+}
+
+/// Returns the finding for a check that `error` prevented.
 fn unchecked(code: Code, error: &JournalError) -> Diagnosis {
     code.found(Chain(error).to_string())
 }
@@ -117,8 +139,8 @@ fn may_act(decider: &RunningDecider) -> bool {
 }
 
 async fn read_guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
-    // `false` means that this connection is not used for writing.
-    let database = Database::new(&controller.settings.database.connection, false)?;
+    let is_written = false;
+    let database = Database::new(&controller.settings.database.connection, is_written)?;
     let guests = evidence::all_guests(&database).await;
     database.close().await;
     Ok(guests?)

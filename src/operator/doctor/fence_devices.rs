@@ -18,6 +18,7 @@ use ha_fence::{DevicesFile, Fencer};
 use ha_model::Resolved;
 use ha_status::FleetStatus;
 use ha_support::text::counted;
+use tokio::time::Instant;
 
 use super::Controller;
 
@@ -64,25 +65,12 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             levels.push((host.as_str(), level.as_str()));
         }
     }
-    let deadline = (controller.started + ASKING_TIME).into();
+    let deadline = Instant::from_std(controller.started + ASKING_TIME);
     let (answers, stored_state) = controller.runtime.block_on(async {
-        let ask = async |&(host, level)| {
-            let error = fencer.power_status(host, level).await.err();
-            Answer {
-                host,
-                level,
-                error: error.map(|failure| failure.message),
-            }
-        };
-        // Keep the answers that arrive before the deadline. The other levels are reported as unchecked.
-        let answers = stream::iter(&levels)
-            .map(ask)
-            .buffer_unordered(PARALLEL_MAX)
-            .take_until(tokio::time::sleep_until(deadline));
         let read_stored_state =
             async { tokio::join!(controller.fleet(), read_host_records(controller)) };
         tokio::join!(
-            answers.collect::<Vec<_>>(),
+            ask_levels(&fencer, &levels, deadline),
             tokio::time::timeout_at(deadline, read_stored_state)
         )
     });
@@ -98,6 +86,27 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     }
 }
 
+/// Asks each `(host, level)` for its power state, and returns the answers that arrive before the deadline.
+async fn ask_levels<'a>(
+    fencer: &Fencer,
+    levels: &[(&'a str, &'a str)],
+    deadline: Instant,
+) -> Vec<Answer<'a>> {
+    stream::iter(levels)
+        .map(|&(host, level)| async move {
+            let failure = fencer.power_status(host, level).await.err();
+            Answer {
+                host,
+                level,
+                error: failure.map(|failure| failure.message),
+            }
+        })
+        .buffer_unordered(PARALLEL_MAX)
+        .take_until(tokio::time::sleep_until(deadline))
+        .collect()
+        .await
+}
+
 /// Returns the hosts for which the leader's last check differs from these answers.
 fn outdated_hosts(
     answers: &[Answer<'_>],
@@ -106,7 +115,7 @@ fn outdated_hosts(
 ) -> Vec<String> {
     let mut outdated = Vec::new();
     for answer in answers {
-        let (host, _) = identify_host(answer.host, fleet);
+        let host = identify_host(answer.host, fleet).name;
         let Some(record) = records.get(host) else {
             continue;
         };
@@ -147,8 +156,7 @@ async fn read_host_records(controller: &Controller) -> Option<BTreeMap<String, H
     records.ok()
 }
 
-/// Reports each level that failed, and counts those that answered or ran out of time. A failure is tolerated if the
-/// host has another verified level that answered, or if the decider would not fence the host anyway.
+/// Reports each level that failed, and counts those that answered or ran out of time.
 fn judge_answers(
     mut answers: Vec<Answer<'_>>,
     level_count: usize,
@@ -158,27 +166,7 @@ fn judge_answers(
     answers.sort_by_key(|answer| (answer.host, answer.level));
     let mut diagnoses = Vec::new();
     for host_answers in answers.chunk_by(|a, b| a.host == b.host) {
-        let [first, ..] = host_answers else { continue };
-        let (host, is_exempt) = identify_host(first.host, fleet);
-        let is_verified = |level| {
-            records
-                .get(host)
-                .is_some_and(|record| record.verified.contains_key(level))
-        };
-        let has_fallback = host_answers
-            .iter()
-            .any(|answer| answer.error.is_none() && is_verified(answer.level));
-        for answer in host_answers {
-            let Some(error) = &answer.error else { continue };
-            let found = format!(
-                "{host}: {} does not report its power state: {error}",
-                answer.level
-            );
-            let diagnosis = Code::device_unavailable
-                .found(found)
-                .of_hosts(&[host.to_owned()]);
-            diagnoses.push(diagnosis.tolerated_if(has_fallback || is_exempt));
-        }
+        diagnoses.extend(judge_failed_levels(host_answers, fleet, records));
     }
     let working = answers
         .iter()
@@ -202,20 +190,68 @@ fn judge_answers(
     diagnoses
 }
 
-/// Resolves a name from the devices file. Returns the name that the host's agent reports, and whether the host is
-/// exempt from fencing, because it is in maintenance or matches no single agent.
-fn identify_host<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> (&'a str, bool) {
+/// Reports the failed levels among the answers of one host. A failure is only a warning if the host has a fallback, or
+/// if the decider would not fence the host anyway.
+fn judge_failed_levels(
+    answers: &[Answer<'_>],
+    fleet: Option<&FleetStatus>,
+    records: &BTreeMap<String, HostRecord>,
+) -> Vec<Diagnosis> {
+    let Some(first) = answers.first() else {
+        return Vec::new();
+    };
+    let host = identify_host(first.host, fleet);
+    let is_verified = |level: &str| {
+        records
+            .get(host.name)
+            .is_some_and(|record| record.verified.contains_key(level))
+    };
+    let has_fallback = answers
+        .iter()
+        .any(|answer| answer.error.is_none() && is_verified(answer.level));
+
+    let mut diagnoses = Vec::new();
+    for answer in answers {
+        let Some(error) = &answer.error else { continue };
+        let found = format!(
+            "{}: {} does not report its power state: {error}",
+            host.name, answer.level
+        );
+        let diagnosis = Code::device_unavailable
+            .found(found)
+            .of_hosts(&[host.name.to_owned()]);
+        diagnoses.push(diagnosis.tolerated_if(has_fallback || host.is_exempt));
+    }
+    diagnoses
+}
+
+/// The host that an entry of the devices file refers to.
+struct IdentifiedHost<'a> {
+    /// The name that the host's agent reports or, if that is unknown, the name in the file.
+    name: &'a str,
+    /// Whether the host is exempt from fencing, because it is in maintenance or matches no single agent.
+    is_exempt: bool,
+}
+
+/// Looks up a name from the devices file among the monitored hosts.
+fn identify_host<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> IdentifiedHost<'a> {
     let Some(fleet) = fleet else {
-        return (name, false);
+        return IdentifiedHost {
+            name,
+            is_exempt: false,
+        };
     };
     let Resolved::Host(host) = fleet.resolve(name) else {
-        return (name, true);
+        return IdentifiedHost {
+            name,
+            is_exempt: true,
+        };
     };
     let details = fleet.host_details.get(host);
-    (
-        host,
-        details.is_some_and(|details| details.maintenance.is_some()),
-    )
+    IdentifiedHost {
+        name: host,
+        is_exempt: details.is_some_and(|details| details.maintenance.is_some()),
+    }
 }
 
 #[cfg(test)]

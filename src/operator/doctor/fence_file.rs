@@ -1,4 +1,7 @@
 //! Checks the fence devices file against the installed fence agents and the known hosts, without contacting any device.
+//!
+//! The file says how to power off each host. A *fence agent* is the program, such as `fence_ipmilan`, that talks to a
+//! device. A plain *agent* is our monitoring daemon on a host.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -18,6 +21,11 @@ use super::Controller;
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
+/// The permission bit that lets a file's group read it.
+const READ_BY_GROUP: u32 = 0o040;
+/// The permission bit that lets all other users read a file.
+const READ_BY_OTHERS: u32 = 0o004;
+
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.decider;
     let Some(path) = &settings.fence_devices_file else {
@@ -32,21 +40,26 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             }
         }
         Err(LoadError::Unreadable { source, .. }) => {
-            let is_set = controller
+            if let Some(code) = code_for_read_error(controller, source.kind()) {
+                findings.add(code.found(format!("cannot read {shown}: {source}")));
+            }
+        }
+    }
+}
+
+/// Returns the code for a devices file that cannot be read, or `None` if the file is missing and nothing needs it.
+fn code_for_read_error(controller: &Controller, error: ErrorKind) -> Option<Code> {
+    match error {
+        ErrorKind::PermissionDenied => Some(Code::devices_file_unchecked),
+        ErrorKind::NotFound | ErrorKind::NotADirectory => {
+            // The configuration may be shared with controllers that run no decider.
+            let is_path_configured = controller
                 .texts
                 .is_set(&DeciderSettings::fence_devices_file);
-            let is_expected = is_set || settings.may_act();
-            let code = match source.kind() {
-                ErrorKind::PermissionDenied => Code::devices_file_unchecked,
-                ErrorKind::NotFound | ErrorKind::NotADirectory if is_expected => {
-                    Code::devices_file_missing
-                }
-                // The configuration may be shared with controllers that run no decider.
-                ErrorKind::NotFound | ErrorKind::NotADirectory => return,
-                _ => Code::devices_file_invalid,
-            };
-            findings.add(code.found(format!("cannot read {shown}: {source}")));
+            let is_file_needed = is_path_configured || controller.settings.decider.may_act();
+            is_file_needed.then_some(Code::devices_file_missing)
         }
+        _ => Some(Code::devices_file_invalid),
     }
 }
 
@@ -78,24 +91,15 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
 fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
     // Skip the check if the lookup fails, or if the user does not exist.
     let user = User::from_name(DECIDER).ok()??;
-    let uid = user.uid.as_raw();
-    let gid = user.gid.as_raw();
-    if directory.metadata().ok()?.gid() != gid {
+    if directory.metadata().ok()?.gid() != user.gid.as_raw() {
         return None;
     }
-    let is_unreadable = |path: &Path| {
-        path.metadata().is_ok_and(|file| {
-            // The read permission of the group, or else that of all other users.
-            let readable = if file.gid() == gid { 0o040 } else { 0o004 };
-            file.uid() != uid && file.mode() & readable == 0
-        })
-    };
     let mut unreadable_files: Vec<_> = directory
         .read_dir()
         .ok()?
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| path != stop_file && is_unreadable(path))
+        .filter(|path| path != stop_file && is_unreadable_by(&user, path))
         .map(|path| path.display().to_string())
         .collect();
     if unreadable_files.is_empty() {
@@ -111,6 +115,22 @@ fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
             .found(found)
             .filling("GROUP", DECIDER),
     )
+}
+
+/// Whether a file belongs to another user, and its permissions keep `user` from reading it.
+fn is_unreadable_by(user: &User, path: &Path) -> bool {
+    let Ok(file) = path.metadata() else {
+        return false;
+    };
+    if file.uid() == user.uid.as_raw() {
+        return false;
+    }
+    let needed_permission = if file.gid() == user.gid.as_raw() {
+        READ_BY_GROUP
+    } else {
+        READ_BY_OTHERS
+    };
+    file.mode() & needed_permission == 0
 }
 
 /// Checks that the fence agents that the file names are installed and accept their options.

@@ -1,4 +1,7 @@
 //! Checks the signing secret, the host key file and the progress of key rotation.
+//!
+//! All agents sign their readings with one shared secret. In addition, each host may have a key of its own, which is
+//! derived from a numbered *master key*. A rotation adds a master key, moves the hosts to it, and retires the old one.
 
 use std::collections::BTreeMap;
 
@@ -41,17 +44,22 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     if let Some((newest, older)) = masters.split_last()
         && !older.is_empty()
     {
-        let users = controller.runtime.block_on(read_key_users(controller));
-        for number in older {
-            let diagnosis = match &users {
-                Some(users) => {
-                    let hosts = users.get(number).map(Vec::as_slice).unwrap_or_default();
-                    judge_old_key(*number, *newest, hosts)
-                }
-                None => Code::old_key_unchecked.found("the keys in use could not be read"),
-            };
-            findings.add(diagnosis.about(&format!("key {number}")));
-        }
+        check_rotation(controller, *newest, older, findings);
+    }
+}
+
+/// Reports, for each of the `older` master keys, which hosts have yet to move to the `newest`.
+fn check_rotation(controller: &Controller, newest: u32, older: &[u32], findings: &Findings) {
+    let users = controller.runtime.block_on(read_key_users(controller));
+    for number in older {
+        let diagnosis = match &users {
+            Some(users) => {
+                let hosts = users.get(number).map(Vec::as_slice).unwrap_or_default();
+                judge_old_key(*number, newest, hosts)
+            }
+            None => Code::old_key_unchecked.found("the keys in use could not be read"),
+        };
+        findings.add(diagnosis.about(&format!("key {number}")));
     }
 }
 

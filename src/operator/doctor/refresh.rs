@@ -1,4 +1,8 @@
 //! Asks the leader for a new coverage report, and reports the one that is then stored.
+//!
+//! The *leader* is the one decider that currently acts. Its *coverage report* predicts which instances would be
+//! recovered if their host died now. The request and the report both pass through the *journal*, the decider's tables
+//! in the database.
 
 use std::time::{Duration, Instant};
 
@@ -23,6 +27,15 @@ const LARGE_INSTANCES: usize = 500;
 /// A report younger than this is recent. The leader makes one at least every five minutes.
 const RECENT_SECONDS: f64 = 600.0;
 
+/// The outcome of asking the leader for a new report.
+enum Refresh {
+    NotNeeded,
+    Arrived,
+    TimedOut,
+    /// The database failed, or is read-only.
+    Failed(JournalError),
+}
+
 /// Reports the coverage. If `needs_new_report`, first asks the leader for a new report. Otherwise, uses the stored one.
 pub(super) async fn check(
     journal: &Journal,
@@ -30,11 +43,12 @@ pub(super) async fn check(
     started: Instant,
     findings: &Findings,
 ) -> Result<(), JournalError> {
-    // `Ok(true)` means that a new report arrived, and `Ok(false)` that none was requested or none arrived in time.
-    let refreshed = if needs_new_report {
-        request_new_report(journal, started + REFRESH_WAIT).await
+    let refresh = if needs_new_report {
+        request_new_report(journal, started + REFRESH_WAIT)
+            .await
+            .unwrap_or_else(Refresh::Failed)
     } else {
-        Ok(false)
+        Refresh::NotNeeded
     };
     let latest = read_latest(journal).await?;
     let now = journal.now().await?;
@@ -45,19 +59,19 @@ pub(super) async fn check(
         "the leader made no new report within {} s",
         REFRESH_WAIT.as_secs()
     );
-    let freshness = match refreshed {
-        Ok(is_new) if is_new || !needs_new_report => Freshness::Current,
+    let freshness = match refresh {
+        Refresh::NotNeeded | Refresh::Arrived => Freshness::Current,
         // No new report arrived, but a large cloud can take longer than this command waits. The stored report is
         // recent, so it is still trusted.
-        Ok(_) if may_be_slow => {
+        Refresh::TimedOut if may_be_slow => {
             findings.add(Code::coverage_slow.found(late_message));
             Freshness::Current
         }
-        Ok(_) => {
+        Refresh::TimedOut => {
             findings.add(Code::coverage_late.found(late_message));
             Freshness::Outdated
         }
-        Err(error) => {
+        Refresh::Failed(error) => {
             let why = format!("no new report could be requested: {}", Chain(&error));
             findings.add(Code::coverage_not_requested.found(why));
             Freshness::Outdated
@@ -85,9 +99,8 @@ fn is_large_and_recent(latest: &Latest, now: UtcTime) -> bool {
     latest.error.is_none() && is_large && is_recent
 }
 
-/// Asks the leader to check the cloud and its own permissions now. Returns whether the leader produced a new report.
-/// The request fails on a read-only database.
-async fn request_new_report(journal: &Journal, deadline: Instant) -> Result<bool, JournalError> {
+/// Asks the leader to check the cloud and its own permissions now, and waits for its report.
+async fn request_new_report(journal: &Journal, deadline: Instant) -> Result<Refresh, JournalError> {
     let asked_at = journal.now().await?;
     // Queue the order in the name of `doctor`, with an empty reason. Success shows as a newer report, so the response
     // is not read.
@@ -99,10 +112,10 @@ async fn request_new_report(journal: &Journal, deadline: Instant) -> Result<bool
         if let Some(latest) = read_latest(journal).await?
             && latest.attempted_at >= asked_at
         {
-            return Ok(true);
+            return Ok(Refresh::Arrived);
         }
     }
-    Ok(false)
+    Ok(Refresh::TimedOut)
 }
 
 /// Reports that the leader's own requests to OpenStack fail. Its other blockers come from the coverage report.

@@ -25,8 +25,9 @@ use ha_support::clock;
 use ha_support::text::{columns, counted, pad_right, printable, sanitize};
 use serde::Serialize;
 
+use super::leader::{self, NO_REASON, NoAnswer, Reply};
 use super::page::{Page, between, utc};
-use super::{Failure, leader, resolve_among, run};
+use super::{Failure, resolve_among, run};
 use crate::cli::maintenance::operator;
 use crate::coverage_text::{UNCHECKED, describe_headroom, describe_outcome, failure_name};
 
@@ -102,17 +103,18 @@ async fn request_new_report(
 ) -> Result<Option<String>, Failure> {
     let asked_at = journal.now().await?;
     let shutdown = ShutdownSignals::here()?;
-    // The empty string is the operator's reason, which this order does not need. If the leader refuses or does not
-    // answer, the stored report is shown with a warning. Only an interruption ends the command.
-    match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
-        Ok(Response::Refused(why)) => return Ok(Some(why)),
-        Ok(_) => {}
-        Err(why @ leader::NoAnswer::Interrupted) => return Err(why.into()),
-        Err(why) => return Ok(Some(why.to_string())),
+    // If the leader refuses or does not answer, the stored report is shown with a warning. Only an interruption ends
+    // the command.
+    let order = Order::RefreshCoverage;
+    match leader::send(journal, &operator(settings), NO_REASON, order).await? {
+        Reply::Answered(Response::Refused(why)) => return Ok(Some(why)),
+        Reply::Answered(_) => {}
+        Reply::Unanswered(NoAnswer::Interrupted) => return Err(NoAnswer::Interrupted.into()),
+        Reply::Unanswered(why) => return Ok(Some(why.to_string())),
     }
     tokio::select! {
         warning = await_attempt(journal, asked_at) => warning,
-        () = shutdown.wait() => Err(leader::NoAnswer::Interrupted.into()),
+        () = shutdown.wait() => Err(NoAnswer::Interrupted.into()),
     }
 }
 
@@ -126,7 +128,7 @@ async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Option<St
             return Ok(None);
         }
         if journal.deciders().await?.is_empty() {
-            return Ok(Some(leader::NoAnswer::NoDecider.to_string()));
+            return Ok(Some(NoAnswer::NoDecider.to_string()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -300,30 +302,43 @@ fn render_host_table(page: &mut Page, rows: &[&HostRow]) {
     }
 }
 
-/// Describes each reason once, with the hosts and instances that it affects.
-fn render_gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
-    // For each message, the hosts and instances that it applies to.
-    type Subjects<'a> = BTreeMap<&'a str, BTreeSet<String>>;
-    let mut gaps: BTreeMap<Reason, (&Finding, Subjects<'_>)> = BTreeMap::new();
-    for row in rows {
-        let host_findings = row
-            .findings
-            .iter()
-            .map(|finding| (finding, printable(&row.host)));
-        let instance_findings = row.instances.iter().flat_map(|instance| {
-            let findings = instance.findings.iter();
-            findings.map(move |finding| (finding, instance_label(instance, row)))
+/// All findings with the same reason.
+struct Gap<'a> {
+    /// The first of the findings, which supplies the effect and the remedy.
+    first: &'a Finding,
+    /// For each message, the hosts and instances that it applies to.
+    subjects: BTreeMap<&'a str, BTreeSet<String>>,
+}
+
+/// Groups the findings of the hosts and their instances by reason.
+fn collect_gaps<'a>(rows: &[&'a HostRow]) -> BTreeMap<Reason, Gap<'a>> {
+    let mut gaps: BTreeMap<Reason, Gap<'a>> = BTreeMap::new();
+    let mut add = |finding: &'a Finding, subject: String| {
+        let gap = gaps.entry(finding.reason).or_insert(Gap {
+            first: finding,
+            subjects: BTreeMap::new(),
         });
-        for (finding, subject) in host_findings.chain(instance_findings) {
-            let gap = gaps.entry(finding.reason);
-            let (_, subjects) = gap.or_insert((finding, BTreeMap::new()));
-            subjects
-                .entry(&finding.message)
-                .or_default()
-                .insert(subject);
+        gap.subjects
+            .entry(&finding.message)
+            .or_default()
+            .insert(subject);
+    };
+    for &row in rows {
+        for finding in &row.findings {
+            add(finding, printable(&row.host));
+        }
+        for instance in &row.instances {
+            for finding in &instance.findings {
+                add(finding, instance_label(instance, row));
+            }
         }
     }
-    for (reason, (first, subjects)) in gaps {
+    gaps
+}
+
+/// Describes each reason once, with the hosts and instances that it affects.
+fn render_gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
+    for (reason, Gap { first, subjects }) in collect_gaps(rows) {
         let effect = match first.effect {
             Protection::Protected => "warning",
             Protection::Unverified => "unverified",

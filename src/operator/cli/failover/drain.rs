@@ -1,15 +1,19 @@
 //! `compute-ha drain`: asks the leading decider to empty a running host, and shows the progress.
+//!
+//! The decider is the daemon that handles failed hosts. It answers the request with a *plan*, which says for each
+//! instance whether it moves. Unless this is a dry run or the plan has a problem, it then migrates the instances and
+//! records that *run* as an *incident*, whose timeline this command prints.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
-use ha_decider::journal::{Entry, Journal};
+use ha_decider::journal::Journal;
 use ha_decider_core::{DrainOrder, DrainReport, Incident, InstanceState, Order, Phase, Response};
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::{Page, with_detail};
-use super::progress::Sender;
+use super::progress::{Run, Sender};
 use super::{Failure, incident, orders, progress, resolve, run};
 use crate::cli::maintenance::{operator, reason};
 
@@ -43,7 +47,7 @@ pub struct DrainArgs {
 /// The plan and, if the drain started, its incident and timeline.
 struct Outcome {
     plan: DrainReport,
-    run: Option<(Incident, Vec<Entry>)>,
+    run: Option<Run>,
 }
 
 /// Runs `compute-ha drain`.
@@ -67,7 +71,10 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
                 (None, Some(_)) => "\nThe host is drained.\n".to_owned(),
             }
         })?;
-        problem.map_or(Ok(()), |problem| Err(DaemonError::failed(&what, problem)))
+        match problem {
+            Some(problem) => Err(DaemonError::failed(&what, problem)),
+            None => Ok(()),
+        }
     })
 }
 
@@ -135,7 +142,7 @@ fn render_plan(plan: &DrainReport) -> String {
 impl Outcome {
     /// Returns why the host is not drained, or in a dry run why it would not be.
     fn problem(&self) -> Option<String> {
-        let Some((incident, _)) = &self.run else {
+        let Some(Run { incident, .. }) = &self.run else {
             let why = self.plan_problem()?;
             return Some(format!("{why}; nothing was changed"));
         };
@@ -182,8 +189,8 @@ impl Outcome {
             "unknown_capacity": self.plan.unknown_capacity,
             "warning": self.plan.warning,
             "plan": self.plan.instances,
-            "incident": run.map(|(incident, _)| incident::to_json(incident)),
-            "timeline": run.map(|(_, timeline)| timeline),
+            "incident": run.map(|run| incident::to_json(&run.incident)),
+            "timeline": run.map(|run| &run.timeline),
         })
     }
 }

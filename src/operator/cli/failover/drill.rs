@@ -11,13 +11,13 @@ use ha_app::format::{self, Format};
 use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
-use ha_decider::journal::{Entry, Journal};
+use ha_decider::journal::Journal;
 use ha_decider_core::{DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response};
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::Page;
-use super::progress::Sender;
+use super::progress::{Run, Sender};
 use super::{Failure, incident, progress, resolve, run};
 use crate::cli::maintenance::{operator, reason};
 
@@ -55,7 +55,7 @@ pub struct DrillArgs {
 /// The result of the checks and, if the drill started, its incident and timeline.
 struct Outcome {
     report: DrillReport,
-    run: Option<(Incident, Vec<Entry>)>,
+    run: Option<Run>,
 }
 
 /// Runs `compute-ha drill`.
@@ -73,7 +73,10 @@ pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
                 (None, Some(_)) => "\nThe drill passed.\n".to_owned(),
             }
         })?;
-        problem.map_or(Ok(()), |problem| Err(DaemonError::failed(&what, problem)))
+        match problem {
+            Some(problem) => Err(DaemonError::failed(&what, problem)),
+            None => Ok(()),
+        }
     })
 }
 
@@ -127,8 +130,8 @@ async fn run_drill(
         show(&report)?;
         return Ok(Outcome { report, run: None });
     };
-    // `|_| false` means that there is no reason to stop following before the incident is closed.
-    let run = progress::follow(journal, id, "drill", shows_progress, |_| false).await?;
+    let is_over = |incident: &Incident| incident.closed.is_some();
+    let run = progress::follow(journal, id, "drill", shows_progress, is_over).await?;
     Ok(Outcome {
         report,
         run: Some(run),
@@ -185,6 +188,14 @@ async fn ask_for_confirmation(report: &DrillReport) -> Result<(), Failure> {
         "\n{}\nType the host's name to start: ",
         page.finish()
     ))?;
+    match read_typed_line().await? {
+        Some(typed) if typed.trim() == report.host => Ok(()),
+        _ => Err("not confirmed; nothing was changed".into()),
+    }
+}
+
+/// Reads one line from stdin. Returns `None` at the end of the input, on a read error, or if the user interrupts.
+async fn read_typed_line() -> Result<Option<String>, Failure> {
     // Read on a plain thread: a Tokio blocking task would delay process exit until a line is entered.
     let (sender, line) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
@@ -192,17 +203,13 @@ async fn ask_for_confirmation(report: &DrillReport) -> Result<(), Failure> {
         line = line => line.ok().flatten().and_then(Result::ok),
         () = ShutdownSignals::here()?.wait() => None,
     };
-    if typed.is_some_and(|typed| typed.trim() == report.host) {
-        Ok(())
-    } else {
-        Err("not confirmed; nothing was changed".into())
-    }
+    Ok(typed)
 }
 
 impl Outcome {
     /// Returns why the drill failed, or `None` if it passed.
     fn problem(&self) -> Option<String> {
-        let Some((incident, _)) = &self.run else {
+        let Some(Run { incident, .. }) = &self.run else {
             if self.report.has_passed() {
                 return None;
             }
@@ -239,8 +246,8 @@ impl Outcome {
             "level": self.report.level,
             "passed": self.problem().is_none(),
             "checks": self.report.checks,
-            "incident": run.map(|(incident, _)| incident::to_json(incident)),
-            "timeline": run.map(|(_, timeline)| timeline),
+            "incident": run.map(|run| incident::to_json(&run.incident)),
+            "timeline": run.map(|run| &run.timeline),
         })
     }
 }

@@ -13,8 +13,9 @@ use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::{age, printable, sanitize};
 use serde_json::{Value, json};
 
+use super::leader::{self, NO_REASON, NoAnswer, Reply};
 use super::page::{Page, between, utc, with_detail};
-use super::{Failure, incident, leader, resolve, run, time};
+use super::{Failure, incident, resolve, run, time};
 use crate::cli::maintenance::operator;
 
 /// The arguments of `compute-ha explain`.
@@ -79,15 +80,21 @@ async fn current_assessment(
     host: String,
 ) -> Result<(HostReport, Source), Failure> {
     let order = Order::Explain { host: host.clone() };
-    // If the leader answers, or the operator interrupts, the function returns here. Otherwise, `why` explains the
-    // missing answer, and the journal is used instead.
-    let why = match leader::send(journal, &operator(settings), "", order).await? {
-        Ok(Response::Explanation(report)) => return Ok((*report, Source::Leader)),
-        Ok(Response::Refused(why)) => return Err(sanitize(&why).into()),
-        Ok(_) => return Err("the decider sent an unexpected answer".into()),
-        Err(why @ leader::NoAnswer::Interrupted) => return Err(why.into()),
-        Err(why) => why.to_string(),
-    };
+    match leader::send(journal, &operator(settings), NO_REASON, order).await? {
+        Reply::Answered(Response::Explanation(report)) => Ok((*report, Source::Leader)),
+        Reply::Answered(Response::Refused(why)) => Err(sanitize(&why).into()),
+        Reply::Answered(_) => Err("the decider sent an unexpected answer".into()),
+        Reply::Unanswered(NoAnswer::Interrupted) => Err(NoAnswer::Interrupted.into()),
+        Reply::Unanswered(why) => fallback_assessment(journal, host, why.to_string()).await,
+    }
+}
+
+/// Reads the journal's latest assessment. `why` explains why the leader did not answer.
+async fn fallback_assessment(
+    journal: &Journal,
+    host: String,
+    why: String,
+) -> Result<(HostReport, Source), Failure> {
     let now = journal.now().await?;
     let report = read_journalled_assessment(journal, host, now).await?;
     let mut report =

@@ -1,5 +1,9 @@
 //! Shows one incident as text or JSON.
 //!
+//! An *incident* is the decider's record of one failover or drain of a host. To *fence* the host is to make sure that
+//! it can no longer write to its disks, usually by cutting its power through a *level*, a set of fence devices. The
+//! incident's *needs* are the matters that wait for an operator.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -150,20 +154,7 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
 fn fence_text(incident: &Incident) -> Option<String> {
     let after = |at| between(incident.failed_at, at);
     if let Some(at) = incident.fenced_at {
-        let how = match incident.fence.as_ref().map(|fence| &fence.by) {
-            Some(FencedBy::Level(level)) => format!(", through {level}"),
-            Some(FencedBy::Storage(level)) => format!(", through {level}; it may be running"),
-            Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
-            None if incident.phase == Phase::Fencing => ", but seen running since".to_owned(),
-            // `fence` is cleared when the host runs again, but `fenced_by` remains.
-            None => match &incident.fenced_by {
-                Some(FencedBy::Level(level) | FencedBy::Storage(level)) => {
-                    format!(", through {level}")
-                }
-                Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
-                None => String::new(),
-            },
-        };
+        let how = fence_method_text(incident);
         return Some(format!("after {}{how}", after(at)));
     }
     // `levels_off` lists the fence levels to which a power-off may have been sent.
@@ -177,6 +168,26 @@ fn fence_text(incident: &Incident) -> Option<String> {
         )),
         (None, Some(_)) => Some("no; the grace period or a gate held it back".to_owned()),
         (None, None) => None,
+    }
+}
+
+/// Describes how a fence was confirmed, as the end of a sentence.
+fn fence_method_text(incident: &Incident) -> String {
+    if let Some(fence) = &incident.fence {
+        return match &fence.by {
+            FencedBy::Level(level) => format!(", through {level}"),
+            FencedBy::Storage(level) => format!(", through {level}; it may be running"),
+            FencedBy::Operator(user) => format!(", confirmed by {user}"),
+        };
+    }
+    // The fence is no longer in force: `fence` is cleared when the host runs again, but `fenced_by` remains.
+    if incident.phase == Phase::Fencing {
+        return ", but seen running since".to_owned();
+    }
+    match &incident.fenced_by {
+        Some(FencedBy::Level(level) | FencedBy::Storage(level)) => format!(", through {level}"),
+        Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
+        None => String::new(),
     }
 }
 

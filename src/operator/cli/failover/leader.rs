@@ -18,6 +18,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to retry withdrawing an unanswered command while the database is unavailable.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The operator's reason for an order that changes nothing, and so needs none.
+pub(super) const NO_REASON: &str = "";
+
+/// What came of an order. A missing answer is not an error, because some callers fall back to stored data.
+pub(super) enum Reply {
+    Answered(Response),
+    Unanswered(NoAnswer),
+}
+
 /// Why the leader did not respond.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoAnswer {
@@ -38,35 +47,46 @@ pub(super) enum NoAnswer {
 /// Sends an order to the leader on behalf of the operator `by`, and waits for the response. If none arrives, the order
 /// is withdrawn so that it cannot take effect later.
 ///
-/// The result has two layers. The outer error means that this function failed before it tried to queue the order. The
-/// inner error explains why there is no response, so that the caller can fall back to stored data.
+/// Returns an error only if it fails before it tries to queue the order.
 pub(super) async fn send(
     journal: &Journal,
     by: &str,
     reason: &str,
     order: Order,
-) -> Result<Result<Response, NoAnswer>, Failure> {
+) -> Result<Reply, Failure> {
     if journal.deciders().await?.is_empty() {
-        return Ok(Err(NoAnswer::NoDecider));
+        return Ok(Reply::Unanswered(NoAnswer::NoDecider));
     }
     let ticket = Ticket::random();
     let shutdown = ShutdownSignals::here()?;
-    // An answer returns from the function at once. `why` is set only if the order has to be withdrawn.
-    let why = match journal.submit(ticket, by, reason, order).await {
-        Ok(()) => tokio::select! {
-            response = await_response(journal, ticket) => return Ok(Ok(response)),
-            () = tokio::time::sleep(COMMAND_TIMEOUT) => NoAnswer::Timeout,
-            () = shutdown.wait() => NoAnswer::Interrupted,
-        },
-        // The order may be queued despite the error, because a connection can fail after the server has committed.
-        Err(error) if error.is_transient() => NoAnswer::Database(error),
-        Err(error) => return Ok(Err(NoAnswer::Database(error))),
+    if let Err(error) = journal.submit(ticket, by, reason, order).await {
+        // A connection can fail after the server has committed, so the order may be queued despite the error.
+        let may_be_queued = error.is_transient();
+        let why = NoAnswer::Database(error);
+        if may_be_queued {
+            return Ok(give_up(journal, ticket, why).await);
+        }
+        return Ok(Reply::Unanswered(why));
+    }
+    let outcome = tokio::select! {
+        response = await_response(journal, ticket) => Ok(response),
+        () = tokio::time::sleep(COMMAND_TIMEOUT) => Err(NoAnswer::Timeout),
+        () = shutdown.wait() => Err(NoAnswer::Interrupted),
     };
-    // The leader may have answered in the meantime. The withdrawal then returns that answer.
-    Ok(match withdraw(journal, ticket).await {
-        Ok(response) => response.ok_or(why),
-        Err(error) => Err(NoAnswer::OutcomeUnknown(error)),
-    })
+    match outcome {
+        Ok(response) => Ok(Reply::Answered(response)),
+        Err(why) => Ok(give_up(journal, ticket, why).await),
+    }
+}
+
+/// Withdraws an order that got no answer for the reason `why`.
+async fn give_up(journal: &Journal, ticket: Ticket, why: NoAnswer) -> Reply {
+    match withdraw(journal, ticket).await {
+        Ok(None) => Reply::Unanswered(why),
+        // The leader has answered in the meantime.
+        Ok(Some(response)) => Reply::Answered(response),
+        Err(error) => Reply::Unanswered(NoAnswer::OutcomeUnknown(error)),
+    }
 }
 
 /// Polls until a response arrives. Database errors are ignored here. If an error persists, `withdraw` reports it after

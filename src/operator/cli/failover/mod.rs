@@ -33,9 +33,7 @@ pub use self::orders::{
     ApproveArgs, ConfirmIdentityArgs, JustifiedArgs, RecoverArgs, abandon, approve,
     confirm_identity, confirm_off, recover,
 };
-
-/// Why a command failed.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+use super::Failure;
 
 /// Runs a command on the journal, and then prints its result. `what` names the command in errors.
 fn run<T>(

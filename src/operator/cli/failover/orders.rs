@@ -12,7 +12,7 @@ use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
-use super::leader::{self, NoAnswer};
+use super::leader::{self, NoAnswer, Reply};
 use super::page::{Page, utc};
 use super::{Failure, incident_id, resolve, run, time};
 use crate::cli::log;
@@ -222,21 +222,18 @@ async fn execute_order(
     reason: &str,
     order: Order,
 ) -> Result<Outcome, Failure> {
-    let why = match leader::send(journal, &operator(settings), reason, order.clone()).await? {
-        Ok(Response::Done(message)) => {
-            return Ok(Outcome {
-                order: Some(order),
-                message,
-            });
+    match leader::send(journal, &operator(settings), reason, order.clone()).await? {
+        Reply::Answered(Response::Done(message)) => Ok(Outcome {
+            order: Some(order),
+            message,
+        }),
+        Reply::Answered(Response::Refused(why)) => Err(sanitize(&why).into()),
+        Reply::Answered(_) => Err("the decider sent an unexpected answer".into()),
+        Reply::Unanswered(why @ NoAnswer::OutcomeUnknown(_)) => {
+            Err(format!("{why}; it may have taken effect, so check compute-ha incidents").into())
         }
-        Ok(Response::Refused(why)) => sanitize(&why),
-        Ok(_) => "the decider sent an unexpected answer".to_owned(),
-        Err(why @ NoAnswer::OutcomeUnknown(_)) => {
-            format!("{why}; it may have taken effect, so check compute-ha incidents")
-        }
-        Err(why) => format!("{why}; nothing was changed"),
-    };
-    Err(why.into())
+        Reply::Unanswered(why) => Err(format!("{why}; nothing was changed").into()),
+    }
 }
 
 /// Parses `--until`, which must be in the future and at most `APPROVAL_HOURS_MAX` away.
@@ -293,20 +290,25 @@ fn outcome_printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<
 }
 
 fn to_json(outcome: &Outcome) -> Value {
-    let (ids, host, until) = match &outcome.order {
-        None
-        | Some(
-            Order::Drill(_) | Order::Drain(_) | Order::RefreshCoverage | Order::CheckDevices { .. },
-        ) => (Vec::new(), None, None),
-        Some(Order::Approve { incidents, until }) => (incidents.clone(), None, Some(*until)),
+    // Each field is empty unless the order has it.
+    let ids = match &outcome.order {
+        Some(Order::Approve { incidents, .. }) => incidents.clone(),
         Some(
             Order::ConfirmOff { incident }
             | Order::Recover { incident, .. }
             | Order::Abandon { incident },
-        ) => (vec![*incident], None, None),
+        ) => vec![*incident],
+        _ => Vec::new(),
+    };
+    let host = match &outcome.order {
         Some(
             Order::ConfirmIdentity { host } | Order::Explain { host } | Order::EndDrain { host },
-        ) => (Vec::new(), Some(host), None),
+        ) => Some(host),
+        _ => None,
+    };
+    let until = match &outcome.order {
+        Some(Order::Approve { until, .. }) => Some(*until),
+        _ => None,
     };
     json!({
         "message": outcome.message,

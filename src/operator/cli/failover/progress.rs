@@ -1,4 +1,8 @@
 //! Waits for the checks of a drill or drain, and then shows its incident's progress.
+//!
+//! A *drill* rehearses a failover, and a *drain* empties a running host. The leading decider carries out both, and
+//! records each as an *incident* with a timeline in the *journal*, its tables in the database. This module only polls
+//! the journal, so the operation continues if the command is interrupted.
 
 use std::time::Duration;
 
@@ -11,7 +15,7 @@ use ha_support::log::Chain;
 use ha_support::text::sanitize;
 
 use super::Failure;
-use super::leader::{self, NoAnswer};
+use super::leader::{self, NoAnswer, Reply};
 use super::page::Page;
 
 /// Interval for polling the result of the checks and the journal.
@@ -26,6 +30,12 @@ pub(super) struct Sender<'a> {
     pub(super) reason: &'a str,
 }
 
+/// A drill or drain as it was last read from the journal.
+pub(super) struct Run {
+    pub(super) incident: Incident,
+    pub(super) timeline: Vec<Entry>,
+}
+
 /// Sends a drill or drain order, and returns the leader's final response. The leader first checks the preconditions,
 /// and responds with `Pending` meanwhile. The same order is therefore sent again until the result is ready.
 pub(super) async fn await_checks(
@@ -37,24 +47,29 @@ pub(super) async fn await_checks(
     let shutdown = ShutdownSignals::here()?.wait();
     tokio::pin!(shutdown);
     loop {
-        // A final response returns from the function, and `Pending` repeats the loop. All other cases are failures,
-        // which `why` describes.
-        let why = match leader::send(journal, &sender.by, sender.reason, order.clone()).await? {
-            Ok(Response::Pending) if clock::now() < deadline => tokio::select! {
-                biased;
-                () = &mut shutdown => NoAnswer::Interrupted.to_string(),
-                () = tokio::time::sleep(POLL_INTERVAL) => continue,
-            },
-            Ok(Response::Pending) => "the checks timed out".to_owned(),
-            Ok(Response::Refused(why)) => sanitize(&why),
-            Ok(response) => return Ok(response),
-            Err(why @ NoAnswer::OutcomeUnknown(_)) => {
+        match leader::send(journal, &sender.by, sender.reason, order.clone()).await? {
+            Reply::Answered(Response::Pending) => {}
+            Reply::Answered(Response::Refused(why)) => return Err(not_started(&sanitize(&why))),
+            Reply::Answered(response) => return Ok(response),
+            Reply::Unanswered(why @ NoAnswer::OutcomeUnknown(_)) => {
                 return Err(format!("{why}; check compute-ha incidents").into());
             }
-            Err(why) => why.to_string(),
-        };
-        return Err(format!("{why}; nothing was changed").into());
+            Reply::Unanswered(why) => return Err(not_started(&why.to_string())),
+        }
+        if clock::now() >= deadline {
+            return Err(not_started("the checks timed out"));
+        }
+        tokio::select! {
+            biased;
+            () = &mut shutdown => return Err(not_started(&NoAnswer::Interrupted.to_string())),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
     }
+}
+
+/// Builds the error for an order that is known to have had no effect.
+fn not_started(why: &str) -> Failure {
+    format!("{why}; nothing was changed").into()
 }
 
 /// Prints the incident's timeline until the incident is closed or `is_over`. `kind` names the operation.
@@ -64,7 +79,7 @@ pub(super) async fn follow(
     kind: &str,
     shows_progress: bool,
     is_over: impl Fn(&Incident) -> bool,
-) -> Result<(Incident, Vec<Entry>), Failure> {
+) -> Result<Run, Failure> {
     let shutdown = ShutdownSignals::here()?;
     if shows_progress {
         output::write(&format!(
@@ -86,19 +101,13 @@ async fn poll_timeline(
     id: u64,
     shows_progress: bool,
     is_over: impl Fn(&Incident) -> bool,
-) -> Result<(Incident, Vec<Entry>), Failure> {
+) -> Result<Run, Failure> {
     let mut last_shown_id = 0;
     let mut is_outage_reported = false;
     loop {
-        // Read the incident first, so that the timeline of a closed incident is complete.
-        let read = async {
-            let incident = journal.incident(id).await?;
-            let timeline = journal.timeline(id).await?;
-            Ok::<_, JournalError>((incident, timeline))
-        };
-        match read.await {
-            Ok((incident, timeline)) => {
-                let incident = incident.ok_or("its incident has disappeared")?;
+        match read_run(journal, id).await {
+            Ok(None) => return Err("its incident has disappeared".into()),
+            Ok(Some(Run { incident, timeline })) => {
                 if shows_progress {
                     let new_entries = timeline.iter().filter(|entry| entry.id > last_shown_id);
                     output::write(&render_entries(&incident, new_entries))?;
@@ -108,7 +117,7 @@ async fn poll_timeline(
                 }
                 is_outage_reported = false;
                 if incident.closed.is_some() || is_over(&incident) {
-                    return Ok((incident, timeline));
+                    return Ok(Run { incident, timeline });
                 }
             }
             Err(error) if error.is_transient() => {
@@ -122,6 +131,14 @@ async fn poll_timeline(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Reads an incident and its timeline. Returns `None` if the incident does not exist.
+async fn read_run(journal: &Journal, id: u64) -> Result<Option<Run>, JournalError> {
+    // Read the incident first, so that the timeline of a closed incident is complete.
+    let incident = journal.incident(id).await?;
+    let timeline = journal.timeline(id).await?;
+    Ok(incident.map(|incident| Run { incident, timeline }))
 }
 
 fn render_entries<'a>(incident: &Incident, entries: impl Iterator<Item = &'a Entry>) -> String {

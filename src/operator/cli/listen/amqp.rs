@@ -15,6 +15,9 @@ use super::{Listener, STOP_CHECK_INTERVAL};
 /// oldest message, which is acceptable for a diagnostic tool.
 const QUEUE_LENGTH_MAX: i32 = 10_000;
 
+/// The AMQP prefetch count that lets the broker send any number of messages ahead.
+const NO_PREFETCH_LIMIT: u16 = 0;
+
 /// Prints messages from the topic until the listener is done.
 pub(super) async fn listen(
     settings: &Settings,
@@ -23,11 +26,11 @@ pub(super) async fn listen(
 ) -> Result<(), DaemonError> {
     let what = format!("listening to topic {topic}");
     let failed = |error: BrokerError| DaemonError::failed(what.clone(), error);
-    let name = format!("listen on {}", settings.host);
-    let broker = Broker::new(files::usable_broker(settings)?, name);
+    let connection_name = format!("listen on {}", settings.host);
+    let broker = Broker::new(files::usable_broker(settings)?, connection_name);
     let link = connect(&broker, settings).await.map_err(failed)?;
     let queue = temporary_queue(settings, topic);
-    let name = queue.name.clone();
+    let queue_name = queue.name.clone();
     let declared = link.declare(&settings.broker.declared, &[queue]).await;
     declared.map_err(failed)?;
     let options = BasicConsumeOptions {
@@ -35,7 +38,7 @@ pub(super) async fn listen(
         exclusive: true,
         ..BasicConsumeOptions::default()
     };
-    let consuming = link.consume(&name, 0, options).await;
+    let consuming = link.consume(&queue_name, NO_PREFETCH_LIMIT, options).await;
     let (_channel, mut consumer) = consuming.map_err(failed)?;
     listener.report_ready(&format!("{topic}.sample at {}", link.member()));
     while !listener.is_done() {
@@ -53,18 +56,29 @@ pub(super) async fn listen(
                 ));
             }
         };
-        let via = Via::Topic(topic);
-        match envelope::open(&delivery.data) {
-            Ok(opened) => {
-                for message in opened.messages() {
-                    listener.handle_message(message, via, link.member())?;
-                }
-            }
-            Err(refusal) => listener.handle_message::<String>(Err(refusal), via, link.member())?,
-        }
+        print_messages(&delivery.data, topic, link.member(), listener)?;
     }
     link.close().await;
     Ok(())
+}
+
+/// Prints each message in one delivery from the broker `member`, or why the delivery cannot be decoded.
+fn print_messages(
+    delivery: &[u8],
+    topic: &str,
+    member: &str,
+    listener: &mut Listener<'_>,
+) -> Result<(), DaemonError> {
+    let via = Via::Topic(topic);
+    match envelope::open(delivery) {
+        Ok(opened) => {
+            for message in opened.messages() {
+                listener.handle_message(message, via, member)?;
+            }
+            Ok(())
+        }
+        Err(refusal) => listener.handle_message::<String>(Err(refusal), via, member),
+    }
 }
 
 /// Connects to the first cluster member that accepts the connection. If none does, returns the last error.

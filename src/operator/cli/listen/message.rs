@@ -1,5 +1,9 @@
 //! Verifies a received message and formats it for `compute-ha listen`.
 //!
+//! Readings arrive in two formats: as a Ceilometer *message*, which is a list of named fields for one reading, or as a
+//! compact *frame*, a datagram with several readings. Either becomes one [`InspectedMessage`] per reading, whose
+//! *verdict* says whether a collector would accept it.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -24,8 +28,8 @@ pub(super) struct InspectedMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
     /// The message content. It is unauthenticated unless the verdict is `ok`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    says: Option<Claims>,
+    #[serde(rename = "says", skip_serializing_if = "Option::is_none")]
+    claims: Option<Claims>,
     /// How the message was authenticated, and whether it counts as a live reading. Set only if the verdict is `ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     evidence: Option<Evidence>,
@@ -66,12 +70,12 @@ impl InspectedMessage {
         from: &str,
         now: UtcTime,
     ) -> Self {
-        let says = message
+        let claims = message
             .as_ref()
             .ok()
             .map(|fields| Claims::from_fields(fields, now));
         let outcome = message.and_then(|message| accept(message, verifier, via));
-        Self::new(says, outcome.map(|received| received.evidence), from, now)
+        Self::new(claims, outcome.map(|received| received.evidence), from, now)
     }
 
     /// Verifies a compact frame as the collector would. The frame's readings are listed even if authentication fails.
@@ -96,15 +100,18 @@ impl InspectedMessage {
             Err(refusal) => return undecodable(proof.err().unwrap_or(refusal)),
         };
         let inspect = |reading: &Received| {
-            let outcome = proof.and_then(|_| verifier.check_origin(reading, via));
-            let says = Claims::from_reading(reading, now);
-            Self::new(Some(says), outcome.map(|()| reading.evidence), from, now)
+            let outcome = match proof {
+                Ok(_) => verifier.check_origin(reading, via),
+                Err(refusal) => Err(refusal),
+            };
+            let claims = Claims::from_reading(reading, now);
+            Self::new(Some(claims), outcome.map(|()| reading.evidence), from, now)
         };
         readings.iter().map(inspect).collect()
     }
 
     fn new(
-        says: Option<Claims>,
+        claims: Option<Claims>,
         outcome: Result<Evidence, Refusal>,
         from: &str,
         now: UtcTime,
@@ -115,7 +122,7 @@ impl InspectedMessage {
             from: from.to_owned(),
             verdict: refusal.map_or(OK, |refusal| refusal.as_str()),
             why: refusal.map(Refusal::to_string),
-            says,
+            claims,
             evidence: outcome.ok(),
         }
     }
@@ -170,7 +177,7 @@ impl fmt::Display for InspectedMessage {
         if let Some(why) = &self.why {
             write!(f, ": {why};")?;
         }
-        let Some(says) = &self.says else {
+        let Some(claims) = &self.claims else {
             return write!(f, " from {}", self.from);
         };
         if self.evidence.is_none() {
@@ -179,23 +186,23 @@ impl fmt::Display for InspectedMessage {
         write!(
             f,
             " {} {}/{} {}={}",
-            printable_or_dash(says.observer.as_ref()),
-            printable_or_dash(says.epoch),
-            printable_or_dash(says.seq),
-            printable_or_dash(says.meter.as_ref()),
-            printable_or_dash(says.volume)
+            printable_or_dash(claims.observer.as_ref()),
+            printable_or_dash(claims.epoch),
+            printable_or_dash(claims.seq),
+            printable_or_dash(claims.meter.as_ref()),
+            printable_or_dash(claims.volume)
         )?;
-        if let Some(unit) = says.unit.as_ref().filter(|unit| !unit.is_empty()) {
+        if let Some(unit) = claims.unit.as_ref().filter(|unit| !unit.is_empty()) {
             write!(f, " {}", printable(unit))?;
         }
-        write!(f, " of {}", printable_or_dash(says.resource_id.as_ref()))?;
-        if let Some(age) = says.age_seconds {
+        write!(f, " of {}", printable_or_dash(claims.resource_id.as_ref()))?;
+        if let Some(age) = claims.age_seconds {
             write!(f, ", {age:.3} s old")?;
         }
         write!(
             f,
             ", via {} from {}",
-            printable_or_dash(says.path.as_ref()),
+            printable_or_dash(claims.path.as_ref()),
             self.from
         )?;
         match self.evidence.map(|evidence| evidence.proof) {

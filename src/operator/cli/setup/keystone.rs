@@ -1,4 +1,8 @@
 //! Reads and creates the decider's project, user and application credentials in Keystone.
+//!
+//! The decider is the daemon that evacuates failed hosts. `compute-ha setup` gives it a login in three steps:
+//! [`Keystone::account`] reads what exists, [`Keystone::prepare`] creates the rest as the administrator, and
+//! [`Owner::create_credential`] creates the application credential as the decider's own user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -160,36 +164,16 @@ impl<'a> Keystone<'a> {
         // Keystone can require passwords to have upper-case and lower-case letters, digits and punctuation. The prefix
         // supplies one of each.
         let password = format!("Aa1-{}", secret::generate()?);
-        let name = self.name;
-        let domain = self.domain;
         let project = match &account.project {
             Some(id) => id.clone(),
-            None => {
-                self.create("project", json!({"name": name, "domain_id": domain}))
-                    .await?
-            }
+            None => self.create_project().await?,
         };
         let user = match &account.user {
             Some(id) => {
-                let body = json!({"user": {"password": password}});
-                send(&self.client, Method::PATCH, &["users", id], Some(&body)).await?;
-                tokio::time::sleep(REVOCATION_PRECISION).await;
+                self.reset_password(id, &password).await?;
                 id.clone()
             }
-            None => {
-                let options = json!({
-                    "ignore_change_password_upon_first_use": true,
-                    "ignore_user_inactivity": true,
-                });
-                let user = json!({
-                    "name": name,
-                    "domain_id": domain,
-                    "password": password,
-                    "managed_by": MANAGER,
-                    "options": options,
-                });
-                self.create("user", user).await?
-            }
+            None => self.create_user(&password).await?,
         };
         for role in account.missing_roles.values() {
             let path = ["projects", &project, "users", &user, "roles", role];
@@ -208,6 +192,36 @@ impl<'a> Keystone<'a> {
             client: identity_client(settings, self.timeout),
             user,
         })
+    }
+
+    /// Creates the decider's project, and returns its ID.
+    async fn create_project(&self) -> Result<String, Error> {
+        let project = json!({"name": self.name, "domain_id": self.domain});
+        self.create("project", project).await
+    }
+
+    /// Creates the decider's user, and returns its ID.
+    async fn create_user(&self, password: &str) -> Result<String, Error> {
+        let options = json!({
+            "ignore_change_password_upon_first_use": true,
+            "ignore_user_inactivity": true,
+        });
+        let user = json!({
+            "name": self.name,
+            "domain_id": self.domain,
+            "password": password,
+            "managed_by": MANAGER,
+            "options": options,
+        });
+        self.create("user", user).await
+    }
+
+    /// Sets a user's password, and waits until a new login will no longer be revoked by the change.
+    async fn reset_password(&self, user: &str, password: &str) -> Result<(), Error> {
+        let body = json!({"user": {"password": password}});
+        send(&self.client, Method::PATCH, &["users", user], Some(&body)).await?;
+        tokio::time::sleep(REVOCATION_PRECISION).await;
+        Ok(())
     }
 
     pub(super) async fn delete_credential(&self, credential: &Credential) -> Result<(), Error> {

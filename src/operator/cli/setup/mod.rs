@@ -107,15 +107,16 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
             Some(path) => Some(ceph::Step::check(config, path, args.output.as_deref()).await?),
             None => None,
         };
-        // This future does nothing until `set_up` awaits it, after the OpenStack credential has been tested or planned.
-        let set_up_ceph = async {
-            match ceph {
-                Some(step) => step.run(args.dry_run).await,
-                None => Ok(()),
-            }
-        };
-        set_up(args, &admin, &output, cloud_name, set_up_ceph).await
+        set_up(args, &admin, &output, cloud_name, ceph).await
     })
+}
+
+/// Creates the decider's Ceph user, if `--ceph-conf` asked for it.
+async fn set_up_ceph(step: Option<ceph::Step>, args: &SetupArgs) -> Result<(), DaemonError> {
+    match step {
+        Some(step) => step.run(args.dry_run).await,
+        None => Ok(()),
+    }
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
@@ -123,13 +124,12 @@ fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonE
 }
 
 /// Checks the installed credential, and creates a new one if it is missing or outdated, or with `--rotate`.
-/// `set_up_ceph` runs before the new credential is written, so that a failed run leaves the installed one in place.
 async fn set_up(
     args: &SetupArgs,
     admin: &Settings,
     output: &Path,
     cloud_name: &str,
-    set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
+    ceph: Option<ceph::Step>,
 ) -> Result<(), DaemonError> {
     let services = Nova::new(admin.clone(), TIMEOUT).services().await;
     services.map_err(|error| {
@@ -167,7 +167,7 @@ async fn set_up(
         }
         let has_rules = !credential.rules.is_empty();
         verify::credential(settings, has_rules, admin).await?;
-        set_up_ceph.await?;
+        set_up_ceph(ceph, args).await?;
         if args.prune {
             prune_credentials(&keystone, &account, credential, args.dry_run).await?;
         }
@@ -183,10 +183,10 @@ async fn set_up(
         .map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
     print_plan(args, &account, &rules, &shown)?;
     if args.dry_run {
-        return set_up_ceph.await;
+        return set_up_ceph(ceph, args).await;
     }
     let owner = keystone.prepare(&account).await.map_err(failed)?;
-    install_credential(&owner, &rules, admin, output, cloud_name, set_up_ceph).await
+    install_credential(args, &owner, &rules, admin, output, cloud_name, ceph).await
 }
 
 /// Whether an installed credential has the wanted rules and roles.
@@ -228,12 +228,13 @@ fn print_plan(
 
 /// Creates a credential, tests it and writes it to `output`. If a step fails, the credential is deleted again.
 async fn install_credential(
+    args: &SetupArgs,
     owner: &Owner,
     rules: &Rules,
     admin: &Settings,
     output: &Path,
     cloud_name: &str,
-    set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
+    ceph: Option<ceph::Step>,
 ) -> Result<(), DaemonError> {
     let shown = printable(&output.to_string_lossy());
     let created = owner.create_credential(&files::host_name(), rules).await;
@@ -254,7 +255,8 @@ async fn install_credential(
     let install = async {
         let has_rules = !rules.is_empty();
         verify::credential(settings, has_rules, admin).await?;
-        set_up_ceph.await?;
+        // Ceph comes before the file is written, so that a failure leaves the installed credential in place.
+        set_up_ceph(ceph, args).await?;
         secret_file::write(output, &text)
             .map_err(|error| failed(format!("cannot write {shown}: {error}")))
     };

@@ -1,4 +1,8 @@
 //! Compares the stored history of `storage_connectivity` with what the simulated hosts sent.
+//!
+//! The collector keeps only about one *sample* per history interval, so the samples cannot be matched one by one.
+//! Instead, each must have the right value, none may occur twice, and no gap may be too long. What the hosts sent is
+//! known from the *manifest*, a file that the simulation run wrote.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,7 +10,7 @@ use std::time::Duration;
 use ha_db::{Database, SMALL_FLEET, StoreError};
 use ha_model::meters;
 
-use super::manifest::{HostState, Manifest};
+use super::manifest::{HostState, Manifest, SentTimes};
 
 /// Number of samples read per query.
 const PAGE: usize = 10_000;
@@ -47,60 +51,58 @@ pub(super) fn difference(
 ) -> Option<String> {
     let sent = reported.sent?;
     samples.sort_by_key(|(at, _)| *at);
-    // A simulated host has storage until it loses it, and never regains it. So the value is 1, except from the time of
-    // a loss onwards.
-    let expected = |at: i64| {
-        let has_storage = reported.storage == 1 || at < reported.since;
-        if has_storage { 1.0 } else { 0.0 }
-    };
-    if let Some((at, _)) = samples
-        .iter()
-        .find(|(at, volume)| *volume != Some(expected(*at)))
-    {
-        return Some(format!(
-            "history has a sample that is not {}",
-            expected(*at)
-        ));
+    for &(at, volume) in samples.iter() {
+        let expected = expected_value(reported, at);
+        if volume != Some(expected) {
+            return Some(format!("history has a sample that is not {expected}"));
+        }
     }
-    if samples
+    let mut times: Vec<i64> = samples.iter().map(|(at, _)| *at).collect();
+    if times
         .array_windows()
-        .any(|[(earlier, _), (later, _)]| earlier == later)
+        .any(|[earlier, later]| earlier == later)
     {
         return Some("history has a sample twice".to_owned());
     }
+
     // In a large fleet, the collector does not store all hosts' first samples at once, but spreads them over time. A
     // host's history may then begin late, or still be empty after a short run.
-    let may_begin_late = fleet_size > SMALL_FLEET && !interval.is_zero();
-    if samples.is_empty() && !may_begin_late {
+    let must_begin_at_once = fleet_size <= SMALL_FLEET || interval.is_zero();
+    if must_begin_at_once && times.is_empty() {
         return Some("history has no sample".to_owned());
     }
-    // The collector may store any one reading of each history interval, so consecutive samples can be up to two
-    // intervals apart.
-    let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
-    let gap_max = sent.gap_max.saturating_add(interval.saturating_mul(2));
     // Put the first and the last sending time around the samples, so that a gap at either end is found too.
-    let mut times = Vec::new();
-    if !may_begin_late {
-        times.push(sent.first_at);
+    if must_begin_at_once {
+        times.insert(0, sent.first_at);
     }
-    times.extend(samples.iter().map(|(at, _)| *at));
     times.push(sent.last_at);
-    let gap = times
+    let longest_gap = times
         .array_windows()
         .map(|[earlier, later]| later - earlier)
         .max()?;
-    if gap > gap_max {
-        return Some(format!(
-            "history has no sample for {:.1} s",
-            gap as f64 / 1e6
-        ));
+    if longest_gap > allowed_gap_micros(sent, interval) {
+        let seconds = longest_gap as f64 / 1e6;
+        return Some(format!("history has no sample for {seconds:.1} s"));
     }
     None
 }
 
+/// Returns the value that a host sent at the time `at`. A simulated host never regains its storage, so the value is 1
+/// until a loss, and 0 from then on.
+fn expected_value(reported: &HostState, at: i64) -> f64 {
+    let has_storage = reported.storage == 1 || at < reported.since;
+    if has_storage { 1.0 } else { 0.0 }
+}
+
+/// Returns the longest acceptable time between two stored samples. The collector may store any one reading of each
+/// history interval, so they can be two intervals further apart than the readings were.
+fn allowed_gap_micros(sent: SentTimes, interval: Duration) -> i64 {
+    let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
+    sent.gap_max.saturating_add(interval.saturating_mul(2))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::SentTimes;
     use super::*;
 
     const SECOND: i64 = 1_000_000;

@@ -117,14 +117,7 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
             stored.epoch, reported.epoch
         ));
     }
-    // For an unchanged reading, the collector advances only the stored timestamp and not the sequence number. A lower
-    // sequence number is therefore accepted if the stored timestamp lags behind the last reading by at most 1.5 times
-    // the longest gap between readings.
-    let is_timestamp_current = match (stored.sent, reported.sent) {
-        (Some(stored), Some(sent)) => stored.last_at >= sent.last_at - sent.gap_max * 3 / 2,
-        _ => false,
-    };
-    if stored.seq > reported.seq || (stored.seq < reported.seq && !is_timestamp_current) {
+    if !has_last_reading(stored, &reported) {
         return Some(format!(
             "last sequence number is {}, expected {}",
             stored.seq, reported.seq
@@ -143,9 +136,29 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
     }
     // Check the timestamp only for a storage loss. After a gap in reporting, the recorded start of a healthy state may
     // be later than the real start.
-    if reported.storage != 0 {
-        return None;
+    let has_lost_storage = reported.storage == 0;
+    if has_lost_storage {
+        return loss_time_difference(stored, &reported);
     }
+    None
+}
+
+/// Whether the database reflects the host's last reading.
+fn has_last_reading(stored: &HostState, reported: &HostState) -> bool {
+    if stored.seq >= reported.seq {
+        return stored.seq == reported.seq;
+    }
+    // For an unchanged reading, the collector advances only the stored timestamp and not the sequence number. A lower
+    // sequence number is therefore accepted if the stored timestamp lags behind the last reading by at most 1.5 times
+    // the longest gap between readings.
+    match (stored.sent, reported.sent) {
+        (Some(stored), Some(sent)) => stored.last_at >= sent.last_at - sent.gap_max * 3 / 2,
+        _ => false,
+    }
+}
+
+/// Describes by how much the stored time of a storage loss is off, unless it is within the tolerance.
+fn loss_time_difference(stored: &HostState, reported: &HostState) -> Option<String> {
     let seconds_late = UtcTime::from_unix_micros(stored.since)
         .seconds_since(UtcTime::from_unix_micros(reported.since));
     // If a storage loss were recorded as earlier than it happened, a client would end its grace period too soon.

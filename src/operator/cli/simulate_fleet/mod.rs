@@ -190,33 +190,41 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
             format!("{faulty} faults requested, but each host can have only one; increase --hosts");
         return Err(DaemonError::failed(what, why));
     }
-    let options = ha_config::pipeline::COMPACT;
+    let url_options = ha_config::pipeline::COMPACT;
     super::send(
         args,
         &fleet.publisher,
-        options,
-        |_, signing, sending, stop| {
-            let mut hosts = create_hosts(fleet, signing);
-            let mut observers: Vec<_> = (1..=fleet.observers)
-                .map(|number| SimulatedObserver::new(number, signing))
-                .collect();
-            let (sent, delay_max) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
-            if let Some(file) = &fleet.manifest {
-                let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
-                let reported = reporting.map(|host| (host.name.clone(), host.reported));
-                manifest::write(file, &reported.collect())?;
-            }
-            let summary = format!(
-                "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
-                sent.sent,
-                hosts.len(),
-                sent.messages,
-                sent.bytes,
-                delay_max.as_secs_f64()
-            );
-            Ok((summary, sent))
-        },
+        url_options,
+        |_, signing, sending, stop| simulate(fleet, signing, sending, stop),
     )
+}
+
+/// Runs the simulation and writes the manifest. Returns a summary line and the send statistics.
+fn simulate(
+    fleet: &FleetArgs,
+    signing: &Signing,
+    sending: CommandPublishers,
+    stop: &Stop,
+) -> Result<(String, Sent), DaemonError> {
+    let mut hosts = create_hosts(fleet, signing);
+    let mut observers: Vec<_> = (1..=fleet.observers)
+        .map(|number| SimulatedObserver::new(number, signing))
+        .collect();
+    let (sent, delay_max) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
+    if let Some(file) = &fleet.manifest {
+        let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
+        let reported = reporting.map(|host| (host.name.clone(), host.reported));
+        manifest::write(file, &reported.collect())?;
+    }
+    let summary = format!(
+        "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
+        sent.sent,
+        hosts.len(),
+        sent.messages,
+        sent.bytes,
+        delay_max.as_secs_f64()
+    );
+    Ok((summary, sent))
 }
 
 /// Creates the hosts in sending order. As in a real fleet, this order differs from the order of their names. In name
@@ -309,26 +317,19 @@ fn send_all(
                     observer.send(fleet, round, &probed, &mut sending, stop);
                 }
             }
-            let have_faults_begun = due >= faults_at;
-            let begins_at = started + host.start_delay;
-            if due < begins_at || (have_faults_begun && host.fault == Fault::Silent) {
+            let has_started = due >= started + host.start_delay;
+            if !has_started {
                 continue;
             }
             // Instances are polled only in every n-th round. Adding the host's position makes different hosts reach
             // that round at different times, like real agents that were not started together.
-            let staggered_round = round + position;
-            let is_lost =
-                have_faults_begun && host.fault == Fault::Lossy && round % LOSS_EVERY == 0;
-            if is_lost {
-                host.lose_round(fleet, staggered_round);
-            } else {
-                host.send_round(
-                    fleet,
-                    staggered_round,
-                    have_faults_begun,
-                    &mut sending,
-                    stop,
-                );
+            let host_round = round + position;
+            let have_faults_begun = due >= faults_at;
+            let is_lossy_round = round % LOSS_EVERY == 0;
+            match host.active_fault(have_faults_begun) {
+                Fault::Silent => {}
+                Fault::Lossy if is_lossy_round => host.lose_round(fleet, host_round),
+                _ => host.send_round(fleet, host_round, have_faults_begun, &mut sending, stop),
             }
         }
         let now = clock::now();
@@ -374,6 +375,15 @@ fn rounds_between(every: Duration, interval: Duration) -> u32 {
 }
 
 impl SimulatedHost {
+    /// Returns the host's fault, or `Fault::None` before the faults begin.
+    fn active_fault(&self, have_faults_begun: bool) -> Fault {
+        if have_faults_begun {
+            self.fault
+        } else {
+            Fault::None
+        }
+    }
+
     /// Sends all polls that are due in this round.
     fn send_round(
         &mut self,
@@ -465,7 +475,7 @@ impl SimulatedHost {
         let mut samples = self.instance_samples(fleet, self.now());
         if fleet.complete {
             // The last sample is the one that counts the instances.
-            let round = samples.pop();
+            let instance_count = samples.pop();
             let states: Vec<_> = samples.drain(..).map(shipped::with_disks).collect();
             if has_meters {
                 for state in &states {
@@ -473,7 +483,7 @@ impl SimulatedHost {
                 }
             }
             samples.extend(states);
-            samples.extend(round);
+            samples.extend(instance_count);
         }
         self.emit(interval, samples)
     }
@@ -487,31 +497,23 @@ impl SimulatedHost {
         mut send: impl FnMut(Batch),
     ) -> HostState {
         let mut reported = self.reported;
-        if have_faults_begun && self.fault == Fault::Restart {
+        let fault = self.active_fault(have_faults_begun);
+        if fault == Fault::Restart {
             // The agent restarts only once.
             self.fault = Fault::None;
             self.emitter.begin(clock::utc().unix_millis());
         }
-        if have_faults_begun && self.fault == Fault::Double {
-            let begin = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
-            let second_agent = self.second_agent.get_or_insert_with(begin);
-            let now = clock::utc();
-            // The value 0 is a placeholder. The emitter sets a heartbeat's value to its sequence number.
-            let beat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
-            second_agent.emit(fleet.interval, vec![beat], |readings| {
-                send(readings.into());
-            });
-            // The epoch is the agent's start time in Unix milliseconds. Until the collector has had time to notice the
-            // second agent, `None` makes `--verify` accept either result.
-            let uptime =
-                Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()));
+        if fault == Fault::Double {
+            let uptime = self.emit_second_heartbeat(fleet, &mut send);
+            // Until the collector has had time to notice the second agent, `None` makes `--verify` accept either
+            // result.
             reported.is_double = if uptime > DUPLICATE_DETECTION_TIME {
                 Some(true)
             } else {
                 None
             };
         }
-        let is_up = !(have_faults_begun && self.fault == Fault::Cut);
+        let is_up = fault != Fault::Cut;
         let host = self.name.as_str();
         // Each pollster gets its own timestamp.
         let now = self.now();
@@ -541,6 +543,24 @@ impl SimulatedHost {
         let hypervisor = Sample::of_host(meters::HYPERVISOR_CONNECTIVITY, 1, host, self.now());
         send(self.emit(fleet.interval, vec![hypervisor]));
         reported
+    }
+
+    /// Emits a heartbeat of the second agent, which is started on the first call. Returns how long it has been running.
+    fn emit_second_heartbeat(
+        &mut self,
+        fleet: &FleetArgs,
+        send: &mut impl FnMut(Batch),
+    ) -> Duration {
+        let start = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
+        let second_agent = self.second_agent.get_or_insert_with(start);
+        let now = clock::utc();
+        // The value 0 is a placeholder. The emitter sets a heartbeat's value to its sequence number.
+        let heartbeat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
+        second_agent.emit(fleet.interval, vec![heartbeat], |readings| {
+            send(readings.into());
+        });
+        // The epoch is the agent's start time in Unix milliseconds.
+        Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()))
     }
 
     /// Builds one storage poll: the host's connectivity, followed by the measurements of each gateway.

@@ -1,4 +1,7 @@
 //! Simulates the observers that probe the simulated hosts.
+//!
+//! An *observer* is an agent that pings the hosts from another machine, and reports whether each of them answers. The
+//! simulation sends no pings: it is told the results, and only publishes them. A *frame* is one signed datagram.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -57,19 +60,7 @@ impl SimulatedObserver {
         let is_observer = true;
         let heartbeat = shipped::heartbeat(&self.name, is_observer, clock::utc());
         sending.send(&self.emit(fleet.interval, vec![heartbeat]), stop);
-        // While the results stay the same, the frames are derived from the previous ones, which is cheaper.
-        if let Some((results, template)) = &self.latest
-            && results == hosts
-            && let Some((frames, _)) = template.next(&self.emitter, &self.signing, clock::utc())
-        {
-            sending.send_frames(frames);
-        } else {
-            let polls = [self.emit(fleet.interval, shipped::probes(hosts, clock::utc()))];
-            sending.send_together(&polls, stop);
-            self.latest = sending
-                .frames(&polls)
-                .map(|frames| (hosts.to_vec(), FrameTemplate::new(frames, &polls)));
-        }
+        self.send_probe_results(fleet, hosts, sending, stop);
         if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
             // The number determines the reported addresses. Observers count down from the top, and hosts up from 1.
             let details = shipped::host_info(&self.name, u32::MAX - self.number, clock::utc());
@@ -77,6 +68,30 @@ impl SimulatedObserver {
         }
     }
 
+    /// Sends the results of probing `hosts`. While they stay the same, the frames are derived from the previous ones,
+    /// which is cheaper than encoding them again.
+    fn send_probe_results(
+        &mut self,
+        fleet: &FleetArgs,
+        hosts: &[Probed],
+        sending: &mut CommandPublishers,
+        stop: &Stop,
+    ) {
+        if let Some((previous_results, template)) = &self.latest
+            && previous_results == hosts
+            && let Some((frames, _)) = template.next(&self.emitter, &self.signing, clock::utc())
+        {
+            sending.send_frames(frames);
+            return;
+        }
+        let polls = [self.emit(fleet.interval, shipped::probes(hosts, clock::utc()))];
+        sending.send_together(&polls, stop);
+        self.latest = sending
+            .frames(&polls)
+            .map(|frames| (hosts.to_vec(), FrameTemplate::new(frames, &polls)));
+    }
+
+    /// Turns samples into readings with the observer's identity and its next sequence numbers.
     fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
         let mut batch = Batch::from([]);
         self.emitter

@@ -20,10 +20,16 @@ fn host_address(network: Ipv4Addr, number: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(network.to_bits() + number % (1 << 16))
 }
 
-/// Returns a UUID that depends only on `name` and `number`. The number tells apart several UUIDs of one name. For a
-/// host, `u32::MAX` gives its boot ID and `u32::MAX - 1` its system UUID, while small numbers give its instances.
+/// The numbers that `stable_uuid` turns into a host's boot ID and system UUID. Small numbers give its instances.
+const BOOT_ID: u32 = u32::MAX;
+const SYSTEM_UUID: u32 = u32::MAX - 1;
+
+/// The UUID version for custom contents.
+const UUID_VERSION: u8 = 8;
+
+/// Returns a UUID that depends only on `name` and `number`. The number tells apart several UUIDs of one name.
 fn stable_uuid(name: &str, number: u32) -> String {
-    uuid(stable_hash(name, number), 8)
+    uuid(stable_hash(name, number), UUID_VERSION)
 }
 
 fn string_list<const N: usize>(items: [String; N]) -> Value {
@@ -34,7 +40,7 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HEARTBEAT, 0, host, now);
     sample.metadata.extend(metadata([
         ("version", env!("CARGO_PKG_VERSION").into()),
-        ("boot_id", stable_uuid(host, u32::MAX).into()),
+        ("boot_id", stable_uuid(host, BOOT_ID).into()),
     ]));
     if is_observer {
         sample.metadata.insert("role".to_owned(), "observer".into());
@@ -46,8 +52,8 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
 pub(super) fn host_info(host: &str, number: u32, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HOST, 1, host, now);
     sample.metadata.extend(metadata([
-        ("boot_id", stable_uuid(host, u32::MAX).into()),
-        ("system_uuid", stable_uuid(host, u32::MAX - 1).into()),
+        ("boot_id", stable_uuid(host, BOOT_ID).into()),
+        ("system_uuid", stable_uuid(host, SYSTEM_UUID).into()),
         (
             "addresses",
             string_list(NETWORKS.map(|network| format!("{}/16", host_address(network, number)))),

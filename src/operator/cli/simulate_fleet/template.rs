@@ -40,7 +40,8 @@ impl FrameTemplate {
         let samples = polls
             .iter()
             .flat_map(|poll| poll.iter().map(|reading| &reading.sample));
-        let mut first_at = None;
+        let first_sample = samples.clone().next();
+        let first_at = first_sample.map_or(0, |sample| sample.timestamp.unix_micros());
         let readings = samples.map(|sample| {
             let source = if sample.meter == meters::GATEWAY_RTT {
                 ValueSource::RoundTripTime
@@ -49,8 +50,7 @@ impl FrameTemplate {
             } else {
                 ValueSource::Constant(sample.volume)
             };
-            let at = sample.timestamp.unix_micros();
-            (source, at - *first_at.get_or_insert(at))
+            (source, sample.timestamp.unix_micros() - first_at)
         });
         FrameTemplate {
             frames,
@@ -58,7 +58,8 @@ impl FrameTemplate {
         }
     }
 
-    /// Returns each publisher's frames for polls that start at `now`, and their first sequence number.
+    /// Takes the emitter's next sequence numbers, and returns each publisher's frames for polls that start at `now`,
+    /// with the first of those numbers. Returns `None` if a stored frame cannot be decoded.
     pub(super) fn next(
         &self,
         emitter: &Emitter,

@@ -1,4 +1,6 @@
 //! `simulate-fleet --verify`: compares the database's current state and history with a manifest.
+//!
+//! The *manifest* is a JSON file from an earlier simulation run. It says what each simulated host last reported.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +8,7 @@ use std::time::Duration;
 
 use ha_app::{DaemonError, output};
 use ha_config::Settings;
-use ha_db::Database;
+use ha_db::{Database, StoreError};
 
 use super::history;
 use super::manifest::{Manifest, difference, state_from_rows};
@@ -53,21 +55,33 @@ async fn find_differences(
 ) -> Result<Vec<String>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     with_database("reading the database", database, async |database| {
-        let mut mismatches = Vec::new();
-        let mut samples = history::read(database, manifest).await?;
-        let is_taken_over = database.is_taken_over().await?;
-        let interval = settings.database.history().interval(is_taken_over);
-        for (host, reported) in manifest {
-            let stored = state_from_rows(&database.states_of(host).await?);
-            let difference = difference(*reported, stored.as_ref()).or_else(|| {
-                let mut samples = samples.remove(host).unwrap_or_default();
-                history::difference(reported, &mut samples, interval, manifest.len())
-            });
-            if let Some(difference) = difference {
-                mismatches.push(format!("{host}: {difference}"));
-            }
-        }
-        Ok(mismatches)
+        compare_hosts(database, settings, manifest).await
     })
     .await
+}
+
+/// Describes the first difference of each host: in its current state or, if that matches, in its history.
+async fn compare_hosts(
+    database: &Database,
+    settings: &Settings,
+    manifest: &Manifest,
+) -> Result<Vec<String>, StoreError> {
+    let mut samples_by_host = history::read(database, manifest).await?;
+    let is_taken_over = database.is_taken_over().await?;
+    let interval = settings.database.history().interval(is_taken_over);
+    let mut mismatches = Vec::new();
+    for (host, reported) in manifest {
+        let stored = state_from_rows(&database.states_of(host).await?);
+        if let Some(mismatch) = difference(*reported, stored.as_ref()) {
+            mismatches.push(format!("{host}: {mismatch}"));
+            continue;
+        }
+        let mut samples = samples_by_host.remove(host).unwrap_or_default();
+        if let Some(mismatch) =
+            history::difference(reported, &mut samples, interval, manifest.len())
+        {
+            mismatches.push(format!("{host}: {mismatch}"));
+        }
+    }
+    Ok(mismatches)
 }

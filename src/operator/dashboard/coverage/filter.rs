@@ -1,5 +1,8 @@
 //! Selects hosts and instances of the coverage report.
 //!
+//! The report gives each host and instance a level of *protection*, which says whether it would be recovered after a
+//! host failure, and *findings* that explain any shortfall. A finding's *reason* is a stable code.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_decider_core::coverage::{Finding, HostRow, InstanceRow, Protection, Reason};
@@ -28,40 +31,75 @@ pub(super) struct Match<'r> {
 impl CoverageFilter {
     /// Returns the matches in the order of `hosts`, or an error that names the invalid parameter.
     pub(super) fn apply<'r>(&self, hosts: &'r [HostRow]) -> Result<Vec<Match<'r>>, String> {
+        let criteria = self.parse()?;
+        Ok(hosts
+            .iter()
+            .filter_map(|host| criteria.select(host))
+            .collect())
+    }
+
+    fn parse(&self) -> Result<Criteria, String> {
         let expected = "protected, unverified, needs_approval or unprotected";
         let protections = Protection::ALL.map(|level| (level.as_str(), level));
         let protection = parse_code("protection", &self.protection, &protections, expected)?;
+
+        let expected = "a code such as local_disk";
         let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason));
-        let reason = parse_code(
-            "reason",
-            &self.reason,
-            &reasons,
-            "a code such as local_disk",
-        )?;
-        let name = self.name.trim().to_lowercase();
-        let has_name = |text: &str| name.is_empty() || text.to_lowercase().contains(&name);
-        let has_protection = |actual| protection.is_none_or(|wanted| wanted == actual);
-        let has_reason = |findings: &[Finding]| {
-            reason.is_none_or(|wanted| findings.iter().any(|finding| finding.reason == wanted))
-        };
-        let mut matches = Vec::new();
-        for host in hosts {
-            let host_has_name = has_name(&host.host);
-            let host_has_reason = has_reason(&host.findings);
-            // An instance inherits a match of its host's name or findings.
-            let instances: Vec<_> = host
-                .instances
-                .iter()
-                .filter(|instance| has_protection(instance.protection))
-                .filter(|instance| host_has_reason || has_reason(&instance.findings))
-                .filter(|instance| host_has_name || instance.id == name || has_name(&instance.name))
-                .collect();
-            let host_matches = host_has_name && host_has_reason && has_protection(host.worst());
-            if host_matches || !instances.is_empty() {
-                matches.push(Match { host, instances });
-            }
+        let reason = parse_code("reason", &self.reason, &reasons, expected)?;
+
+        Ok(Criteria {
+            name: self.name.trim().to_lowercase(),
+            protection,
+            reason,
+        })
+    }
+}
+
+/// A validated filter. An empty name and `None` match everything.
+struct Criteria {
+    /// In lower case.
+    name: String,
+    protection: Option<Protection>,
+    reason: Option<Reason>,
+}
+
+impl Criteria {
+    /// Returns the host with its matching instances, or `None` if neither it nor any of them matches.
+    fn select<'r>(&self, host: &'r HostRow) -> Option<Match<'r>> {
+        let host_name_matches = self.matches_name(&host.host);
+        let host_reason_matches = self.matches_reason(&host.findings);
+        // An instance inherits a match of its host's name or findings.
+        let instances: Vec<_> = host
+            .instances
+            .iter()
+            .filter(|instance| self.matches_protection(instance.protection))
+            .filter(|instance| host_reason_matches || self.matches_reason(&instance.findings))
+            .filter(|instance| host_name_matches || self.names_instance(instance))
+            .collect();
+        let host_matches =
+            host_name_matches && host_reason_matches && self.matches_protection(host.worst());
+        if host_matches || !instances.is_empty() {
+            Some(Match { host, instances })
+        } else {
+            None
         }
-        Ok(matches)
+    }
+
+    fn matches_name(&self, name: &str) -> bool {
+        self.name.is_empty() || name.to_lowercase().contains(&self.name)
+    }
+
+    fn names_instance(&self, instance: &InstanceRow) -> bool {
+        instance.id == self.name || self.matches_name(&instance.name)
+    }
+
+    fn matches_protection(&self, protection: Protection) -> bool {
+        self.protection.is_none_or(|wanted| wanted == protection)
+    }
+
+    fn matches_reason(&self, findings: &[Finding]) -> bool {
+        self.reason
+            .is_none_or(|wanted| findings.iter().any(|finding| finding.reason == wanted))
     }
 }
 

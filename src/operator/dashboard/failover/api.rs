@@ -16,7 +16,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::commands::{self, OperatorCommand};
-use super::details::{AffectedInstance, Details, IncidentQuery};
+use super::details::{AffectedInstance, Details, IncidentQuery, ListingError};
 use super::summary::grace_end;
 use crate::dashboard::api_response::{ApiError, json};
 use crate::dashboard::failover_cache::Failover;
@@ -29,6 +29,15 @@ pub(in crate::dashboard) struct Time(String);
 impl From<UtcTime> for Time {
     fn from(at: UtcTime) -> Self {
         Time(at.to_string())
+    }
+}
+
+impl From<ListingError> for ApiError {
+    fn from(error: ListingError) -> Self {
+        match error {
+            ListingError::InvalidQuery(why) => ApiError::new(StatusCode::BAD_REQUEST, &why),
+            ListingError::Database(why) => ApiError::from(why),
+        }
     }
 }
 
@@ -241,7 +250,6 @@ pub(in crate::dashboard) async fn incidents(
 ) -> Result<Response, ApiError> {
     let failover = cache.failover.latest().await?;
     let listing = query.read(&cache, failover.now).await?;
-    let listing = listing.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
     json(&IncidentList {
         now: failover.now.into(),
         incidents: listing

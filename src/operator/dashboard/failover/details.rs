@@ -53,6 +53,19 @@ pub(super) struct Listing {
     pub(super) is_truncated: bool,
 }
 
+/// Why a list of incidents could not be read.
+pub(super) enum ListingError {
+    /// A query parameter is invalid. The text is for the user.
+    InvalidQuery(String),
+    Database(Arc<str>),
+}
+
+impl From<Arc<str>> for ListingError {
+    fn from(why: Arc<str>) -> Self {
+        ListingError::Database(why)
+    }
+}
+
 /// All the data shown for one incident.
 #[derive(Debug)]
 pub(super) struct Details {
@@ -90,30 +103,26 @@ pub(super) struct AffectedInstance {
 }
 
 impl IncidentQuery {
-    /// Reads the selected incidents. The inner error describes an invalid parameter.
+    /// Reads the selected incidents.
     pub(super) async fn read(
         &self,
         cache: &SnapshotCache,
         now: UtcTime,
-    ) -> Result<Result<Listing, String>, Arc<str>> {
+    ) -> Result<Listing, ListingError> {
         let journal = cache.failover.journal()?;
         let since = match self.since.trim() {
             "" => "7d",
             since => since,
         };
-        let closed_since = match parse_time(since, now, Direction::Past) {
-            Ok(since) => since,
-            Err(error) => return Ok(Err(error.to_string())),
-        };
+        let closed_since = parse_time(since, now, Direction::Past)
+            .map_err(|error| ListingError::InvalidQuery(error.to_string()))?;
         let name = self.host.trim();
         let host = if name.is_empty() {
             None
         } else {
             let hosts = or_empty(journal.hosts().await)?;
-            match resolve_host(&hosts, name) {
-                Ok(host) => Some(host.to_owned()),
-                Err(error) => return Ok(Err(error)),
-            }
+            let host = resolve_host(&hosts, name).map_err(ListingError::InvalidQuery)?;
+            Some(host.to_owned())
         };
         // Read one more than the limit to detect truncation. The extra one is the oldest, and comes last.
         let filter = IncidentFilter {
@@ -129,10 +138,10 @@ impl IncidentQuery {
         if is_truncated {
             incidents.pop();
         }
-        Ok(Ok(Listing {
+        Ok(Listing {
             incidents,
             is_truncated,
-        }))
+        })
     }
 }
 
@@ -185,12 +194,6 @@ impl Details {
 /// then. The start of a failure counts too. Once fencing has begun, later entries are ignored until the host fails
 /// again, so that the page keeps showing why it was fenced.
 fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
-    let has_kind = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
-    // The message of a phase change starts with the new phase and a colon.
-    let enters = |entry: &Entry, phase: Phase| {
-        let entered = entry.message.split_once(':').map(|(phase, _)| phase);
-        has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
-    };
     let mut decided_at = None;
     // Once fencing has begun, only a new failure leads to another decision.
     let mut awaits_decision = true;
@@ -207,6 +210,16 @@ fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
         }
     }
     decided_at
+}
+
+fn has_kind(entry: &Entry, kind: EventKind) -> bool {
+    entry.kind == kind.as_str()
+}
+
+/// Whether an entry records a change to `phase`. The message of such an entry starts with the new phase and a colon.
+fn enters(entry: &Entry, phase: Phase) -> bool {
+    let entered = entry.message.split_once(':').map(|(phase, _)| phase);
+    has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
 }
 
 /// Returns the instances in the evacuation plan. If there is no plan yet, returns the instances in the leader's
@@ -234,13 +247,19 @@ async fn read_affected_instances(
     {
         return preview.instances.iter().map(previewed_instance).collect();
     }
+    read_reported_instances(cache, &incident.host).await
+}
+
+/// Returns the instances that a host's agent last reported, or none if they cannot be read in time.
+async fn read_reported_instances(cache: &SnapshotCache, host: &str) -> Vec<AffectedInstance> {
     let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
         return Vec::new();
     };
-    let Ok(host) = cache.hosts(&fleet, &[incident.host.as_str()].into()).await else {
+    let Ok(status) = cache.hosts(&fleet, &[host].into()).await else {
         return Vec::new();
     };
-    host.instances
+    status
+        .instances
         .iter()
         .filter(|instance| instance.place != Place::Gone)
         .map(|instance| {

@@ -6,7 +6,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use super::details::{Details, IncidentQuery};
+use super::details::{Details, IncidentQuery, ListingError};
 use super::{incident, list};
 use crate::dashboard::context::Context;
 use crate::dashboard::layout::respond;
@@ -19,7 +19,12 @@ pub(in crate::dashboard) async fn incidents(
 ) -> Response {
     let page = async {
         let failover = cache.failover.latest().await?;
-        let listing = query.read(&cache, failover.now).await?;
+        let listing = match query.read(&cache, failover.now).await {
+            Ok(listing) => Ok(listing),
+            // The page shows this error below its form.
+            Err(ListingError::InvalidQuery(why)) => Err(why),
+            Err(ListingError::Database(why)) => return Err(why),
+        };
         Ok(list::page(cx, &failover, &query, &listing))
     };
     respond(cx, page.await)

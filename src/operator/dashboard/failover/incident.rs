@@ -17,7 +17,7 @@ use maud::{Markup, html};
 
 use super::commands;
 use super::details::{AffectedInstance, Details, EVACUABLE, REPORTED};
-use super::summary::{badge, decider_status, elapsed, label, situation, title, tone};
+use super::summary::{Tone, badge, decider_status, elapsed, label, situation, title};
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::Failover;
 use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
@@ -41,7 +41,7 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
     let main = html! {
         h1 { (title) " " (badge(cx, incident)) }
         @if incident.closed.is_none() { (decider_status(cx, failover)) }
-        section .card.situation.(tone(incident)) {
+        section .card.situation.(Tone::of(incident).card_class()) {
             p .headline { (situation(cx, failover, incident)) }
             (render_facts(cx, details))
         }

@@ -183,7 +183,7 @@ fn render_card(
         .filter(|problem| problem.symptom_of() == Some(&incident.host))
         .collect();
     html! {
-        li .card.(tone(incident)) {
+        li .card.(Tone::of(incident).card_class()) {
             a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
             p { (situation(cx, failover, incident)) }
             @if !symptoms.is_empty() && !incident_summary::is_powered_off(incident) {
@@ -213,34 +213,61 @@ pub(super) fn label(cx: Context, group: &str, code: &str) -> String {
     cx.language.code(group, code, code)
 }
 
-/// Returns the CSS class that colours an incident. It is `urgent` if an operator is needed or a failed host awaits its
-/// fence, `good` if the host is evacuated, drained or recovered, `neutral` if the incident was closed in another way,
-/// and otherwise `busy`.
-pub(super) fn tone(incident: &Incident) -> &'static str {
-    if let Some(closure) = &incident.closed {
-        return match closure.ending {
-            Ending::Recovered => "good",
-            _ => "neutral",
-        };
+/// The colour in which an incident is shown.
+#[derive(Clone, Copy)]
+pub(super) enum Tone {
+    /// An operator is needed, or a failed host awaits its fence.
+    Urgent,
+    /// The decider is working on it.
+    Busy,
+    /// The host is evacuated, drained or recovered.
+    Good,
+    /// The incident was closed without a recovery.
+    Neutral,
+}
+
+impl Tone {
+    pub(super) fn of(incident: &Incident) -> Tone {
+        if let Some(closure) = &incident.closed {
+            return match closure.ending {
+                Ending::Recovered => Tone::Good,
+                _ => Tone::Neutral,
+            };
+        }
+        if !incident.needs.is_empty() {
+            return Tone::Urgent;
+        }
+        match incident.phase {
+            Phase::Failed if incident.returned_at.is_none() => Tone::Urgent,
+            Phase::Evacuated | Phase::Drained => Tone::Good,
+            _ => Tone::Busy,
+        }
     }
-    if !incident.needs.is_empty() {
-        return "urgent";
+
+    /// The CSS class of a card.
+    pub(super) fn card_class(self) -> &'static str {
+        match self {
+            Tone::Urgent => "urgent",
+            Tone::Busy => "busy",
+            Tone::Good => "good",
+            Tone::Neutral => "neutral",
+        }
     }
-    match incident.phase {
-        Phase::Failed if incident.returned_at.is_none() => "urgent",
-        Phase::Evacuated | Phase::Drained => "good",
-        _ => "busy",
+
+    /// The CSS class of a badge. These classes are named after the host states that have the same colour.
+    fn badge_class(self) -> &'static str {
+        match self {
+            Tone::Urgent => "lost",
+            Tone::Busy => "silent",
+            Tone::Good => "reachable",
+            Tone::Neutral => "unknown",
+        }
     }
 }
 
+/// Renders an incident's state as a badge.
 pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
-    // The classes of badges are named after the host states that have the same colour.
-    let class = match tone(incident) {
-        "urgent" => "lost",
-        "busy" => "silent",
-        "good" => "reachable",
-        _ => "unknown",
-    };
+    let class = Tone::of(incident).badge_class();
     html! { span .badge.(class) { (label(cx, "phase", incident.state())) } }
 }
 
@@ -289,18 +316,7 @@ fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident)
         return html! { (cx.text("situation-inconclusive")) };
     };
     if let Some(end) = grace_end(preview) {
-        let left = end.seconds_since(failover.now).max(0.0);
-        return html! {
-            (cx.text(countdown_key(assessment))) " " strong { (countdown(failover.now, end)) }
-            progress max=(grace.seconds) value=(left) data-until=(iso(end)) aria-hidden="true" {}
-            @if assessment.mode != Mode::Observe {
-                span .prevent {
-                    (cx.text("situation-prevent")) " " code {
-                        (format!("compute-ha abandon {} --reason TEXT", incident.id))
-                    }
-                }
-            }
-        };
+        return render_countdown(cx, failover.now, incident, assessment, grace.seconds, end);
     }
     if let Some(at) = incident.would_fence_at
         && assessment.mode == Mode::Observe
@@ -316,6 +332,29 @@ fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident)
         html! { (cx.text("situation-due")) }
     } else {
         html! { (tr!(cx.language, "situation-held", gates = closed)) }
+    }
+}
+
+/// Renders the countdown of a grace period that ends at `end`, and the command that prevents the fence.
+fn render_countdown(
+    cx: Context,
+    now: UtcTime,
+    incident: &Incident,
+    assessment: &Assessment,
+    grace_seconds: u64,
+    end: UtcTime,
+) -> Markup {
+    let seconds_left = end.seconds_since(now).max(0.0);
+    html! {
+        (cx.text(countdown_key(assessment))) " " strong { (countdown(now, end)) }
+        progress max=(grace_seconds) value=(seconds_left) data-until=(iso(end)) aria-hidden="true" {}
+        @if assessment.mode != Mode::Observe {
+            span .prevent {
+                (cx.text("situation-prevent")) " " code {
+                    (format!("compute-ha abandon {} --reason TEXT", incident.id))
+                }
+            }
+        }
     }
 }
 

@@ -110,7 +110,7 @@ impl Tracker {
             }
             // There is no usable earlier state, or the feed cannot tell what changed, for example after the database
             // was restored. Read every host, and always rebuild.
-            _ => (self.load(database, now).await?, true),
+            _ => (self.read_all_hosts(database, now).await?, true),
         };
         let mut overview = None;
         if must_rebuild {
@@ -123,8 +123,12 @@ impl Tracker {
         Ok(overview)
     }
 
-    /// Reads every host.
-    async fn load(&mut self, database: &Database, now: Instant) -> Result<Times, StoreError> {
+    /// Reads every host, and returns the times from which the next step counts.
+    async fn read_all_hosts(
+        &mut self,
+        database: &Database,
+        now: Instant,
+    ) -> Result<Times, StoreError> {
         let roster = self.feed.roster(database).await?;
         self.silent_collectors = silent_collector_names(&roster.collectors);
         let scheduled_hosts = self.schedule.hosts().map(str::to_owned);
@@ -156,7 +160,7 @@ impl Tracker {
         // The schedule grants rows in proportion to this pause, so shortening it shrinks the budgets.
         let pause = (now - times.stepped_at) / divisor;
         let since_roster = now - times.roster_read_at;
-        let mut hosts_to_read = self.schedule.waiting(Priority::Urgent, pause);
+        let mut hosts_to_read = self.schedule.choose_waiting(Priority::Urgent, pause);
         let is_urgent = !hosts_to_read.is_empty();
         // If a change is urgent, skip the roster read so that it does not delay the change, unless the roster read is
         // long overdue.
@@ -170,20 +174,25 @@ impl Tracker {
             times.roster_read_at = now;
             let roster = self.feed.roster(database).await?;
             self.apply_roster(roster);
-            // An unsettled host is one whose status is likely to change without a row in `ha_change`. Such hosts are
-            // refreshed more often than the others.
-            let due = self
-                .schedule
-                .due(self.summary.unsettled(), since_roster / divisor);
-            self.schedule.request(due, Priority::Refresh);
+            self.request_refresh(since_roster / divisor);
         }
-        hosts_to_read.extend(self.schedule.waiting(Priority::Changed, pause));
+        hosts_to_read.extend(self.schedule.choose_waiting(Priority::Changed, pause));
         self.has_changes |= !hosts_to_read.is_empty();
-        hosts_to_read.extend(self.schedule.waiting(Priority::Refresh, pause));
+        hosts_to_read.extend(self.schedule.choose_waiting(Priority::Refresh, pause));
         self.read_hosts(database, hosts_to_read).await?;
         let is_rebuild_pause_over = now - times.rebuilt_at >= REBUILD_PAUSE_PER_HOST * host_count;
         let are_changes_due = self.has_changes && is_rebuild_pause_over;
         Ok(is_urgent || is_roster_due || are_changes_due)
+    }
+
+    /// Schedules as much of the rolling refresh as the budget for `elapsed` allows.
+    fn request_refresh(&mut self, elapsed: Duration) {
+        // An unsettled host is one whose status is likely to change without a row in `ha_change`. Such hosts are
+        // refreshed more often than the others.
+        let due = self
+            .schedule
+            .choose_for_refresh(self.summary.unsettled(), elapsed);
+        self.schedule.request(due, Priority::Refresh);
     }
 
     /// Schedules a read of each host that has changed according to the roster.
@@ -194,16 +203,18 @@ impl Tracker {
         // When a collector falls silent, the states of its hosts become unknown. Read those hosts again whenever their
         // collector falls silent or recovers.
         let silent = silent_collector_names(&roster.collectors);
-        // `^` yields the collectors that are in only one of the two sets.
-        let changed_collectors = &silent ^ &self.silent_collectors;
+        let changed_collectors: BTreeSet<String> = silent
+            .symmetric_difference(&self.silent_collectors)
+            .cloned()
+            .collect();
         self.silent_collectors = silent;
         for agent in roster.agents {
             let name = agent.observer.clone();
             let is_new = !unlisted.remove(&*name);
             let has_collector_changed = changed_collectors.contains(&agent.collector);
-            // `update_contact` stores when the agent was last seen, and returns true if it has restarted or resumed
-            // reporting.
-            if self.summary.update_contact(roster.now, agent) || is_new || has_collector_changed {
+            // Store when the agent was last seen.
+            let has_restarted_or_resumed = self.summary.update_contact(roster.now, agent);
+            if has_restarted_or_resumed || is_new || has_collector_changed {
                 changed.push(name);
             }
         }

@@ -96,8 +96,13 @@ impl Schedule {
         self.hosts.keys().map(String::as_str)
     }
 
-    /// Returns the hosts that are waiting with this priority, limited to the row budget that accrued during `pause`.
-    pub(super) fn waiting(&mut self, priority: Priority, pause: Duration) -> BTreeSet<String> {
+    /// Spends the row budget that accrued during `pause` on hosts that are waiting with this priority, and returns
+    /// them. They stay in the queue until [`Self::record`] is called.
+    pub(super) fn choose_waiting(
+        &mut self,
+        priority: Priority,
+        pause: Duration,
+    ) -> BTreeSet<String> {
         let (budget, rate) = match priority {
             Priority::Urgent => (&mut self.urgent, URGENT_ROWS_PER_SECOND),
             Priority::Changed => (&mut self.changed, OTHER_ROWS_PER_SECOND),
@@ -111,8 +116,8 @@ impl Schedule {
         budget.spend(rate * pause.as_secs_f64(), waiting, &self.hosts)
     }
 
-    /// Returns the hosts that are due for a periodic refresh, given the time since the previous call.
-    pub(super) fn due<'a>(
+    /// Spends the refresh budgets that accrued during `elapsed`, and returns the hosts to refresh.
+    pub(super) fn choose_for_refresh<'a>(
         &mut self,
         unsettled: impl Iterator<Item = &'a str>,
         elapsed: Duration,
@@ -186,11 +191,16 @@ mod tests {
 
     #[test]
     fn refresh_reads_small_fleets_every_second_and_large_fleets_within_max_period() {
-        assert_eq!(fleet(50, 20).due(iter::empty(), SECOND).len(), 50);
+        assert_eq!(
+            fleet(50, 20)
+                .choose_for_refresh(iter::empty(), SECOND)
+                .len(),
+            50
+        );
         let mut schedule = fleet(10_000, 60);
         let mut read = BTreeSet::new();
         for _ in 0..REFRESH_PERIOD_MAX.as_secs() / 5 {
-            let due = schedule.due(iter::once("09999"), 5 * SECOND);
+            let due = schedule.choose_for_refresh(iter::once("09999"), 5 * SECOND);
             assert!(due.contains("09999") && due.len() < 170, "{}", due.len());
             for host in &due {
                 schedule.record(host, 60);
@@ -207,12 +217,12 @@ mod tests {
         let all: Vec<_> = schedule.hosts().map(str::to_owned).collect();
         schedule.request(["00999".to_owned()], Priority::Urgent);
         schedule.request(all.clone(), Priority::Changed);
-        let urgent = schedule.waiting(Priority::Urgent, SECOND);
+        let urgent = schedule.choose_waiting(Priority::Urgent, SECOND);
         assert_eq!(urgent, BTreeSet::from(["00999".to_owned()]));
         schedule.record("00999", 100);
         for _ in 0..5 {
             schedule.request(all.clone(), Priority::Changed);
-            let chosen = schedule.waiting(Priority::Changed, SECOND);
+            let chosen = schedule.choose_waiting(Priority::Changed, SECOND);
             assert_eq!(chosen.len(), 200);
             for host in &chosen {
                 schedule.record(host, 100);

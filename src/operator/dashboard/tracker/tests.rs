@@ -255,7 +255,10 @@ async fn fewer_hosts_are_read_while_a_collector_lags() {
             .await
             .unwrap();
         assert_eq!(
-            tracker.schedule.waiting(Priority::Changed, STEP).is_empty(),
+            tracker
+                .schedule
+                .choose_waiting(Priority::Changed, STEP)
+                .is_empty(),
             is_complete
         );
     }
