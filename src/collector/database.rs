@@ -26,28 +26,32 @@ const SWITCH_EVERY: Duration = Duration::from_secs(10);
 pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
     files::make_state_path(settings);
     let connection = &settings.database.connection;
-    let failed = |error| DaemonError::failed("opening the database", error);
-    let migrated = match Connection::parse(connection.expose()) {
-        Ok(Connection::Sqlite(_)) => {
-            let failed = |error| DaemonError::failed("preparing the database", error);
-            Ok(Database::dbsync(connection).await.map_err(failed)?)
+    let is_sqlite = matches!(
+        Connection::parse(connection.expose()),
+        Ok(Connection::Sqlite(_))
+    );
+    let actions = if is_sqlite {
+        Database::dbsync(connection)
+            .await
+            .map_err(|error| DaemonError::failed("preparing the database", error))?
+    } else {
+        match Database::upgrade(connection).await {
+            Ok(actions) => actions,
+            Err(error) => return open_unmigrated(connection, error).await,
         }
-        _ => Database::upgrade(connection).await,
     };
-    match migrated {
-        Ok(actions) => {
-            log_actions(&actions);
-            if !switch_layout(connection).await {
-                tokio::spawn(retry_switch(connection.clone()));
-            }
-            let (database, outage) = Database::open_or_wait(connection).await.map_err(failed)?;
-            if let Some(error) = &outage {
-                log_outage(error);
-            }
-            Ok(database)
-        }
-        Err(error) => open_unmigrated(connection, error).await,
+    log_actions(&actions);
+
+    if switch_layout(connection).await == Switch::RetryLater {
+        tokio::spawn(retry_switch(connection.clone()));
     }
+    let (database, outage) = Database::open_or_wait(connection)
+        .await
+        .map_err(|error| DaemonError::failed("opening the database", error))?;
+    if let Some(error) = &outage {
+        log_outage(error);
+    }
+    Ok(database)
 }
 
 /// Opens the database after its migration failed with `error`, and retries the migration in the background.
@@ -91,14 +95,20 @@ async fn retry_migration(connection: Secret) {
     }
 }
 
-/// Tries to switch the database to the quiet layout, in which unchanged readings are not written. Returns false if the
-/// switch has to be tried again later.
-async fn switch_layout(connection: &Secret) -> bool {
+/// The result of an attempt to switch to the quiet layout.
+#[derive(PartialEq, Eq)]
+enum Switch {
+    Finished,
+    RetryLater,
+}
+
+/// Tries to switch the database to the quiet layout.
+async fn switch_layout(connection: &Secret) -> Switch {
     match Database::switch_layout(connection).await {
-        Ok(SwitchState::Waiting(_) | SwitchState::Outdated) => false,
+        Ok(SwitchState::Waiting(_) | SwitchState::Outdated) => Switch::RetryLater,
         Ok(state) => {
             log_actions(state.outcome().as_slice());
-            true
+            Switch::Finished
         }
         Err(error) => {
             let is_permanent = error.kind() == StoreErrorKind::Lasting;
@@ -112,7 +122,7 @@ async fn switch_layout(connection: &Secret) -> bool {
                     Chain(&error)
                 );
             }
-            false
+            Switch::RetryLater
         }
     }
 }
@@ -121,7 +131,7 @@ async fn switch_layout(connection: &Secret) -> bool {
 async fn retry_switch(connection: Secret) {
     loop {
         tokio::time::sleep(SWITCH_EVERY).await;
-        if switch_layout(&connection).await {
+        if switch_layout(&connection).await == Switch::Finished {
             return;
         }
     }

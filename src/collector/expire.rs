@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ha_app::{ConfigArgs, DaemonError, check_config, output, signals};
-use ha_config::{Loaded, Problem, Problems, Scope, Severity};
+use ha_config::{Loaded, Problem, Problems, Scope, Settings, Severity};
 use ha_db::{Database, Expired, Reach, StoreError, Sweep};
 use ha_support::clock;
 
@@ -18,27 +18,10 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
-    let connection = &settings.database.connection;
-    let work = async {
-        let database = if is_dry {
-            Database::open_read_only(connection).await?
-        } else {
-            Database::open(connection).await?
-        };
-        let is_taken_over = database.is_taken_over().await?;
-        let keep = settings.database.history().keep(is_taken_over);
-        // The outcome is the retention period and the deleted rows, or `None` if no period is set.
-        let outcome = match keep {
-            Some(keep) => Some((keep, sweep_to_end(&database, keep, is_dry).await?)),
-            None => None,
-        };
-        database.close().await;
-        Ok(outcome)
-    };
     let outcome = signals::runtime()?
-        .block_on(work)
-        .map_err(|error: StoreError| DaemonError::failed("deleting expired samples", error))?;
-    let Some((keep, swept)) = outcome else {
+        .block_on(expire_history(&settings, is_dry))
+        .map_err(|error| DaemonError::failed("deleting expired samples", error))?;
+    let Some(Outcome { keep, expired }) = outcome else {
         let problem = Problem::new(
             Severity::Error,
             "no retention period is set, so samples never expire; set it in seconds",
@@ -50,8 +33,34 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     output::print_line!(
         "{verb} data older than {} s: {}",
         keep.as_secs(),
-        format_counts(swept, is_dry)
+        format_counts(expired, is_dry)
     )
+}
+
+/// The result of a completed run.
+struct Outcome {
+    /// The retention period.
+    keep: Duration,
+    expired: Expired,
+}
+
+/// Opens the database and deletes its expired history. Returns `None` if no retention period is set.
+async fn expire_history(settings: &Settings, is_dry: bool) -> Result<Option<Outcome>, StoreError> {
+    let connection = &settings.database.connection;
+    let database = if is_dry {
+        Database::open_read_only(connection).await?
+    } else {
+        Database::open(connection).await?
+    };
+    // A database that was taken over from Ceilometer or release 0.1 has no default retention period.
+    let is_taken_over = database.is_taken_over().await?;
+    let Some(keep) = settings.database.history().keep(is_taken_over) else {
+        database.close().await;
+        return Ok(None);
+    };
+    let expired = sweep_to_end(&database, keep, is_dry).await?;
+    database.close().await;
+    Ok(Some(Outcome { keep, expired }))
 }
 
 /// Deletes all history that is older than `keep`, and returns the row counts. With `is_dry`, it only counts.

@@ -86,7 +86,7 @@ fn clear_series() {
 
 /// Keeps the current fleet metrics from expiring, after the caller has found that the fleet is unchanged. Returns false
 /// if they are already older than `AGE_MAX`. They may have been removed by then, so a new snapshot is needed.
-pub(super) fn confirm(now: Instant) -> bool {
+pub(super) fn keep_fresh(now: Instant) -> bool {
     let is_fresh = AGE.of(&[], now) <= AGE_MAX.as_secs_f64();
     if is_fresh {
         AGE.restart(&[], now);
@@ -95,7 +95,7 @@ pub(super) fn confirm(now: Instant) -> bool {
 }
 
 /// Updates the metrics from a new fleet snapshot.
-pub(super) fn show(fleet: &FleetStatus, now: Instant) {
+pub(super) fn export(fleet: &FleetStatus, now: Instant) {
     let clusters = limit_clusters(count_by_cluster(fleet));
     let host_series = collect_host_series(fleet, now);
     let excused = fleet.hosts.iter().filter(|host| {
@@ -264,7 +264,7 @@ mod tests {
                     .map(|(host, verdict)| (host.to_owned(), "x".to_owned(), verdict)),
             )
         };
-        show(&hosts(ReadingStatus::Down), start);
+        export(&hosts(ReadingStatus::Down), start);
         let text = rendered(start + Duration::from_secs(3));
         for line in [
             "fleet_hosts{cluster=\"x\",state=\"lost\"} 1",
@@ -280,7 +280,7 @@ mod tests {
                 "no {line}: {text:#?}"
             );
         }
-        show(&hosts(ReadingStatus::Up), start);
+        export(&hosts(ReadingStatus::Up), start);
         let text = rendered(start);
         assert!(
             !text.iter().any(|line| line.starts_with("host_lost")),
@@ -295,7 +295,7 @@ mod tests {
         let now = clock::now();
         let hosts =
             (0..10_000).map(|n| (format!("n{n}"), format!("c{}", n % 90), ReadingStatus::Down));
-        show(&fleet(hosts), now);
+        export(&fleet(hosts), now);
         let text = rendered(now);
         let states = state_labels().count();
         assert_eq!(

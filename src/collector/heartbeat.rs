@@ -133,12 +133,12 @@ impl Heartbeat {
                         );
                     }
                 }
-                // A collector without UDP receives nothing while RabbitMQ is disconnected, so it sends no heartbeat
-                // then.
-                HeartbeatTransport::Queue(inlet) if health.receivers.consumes_all() => {
-                    inlet.push_heartbeat(number);
+                HeartbeatTransport::Queue(inlet) => {
+                    // Without UDP, nothing is received while RabbitMQ is disconnected, so no heartbeat is sent then.
+                    if health.receivers.consumes_all() {
+                        inlet.push_heartbeat(number);
+                    }
                 }
-                HeartbeatTransport::Queue(_) => {}
             }
         }
     }
@@ -183,20 +183,9 @@ impl Heartbeat {
             let result = database.prove_listening(&mut listener, heartbeat).await;
             record_outcome(result, &health);
 
-            // `silence_due_in` is set if a host's timeout is about to expire. The host can be declared silent only by a
-            // heartbeat from after that moment, so request an additional one then, unless a regular heartbeat completes
-            // first.
             if let Some(due_in) = listener.silence_due_in.take() {
-                // Wait at least three times as long as the last heartbeat took from sending to storing. On a slow
-                // database the next regular heartbeat then comes first, and no additional one is requested.
-                let took = clock::now().saturating_duration_since(sent_at);
-                let pause = due_in.max(PAUSE_MIN).max(3 * took);
-                // Wait on a clone of the receiver. Waiting on `completed` itself would mark a completed heartbeat as
-                // seen, and the wait after this block would miss it.
-                let waited = tokio::time::timeout(pause, completed.clone().changed()).await;
-                if waited.is_err() {
-                    self.requested.send_replace(Some(number));
-                }
+                self.request_additional(due_in, number, sent_at, completed.clone())
+                    .await;
             }
 
             if completed.changed().await.is_err() {
@@ -213,6 +202,30 @@ impl Heartbeat {
                 clocks_off: health.receivers.clocks_off(now),
                 refused: refused_so_far(),
             };
+        }
+    }
+
+    /// Requests an additional heartbeat when a host's timeout expires, which is in `due_in`, because only a heartbeat
+    /// from after that moment can show that the host is silent. Does nothing if a regular heartbeat completes first.
+    ///
+    /// `number` and `sent_at` belong to the last stored heartbeat. `completed` must be a clone of the caller's
+    /// receiver, because waiting on it marks a completed heartbeat as seen.
+    async fn request_additional(
+        &self,
+        due_in: Duration,
+        number: u64,
+        sent_at: Instant,
+        mut completed: watch::Receiver<u64>,
+    ) {
+        // Wait at least three times as long as the last heartbeat took from sending to storing. On a slow database the
+        // next regular heartbeat then comes first.
+        let took = clock::now().saturating_duration_since(sent_at);
+        let pause = due_in.max(PAUSE_MIN).max(3 * took);
+        let timed_out = tokio::time::timeout(pause, completed.changed())
+            .await
+            .is_err();
+        if timed_out {
+            self.requested.send_replace(Some(number));
         }
     }
 }

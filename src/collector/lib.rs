@@ -1,6 +1,13 @@
 //! Runs the collector: receives readings over UDP and RabbitMQ, queues them, and stores them in batches.
 //!
-//! It may not act on a host, or depend on another daemon.
+//! ```text
+//! UDP thread, RabbitMQ consumers ──► Inlet ─ queue ─ Outlet ──► BatchWriter ──► database
+//! ```
+//!
+//! [`Collector::start`] connects these parts and starts the background tasks. One of those sends the collector's
+//! *heartbeat* along the same path, which shows that the collector was able to receive while a host was silent.
+//!
+//! The collector may not act on a host, or depend on another daemon.
 #![warn(clippy::from_iter_instead_of_collect)]
 
 mod controllers;
@@ -40,6 +47,7 @@ use ha_model::{NovaNotification, Secret, Shared};
 use ha_support::clock;
 use ha_support::metrics::{self, Metrics};
 use ha_wire::{KeyOwners, LegacyHosts, Signing, Verifier, VerifierRules};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -141,18 +149,28 @@ pub fn migrate(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), Daemon
     for action in actions {
         output::print_line!("{action}")?;
     }
-    if !widen {
-        return Ok(());
+    if widen {
+        widen_sample_ids(&runtime, connection, force)?;
     }
+    Ok(())
+}
 
-    if !force
-        && runtime
+/// Converts sample IDs to 64 bits, and prints the progress. On Galera, this is refused unless `force` is set.
+fn widen_sample_ids(
+    runtime: &Runtime,
+    connection: &Secret,
+    force: bool,
+) -> Result<(), DaemonError> {
+    let failed = |error| DaemonError::failed("dbsync", error);
+    if !force {
+        let blocks_cluster = runtime
             .block_on(Database::widening_blocks_a_cluster(connection))
-            .map_err(failed)?
-    {
-        let why = "on Galera, copying the sample table stops all writes to every database of the cluster, including \
-                   OpenStack's; expire old samples first, then add --force in a maintenance window";
-        return Err(DaemonError::failed("dbsync --widen", why));
+            .map_err(failed)?;
+        if blocks_cluster {
+            let why = "on Galera, copying the sample table stops all writes to every database of the cluster, \
+                       including OpenStack's; expire old samples first, then add --force in a maintenance window";
+            return Err(DaemonError::failed("dbsync --widen", why));
+        }
     }
     let began = clock::now();
     // Ignore output errors, so that a closed stdout doesn't abort the migration.
@@ -315,7 +333,7 @@ impl Collector {
         let transport =
             start_udp_receiver(settings, verifier, &inlet, &health, &stop, &mut receivers)?;
         let (stop_consuming, stopped) = watch::channel(false);
-        let listeners = spawn_listeners(configuration, &database, &stopped);
+        let listeners = spawn_nova_listeners(configuration, &database, &stopped);
         let mut consumers = spawn_consumers(
             settings,
             verifier,
@@ -329,20 +347,9 @@ impl Collector {
         consumers.extend(listeners);
 
         let retention = retention::spawn(Arc::clone(&database));
-        // The heartbeat needs two tasks. One sends it through the collector's own receive path, and the other records
-        // it in the database once it has reached the writer.
         let heartbeat = transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
-            let signing = reloadable.signing.clone();
-            let recorder = reloadable.heartbeat.clone();
-            let sender = reloadable.heartbeat.clone();
-            tokio::spawn(recorder.store_completed(
-                listener,
-                Arc::clone(&database),
-                Arc::clone(&health),
-                stop.clone(),
-            ));
-            tokio::spawn(sender.send(transport, signing, Arc::clone(&health)))
+            spawn_heartbeat(transport, listener, &reloadable, &health, &stop)
         });
         let writer = BatchWriter {
             database,
@@ -439,6 +446,22 @@ fn start_udp_receiver(
     Ok(Some(HeartbeatTransport::Socket(heartbeat_socket)))
 }
 
+/// Starts the heartbeat's two tasks. One sends it through the collector's own receive path, and the other records it
+/// in the database once it has reached the writer. Returns the sending task.
+fn spawn_heartbeat(
+    transport: HeartbeatTransport,
+    listener: ListeningCollector,
+    reloadable: &Reloadable,
+    health: &Arc<CollectorHealth>,
+    stop: &Stop,
+) -> JoinHandle<()> {
+    let recorder = reloadable.heartbeat.clone();
+    let database = Arc::clone(&reloadable.database);
+    tokio::spawn(recorder.store_completed(listener, database, Arc::clone(health), stop.clone()));
+    let sender = reloadable.heartbeat.clone();
+    tokio::spawn(sender.send(transport, reloadable.signing.clone(), Arc::clone(health)))
+}
+
 /// Starts the topic consumers. Each waits until the database has reported how each host authenticates. Waiting is safe
 /// because the broker keeps the messages, whereas a message rejected by mistake would be quarantined permanently.
 fn spawn_consumers(
@@ -465,7 +488,8 @@ fn spawn_consumers(
         tokio::spawn(async move {
             while !owners.are_loaded() {
                 let wait_for_stop = tokio::time::timeout(KEYS_EVERY_AT_FIRST, stopped.changed());
-                if wait_for_stop.await.is_ok() {
+                let is_stopped = wait_for_stop.await.is_ok();
+                if is_stopped {
                     return;
                 }
             }
@@ -476,7 +500,7 @@ fn spawn_consumers(
 }
 
 /// Starts the listeners for Nova notifications, if topics are configured.
-fn spawn_listeners(
+fn spawn_nova_listeners(
     configuration: &Configuration,
     database: &Arc<Database>,
     stopped: &watch::Receiver<bool>,

@@ -1,4 +1,5 @@
-//! Polls the database for fleet metrics, remaining sample IDs and how each host authenticates.
+//! The collector's background tasks that poll the database. They export the fleet metrics and the number of unused
+//! sample IDs, compare external probes with the agents' own readings, and track how each host authenticates.
 //!
 //! Failures are not logged here, because the writer already logs the same database errors.
 
@@ -11,7 +12,7 @@ use ha_support::clock;
 use ha_support::metrics::metrics;
 use ha_wire::{KeyOwners, LegacyHosts};
 
-use super::fleet::{confirm, show};
+use super::fleet;
 
 metrics! {
     /// Metrics polled from the database.
@@ -73,20 +74,21 @@ pub(super) async fn watch_fleet(database: Arc<Database>) {
     // The tally that was read with the exported snapshot. It is `None` if the next poll must take a new snapshot.
     let mut exported_tally = None;
     loop {
-        let has_no_changes = feed.poll(&database).await.is_ok_and(|changes| {
-            !changes.is_reset && changes.urgent.is_empty() && changes.others.is_empty()
-        });
+        let may_have_changed = poll_changes(&mut feed, &database).await;
         let begun = clock::now();
-        if !has_no_changes || begun >= due_at {
+        if may_have_changed || begun >= due_at {
             let tally = database.storage_tally().await.ok();
             if let Some(tally) = &tally {
                 due_at = begun + IDLE_PAUSE_MAX.min(IDLE_PAUSE_PER_HOST * tally.hosts());
             }
-            let is_unchanged = has_no_changes && tally.is_some() && tally == exported_tally;
-            let is_confirmed = is_unchanged && confirm(clock::now());
-            if !is_confirmed {
-                let may_be_confirmed = export_snapshot(&database).await;
-                exported_tally = if may_be_confirmed { tally } else { None };
+            let has_same_tally = tally.is_some() && tally == exported_tally;
+            let is_unchanged = has_same_tally && !may_have_changed;
+            let are_metrics_current = is_unchanged && fleet::keep_fresh(clock::now());
+            if !are_metrics_current {
+                exported_tally = match export_snapshot(&database).await {
+                    Snapshot::ValidUntilChange => tally,
+                    Snapshot::MayExpire | Snapshot::Unavailable => None,
+                };
             }
         }
         let took = clock::now().saturating_duration_since(begun);
@@ -94,15 +96,35 @@ pub(super) async fn watch_fleet(database: Arc<Database>) {
     }
 }
 
-/// Updates the fleet metrics from a new snapshot. Returns true if the snapshot was read and stays valid until the
-/// database reports a change.
-async fn export_snapshot(database: &Database) -> bool {
-    let Some(status) = read_snapshot(database).await else {
-        return false;
+/// Polls the database's log of state changes. Returns true if it has new entries, was reset or could not be read.
+async fn poll_changes(feed: &mut ChangeFeed, database: &Database) -> bool {
+    let Ok(changes) = feed.poll(database).await else {
+        return true;
     };
-    show(&status, clock::now());
-    // Maintenance or an announced shutdown excuses a host's silence, and can expire without any reported change.
-    !status.host_details.values().any(|details| details.excused)
+    changes.is_reset || !changes.urgent.is_empty() || !changes.others.is_empty()
+}
+
+/// How long the metrics from a snapshot can be relied on.
+enum Snapshot {
+    /// They stay valid until the database reports a change.
+    ValidUntilChange,
+    /// Maintenance or an announced shutdown excuses a host's silence, and that can end without any reported change.
+    MayExpire,
+    /// The snapshot could not be read.
+    Unavailable,
+}
+
+/// Updates the fleet metrics from a new snapshot.
+async fn export_snapshot(database: &Database) -> Snapshot {
+    let Some(status) = read_snapshot(database).await else {
+        return Snapshot::Unavailable;
+    };
+    fleet::export(&status, clock::now());
+    if status.host_details.values().any(|details| details.excused) {
+        Snapshot::MayExpire
+    } else {
+        Snapshot::ValidUntilChange
+    }
 }
 
 async fn read_snapshot(database: &Database) -> Option<FleetStatus> {
@@ -123,10 +145,11 @@ pub(super) async fn run_cross_checks(database: Arc<Database>) {
         // The position of the newest entry in the database's log of state changes. If it has not moved since the last
         // comparison, the next one can wait until `due_at`.
         let latest_change = database.news_mark().await.ok().map(|mark| mark.change);
-        if compared_up_to.is_none() || compared_up_to != latest_change || begun >= due_at {
-            // `Ok(true)` means that the comparison must be repeated even if no state changes.
-            let is_settled = matches!(database.cross_check().await, Ok(false));
-            compared_up_to = if is_settled { latest_change } else { None };
+        let is_up_to_date = compared_up_to.is_some() && compared_up_to == latest_change;
+        if !is_up_to_date || begun >= due_at {
+            // A comparison is repeated if it fails, or if it returns true to ask for that.
+            let must_repeat = database.cross_check().await.unwrap_or(true);
+            compared_up_to = if must_repeat { None } else { latest_change };
             due_at = begun + IDLE_PAUSE_MAX;
         }
         let took = clock::now().saturating_duration_since(begun);

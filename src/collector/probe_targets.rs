@@ -43,8 +43,7 @@ pub(super) async fn maintain(
     let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let is_enabled = *is_enabled.get();
-        let count = u32::try_from(last_hosts.as_ref().map_or(0, Hosts::len)).unwrap_or(u32::MAX);
-        let pause = (PAUSE_PER_HOST * count).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = pause_for(last_hosts.as_ref().map_or(0, Hosts::len));
         // Errors are ignored here, because the writer already logs database errors.
         if is_enabled && let Ok(hosts) = database.reported_addresses().await {
             for host in last_hosts.iter().flat_map(Hosts::keys) {
@@ -59,14 +58,25 @@ pub(super) async fn maintain(
         let hosts = last_hosts.clone();
         let _ = tokio::task::spawn_blocking(move || update_file(&path, is_enabled, hosts)).await;
 
-        let now = clock::now();
-        let due_removals: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
-        for (host, at) in due_removals {
-            if remove_last_probes(&database, &host).await.is_err() {
-                removed.insert(host, at);
-            }
-        }
+        clean_up_removed_hosts(&database, &mut removed).await;
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// The pause between two reads of the addresses, in a fleet of this size.
+fn pause_for(hosts: usize) -> Duration {
+    let hosts = u32::try_from(hosts).unwrap_or(u32::MAX);
+    (PAUSE_PER_HOST * hosts).clamp(PAUSE_MIN, PAUSE_MAX)
+}
+
+/// Removes the last probe results of the hosts in `removed` whose time has come. After an error, the host stays listed.
+async fn clean_up_removed_hosts(database: &Database, removed: &mut BTreeMap<String, Instant>) {
+    let now = clock::now();
+    let due: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
+    for (host, at) in due {
+        if remove_last_probes(database, &host).await.is_err() {
+            removed.insert(host, at);
+        }
     }
 }
 

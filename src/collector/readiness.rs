@@ -2,6 +2,9 @@
 //!
 //! The liveness check fails only if a database call hangs, because a restart would not fix any other fault.
 //!
+//! The writer calls [`Readiness::asked`] and [`Readiness::answered`] around each write, and then [`Readiness::stored`]
+//! or [`Readiness::unstored`]. The health endpoints read [`Readiness::troubles`] and [`Readiness::stuck`].
+//!
 //! The heartbeat, also called a *sign* in method names, is a message that the collector sends to itself through its own
 //! socket and write queue, and then records in the database. If it completes, the whole path works.
 //!
@@ -30,12 +33,26 @@ pub(super) const NOTHING_RECEIVED: &str =
 pub struct Readiness {
     /// Whether neither UDP nor RabbitMQ is configured.
     has_no_transport: bool,
-    /// The time and error of the first write that failed since the last successful one.
-    write_failure: Option<(Instant, String)>,
+    /// The first write that failed since the last successful one.
+    write_failure: Option<WriteFailure>,
     /// The start time of the pending database write, if any.
     pending_since: Option<Instant>,
     /// The heartbeat status, once heartbeats are being sent.
     heartbeat: Option<HeartbeatStatus>,
+}
+
+#[derive(Debug)]
+struct WriteFailure {
+    since: Instant,
+    why: String,
+}
+
+/// A period in which no readings arrive from any host, which suggests a fault on the collector's side.
+#[derive(Debug, Clone, Copy)]
+struct TotalSilence {
+    since: Instant,
+    /// The number of hosts that are expected to report.
+    hosts: u64,
 }
 
 /// The status of the collector heartbeat.
@@ -47,9 +64,7 @@ struct HeartbeatStatus {
     stored_at: Instant,
     /// The latest error from storing a heartbeat.
     last_error: String,
-    /// Set while no readings arrive from any host. Holds the start time of that condition and the number of hosts
-    /// expected to report.
-    deaf: Option<(Instant, u64)>,
+    total_silence: Option<TotalSilence>,
 }
 
 impl Readiness {
@@ -60,12 +75,13 @@ impl Readiness {
 
     /// Records a successful write. If writes had been failing, returns the time of the first failure.
     pub fn stored(&mut self) -> Option<Instant> {
-        self.write_failure.take().map(|(since, _)| since)
+        self.write_failure.take().map(|failure| failure.since)
     }
 
     /// Records a failed write.
     pub fn unstored(&mut self, why: String, now: Instant) {
-        self.write_failure.get_or_insert((now, why));
+        self.write_failure
+            .get_or_insert(WriteFailure { since: now, why });
     }
 
     /// Records the start of a database write.
@@ -96,7 +112,7 @@ impl Readiness {
             received_at: now,
             stored_at: now,
             last_error: String::new(),
-            deaf: None,
+            total_silence: None,
         });
     }
 
@@ -114,9 +130,10 @@ impl Readiness {
             return;
         };
         match result {
-            Ok(deaf) => {
+            Ok(silence) => {
                 heartbeat.stored_at = now;
-                heartbeat.deaf = deaf;
+                heartbeat.total_silence =
+                    silence.map(|(since, hosts)| TotalSilence { since, hosts });
             }
             Err(why) => heartbeat.last_error = why,
         }
@@ -129,7 +146,7 @@ impl Readiness {
             troubles.push(NOTHING_RECEIVED.to_owned());
         }
         // A write that fails or hangs also stops the heartbeat, so only the first of these causes is reported.
-        if let Some((since, why)) = &self.write_failure {
+        if let Some(WriteFailure { since, why }) = &self.write_failure {
             troubles.extend(write_trouble(why, *since, WRITE_FAILURE_GRACE, now));
         } else if let Some(since) = self.pending_since {
             let why = "the database is not responding";
@@ -155,7 +172,7 @@ impl HeartbeatStatus {
             let lasted = missing_for.as_secs();
             return Some(format!("collector heartbeat missing for {lasted} s: {why}"));
         }
-        let (since, hosts) = self.deaf?;
+        let TotalSilence { since, hosts } = self.total_silence?;
         let lasted = now.saturating_duration_since(since).as_secs();
         Some(format!(
             "no readings from any of {hosts} hosts for {lasted} s: check this machine's network, clock and telemetry_secret"

@@ -2,7 +2,10 @@
 //!
 //! Each *pass* deletes what has expired since the previous one, in short steps. Its [`Reach`] is how much it scans:
 //! usually only the oldest samples, sometimes also the *orphans* (rows that no sample refers to any more), and once a
-//! day every sample.
+//! day every sample. A [`Sweep`] holds the progress of one pass.
+//!
+//! A database is *taken over* if Ceilometer or release 0.1 started its history. That history expires only if the
+//! operator configures a retention period.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -86,15 +89,19 @@ impl Retention {
                     );
                 }
             }
-            // Sleep in short steps, so that a new retention period applies at once.
-            let next = clock::now() + pause_after(self.keep);
-            while clock::now() < next && !self.have_settings_changed() {
-                let left = next.saturating_duration_since(clock::now());
-                tokio::time::sleep(left.min(RELOAD_EVERY)).await;
-            }
+            self.wait_for_next_pass().await;
             if self.have_settings_changed() {
                 self.full_scan_at = None;
             }
+        }
+    }
+
+    /// Sleeps until the next pass is due, or until a reload changes the history settings.
+    async fn wait_for_next_pass(&self) {
+        let next = clock::now() + pause_after(self.keep);
+        while clock::now() < next && !self.have_settings_changed() {
+            let left = next.saturating_duration_since(clock::now());
+            tokio::time::sleep(left.min(RELOAD_EVERY)).await;
         }
     }
 
@@ -115,16 +122,7 @@ impl Retention {
         let mut sweep = Sweep::new(self.keep, reach, self.floor);
         let mut expired = Expired::default();
         // The steps before an error are committed, so they are recorded before the error is returned.
-        let mut result = Ok(());
-        while !sweep.is_over() && !self.have_settings_changed() {
-            match step(&self.database, &mut sweep).await {
-                Ok(more) => expired.add(more),
-                Err(error) => {
-                    result = Err(error);
-                    break;
-                }
-            }
-        }
+        let result = self.run_steps(&mut sweep, &mut expired).await;
         if self.keep.is_some() {
             self.floor = sweep.floor();
         }
@@ -135,6 +133,14 @@ impl Retention {
         }
         record_expired(&expired, now.saturating_duration_since(started));
         result
+    }
+
+    /// Runs the steps of a pass until it is over or the settings change, and adds the deleted rows to `expired`.
+    async fn run_steps(&self, sweep: &mut Sweep, expired: &mut Expired) -> Result<(), StoreError> {
+        while !sweep.is_over() && !self.have_settings_changed() {
+            expired.add(step(&self.database, sweep).await?);
+        }
+        Ok(())
     }
 
     /// Warns that history taken over from Ceilometer is not downsampled or expired unless the operator configures this

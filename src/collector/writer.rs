@@ -28,7 +28,7 @@ use ha_wire::RepeatedFrame;
 
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
-use crate::receiver::frontier::{Frontier, order_of};
+use crate::receiver::frontier::{Frontier, Position};
 use crate::receiver::intake::{DROPPED, Outlet, Work};
 use crate::receiver::latest_state::newest_of;
 use crate::receiver::receipt::Receipt;
@@ -99,98 +99,137 @@ pub(super) struct BatchWriter {
     pub(super) stop: Stop,
 }
 
+/// The error of a write that kept failing during shutdown, and is no longer retried.
+struct Abandoned;
+
+/// What the writer remembers from one unit of work to the next.
+struct LoopState {
+    /// The pause after a failed state update. It grows while the failures continue.
+    retry_pause: Duration,
+    /// Whether the database omits some readings from history, according to its report on the last batch.
+    is_downsampled: bool,
+    /// When the watermarks must advance, even if no work requires it.
+    advance_at: Instant,
+}
+
 impl BatchWriter {
     /// Runs until the queue is closed and drained, or until a write is abandoned during shutdown.
     pub(super) async fn run(self, queue: Outlet) {
         QUARANTINED.set(&[], 0_u32);
-        if self.store_all(&queue).await.is_none() {
+        if self.store_all(&queue).await.is_err() {
             record_shutdown_loss(queue.only_here() + self.database.kept_readings());
         }
         self.database.close().await;
     }
 
-    /// Stores work from the queue until the queue is closed and empty. Returns `None` if a write was abandoned during
-    /// shutdown.
-    async fn store_all(&self, queue: &Outlet) -> Option<()> {
-        let mut pause = RETRY_FIRST;
-        // Whether the database downsamples history, which means that it omits some readings from history. The report of
-        // each stored batch updates this flag.
-        let mut is_downsampled = false;
-        let mut advance_at = clock::now() + ADVANCE_AFTER;
+    /// Stores work from the queue until the queue is closed and empty.
+    async fn store_all(&self, queue: &Outlet) -> Result<(), Abandoned> {
+        let mut state = LoopState {
+            retry_pause: RETRY_FIRST,
+            is_downsampled: false,
+            advance_at: clock::now() + ADVANCE_AFTER,
+        };
         loop {
+            let is_downsampled = state.is_downsampled;
             let next = queue.next(|| self.current_limits(is_downsampled));
-            let work = match tokio::time::timeout_at(advance_at.into(), next).await {
-                Ok(Some(work)) => Some(work),
+            let waited = tokio::time::timeout_at(state.advance_at.into(), next).await;
+            match waited {
+                Ok(Some(work)) => self.store_work(work, queue, &mut state).await?,
                 // The queue is closed and empty.
                 Ok(None) => break,
                 // There is no work, but the watermarks are due.
-                Err(_) => None,
-            };
-
-            // The undecoded frames that must be stored together with this work.
-            let mut frames = Vec::new();
-            if work.as_ref().is_none_or(needs_watermarks_first) || clock::now() >= advance_at {
-                let Some(returned) = self.advance_watermarks(queue).await else {
-                    record_shutdown_loss(work.as_ref().map_or(0, count_without_copy));
-                    return None;
-                };
-                frames = returned;
-                advance_at = clock::now() + ADVANCE_AFTER;
-            }
-
-            // The work is either a batch or a state update. After this point both may be set, because the next step can
-            // add a batch of older readings that must be stored before the states.
-            let (mut batch, states) = match work {
-                Some(Work::Batch(batch)) => (Some(batch), None),
-                Some(Work::States(states)) => (None, Some(states)),
-                None => (None, None),
-            };
-            // A state update from RabbitMQ may be newer than readings of the same host that are still queued. A reading
-            // that is stored after a newer one records no change of state, so the queued readings are stored first.
-            // This is needed only with downsampling. Without it, the state update already includes the queued readings.
-            if is_downsampled
-                && let Some(states) = &states
-                && let Some((earlier_batch, earlier_frames)) = queue.overtaken_by(states)
-            {
-                batch = Some(earlier_batch);
-                frames.extend(earlier_frames);
-            }
-
-            if batch.is_some() || !frames.is_empty() {
-                let Some(report) = self.store_in_order(batch, frames, queue).await else {
-                    record_shutdown_loss(states.map_or(0, |states| states.alone.len()));
-                    return None;
-                };
-                is_downsampled = report.thins;
-                queue.committed(clock::now());
-            }
-            if let Some(states) = states {
-                self.store_states(states, queue, &mut pause).await;
+                Err(_) => {
+                    let frames = self.advance_watermarks(queue).await?;
+                    state.advance_at = clock::now() + ADVANCE_AFTER;
+                    self.store_readings(None, frames, queue, &mut state).await?;
+                }
             }
         }
 
         // No more frames will arrive, so account for those that the quiet route still keeps.
         self.database.quiet_route().close();
-        let returned = self.advance_watermarks(queue).await?;
-        if !returned.is_empty() {
-            self.store_in_order(None, returned, queue).await?;
+        let frames = self.advance_watermarks(queue).await?;
+        if !frames.is_empty() {
+            self.store_in_order(None, frames, queue).await?;
         }
-        Some(())
+        Ok(())
+    }
+
+    /// Stores one unit of work, after anything that must be stored before it.
+    async fn store_work(
+        &self,
+        work: Work,
+        queue: &Outlet,
+        state: &mut LoopState,
+    ) -> Result<(), Abandoned> {
+        // The undecoded frames that must be stored together with this work.
+        let mut frames = Vec::new();
+        if needs_watermarks_first(&work) || clock::now() >= state.advance_at {
+            let Ok(returned) = self.advance_watermarks(queue).await else {
+                record_shutdown_loss(count_lost_if_abandoned(&work));
+                return Err(Abandoned);
+            };
+            frames = returned;
+            state.advance_at = clock::now() + ADVANCE_AFTER;
+        }
+
+        let states = match work {
+            Work::Batch(batch) => {
+                return self.store_readings(Some(batch), frames, queue, state).await;
+            }
+            Work::States(states) => states,
+        };
+
+        // A state update from RabbitMQ may be newer than readings of the same host that are still queued. A reading
+        // that is stored after a newer one records no change of state, so the queued readings are stored first. This
+        // is needed only with downsampling. Without it, the state update already includes the queued readings.
+        let mut overtaken = None;
+        if state.is_downsampled
+            && let Some((earlier_batch, earlier_frames)) = queue.take_overtaken_by(&states)
+        {
+            overtaken = Some(earlier_batch);
+            frames.extend(earlier_frames);
+        }
+        let stored = self.store_readings(overtaken, frames, queue, state).await;
+        if stored.is_err() {
+            record_shutdown_loss(states.alone.len());
+            return Err(Abandoned);
+        }
+        self.store_states(states, queue, &mut state.retry_pause)
+            .await;
+        Ok(())
+    }
+
+    /// Stores a batch and undecoded frames, unless there are neither, and records the commit.
+    async fn store_readings(
+        &self,
+        batch: Option<Batch>,
+        frames: Vec<RepeatedFrame>,
+        queue: &Outlet,
+        state: &mut LoopState,
+    ) -> Result<(), Abandoned> {
+        if batch.is_none() && frames.is_empty() {
+            return Ok(());
+        }
+        let report = self.store_in_order(batch, frames, queue).await?;
+        state.is_downsampled = report.thins;
+        queue.committed(clock::now());
+        Ok(())
     }
 
     /// Stores a batch together with undecoded frames, so that no reading is stored after a newer one of its host.
-    /// Returns the report of the last transaction, or `None` if a write was abandoned during shutdown.
+    /// Returns the report of the last transaction.
     async fn store_in_order(
         &self,
         batch: Option<Batch>,
         mut frames: Vec<RepeatedFrame>,
         queue: &Outlet,
-    ) -> Option<StoreReport> {
+    ) -> Result<StoreReport, Abandoned> {
         let now = clock::now();
         let mut batch = batch.unwrap_or_else(|| Batch::empty(now));
         // Take the older readings of the same hosts out of the queue, so that this batch does not overtake them.
-        queue.complete(&mut batch, &mut frames);
-        frames.sort_by_key(order_of);
+        queue.add_earlier_readings(&mut batch, &mut frames);
+        frames.sort_by_key(Position::of_frame);
         // If there are too many frames for one transaction, store the oldest ones first, in chunks.
         while frames.len() > FRAMES_PER_BATCH {
             let chunk: Vec<RepeatedFrame> = frames.drain(..FRAMES_PER_BATCH).collect();
@@ -200,40 +239,37 @@ impl BatchWriter {
             // same host would then come too late, so it is stored with the chunk.
             let earlier = batch
                 .messages
-                .extract_if(.., |message| frontier.follows_message(message));
+                .extract_if(.., |message| frontier.overtakes_message(message));
             part.messages.extend(earlier);
-            if self.store(part).await.is_none() {
+            if self.store_batch(part).await.is_err() {
                 let in_frames: usize = frames.iter().map(|frame| frame.measurements.len()).sum();
-                record_shutdown_loss(in_frames + count_without_copy(&Work::Batch(batch)));
-                return None;
+                record_shutdown_loss(in_frames + count_lost_if_abandoned(&Work::Batch(batch)));
+                return Err(Abandoned);
             }
         }
         // The batch's RabbitMQ receipts and its collector heartbeat go with the last transaction, because both confirm
         // that everything in the batch is stored.
-        let last = Batch::of_frames(&frames, now).with(Some(batch));
-        self.store(last).await
+        let last = Batch::of_frames(&frames, now).followed_by(batch);
+        self.store_batch(last).await
     }
 
     /// Advances the watermarks over the frames that the quiet route keeps in memory. Returns the frames that have to be
-    /// stored after all, or `None` if the write was abandoned during shutdown.
-    async fn advance_watermarks(&self, queue: &Outlet) -> Option<Vec<RepeatedFrame>> {
+    /// stored after all.
+    async fn advance_watermarks(&self, queue: &Outlet) -> Result<Vec<RepeatedFrame>, Abandoned> {
         if !self.database.keeps_frames() {
-            return Some(Vec::new());
+            return Ok(Vec::new());
         }
         let size = self.database.kept_readings();
         let advance = || self.database.advance_watermarks();
-        // If this write is abandoned, `run` counts the kept readings as lost, so they must not be counted here too.
-        let without_copy = 0;
-        let advanced = self
-            .write_with_retries(size, without_copy, clock::now(), advance)
-            .await?;
+        // If this write is abandoned, `run` counts the kept readings as lost.
+        let advanced = self.write_with_retries(size, clock::now(), advance).await?;
         let now = clock::now();
         queue.committed(now);
         self.record_frames(advanced.arrivals.iter().map(|arrival| &*arrival.frame), now);
         // Kept frames are not decoded, so there are no messages that the report's refusals could refer to.
         record_report(&advanced.report, &[] as &[Received], &self.health, now);
         DROPPED.add(&["queue_full"], advanced.lost);
-        Some(advanced.returned)
+        Ok(advanced.returned)
     }
 
     /// Records the observers and clock offsets of frames.
@@ -261,43 +297,40 @@ impl BatchWriter {
         }
     }
 
-    /// Stores a batch, and settles its receipts only after the commit. Returns `None` if the batch was abandoned during
-    /// shutdown.
-    async fn store(&self, batch: Batch) -> Option<StoreReport> {
+    /// Stores a batch, and settles its receipts only after the commit.
+    async fn store_batch(&self, batch: Batch) -> Result<StoreReport, Abandoned> {
         let Batch {
             messages,
             receipts,
             since,
             sign,
         } = batch;
-        // If the write is abandoned, RabbitMQ redelivers the messages that have a receipt. The others are lost.
-        let without_copy = messages.len().saturating_sub(receipts.len());
         let store = || self.database.store(&messages);
-        let report = self
-            .write_with_retries(messages.len(), without_copy, since, store)
-            .await?;
+        let Ok(report) = self.write_with_retries(messages.len(), since, store).await else {
+            // RabbitMQ redelivers the messages that have a receipt. The others are lost.
+            record_shutdown_loss(messages.len().saturating_sub(receipts.len()));
+            return Err(Abandoned);
+        };
         receipts.into_iter().for_each(Receipt::settle);
         self.heartbeat.mark_completed(sign);
         let now = clock::now();
         record_observers(&messages, &self.health, now);
         warn_of_legacy_agent(&messages, now);
         record_report(&report, &messages, &self.health, now);
-        Some(report)
+        Ok(report)
     }
 
     /// Retries `store` until it succeeds, so that no readings are lost because of a full disk or a database lock.
-    /// Returns `None` if the shutdown timeout expires first.
+    /// Gives up only when the shutdown timeout expires.
     ///
     /// The other arguments are for metrics and logs. `size` is the number of readings in the write, and `since` is when
-    /// the first of them arrived. `without_copy` is how many of them RabbitMQ cannot redeliver; these are reported as
-    /// lost if the write is abandoned.
+    /// the first of them arrived.
     async fn write_with_retries<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         size: usize,
-        without_copy: usize,
         since: Instant,
         store: impl Fn() -> F,
-    ) -> Option<T> {
+    ) -> Result<T, Abandoned> {
         let mut pause = RETRY_FIRST;
         loop {
             let started = clock::now();
@@ -313,13 +346,12 @@ impl BatchWriter {
                     LAG.observe(&[], at.saturating_duration_since(since));
                     COMMIT_AGE.restart(&[], at);
                     record_success(&self.health, at);
-                    return Some(value);
+                    return Ok(value);
                 }
                 Err(error) => self.record_failure(size, &error, pause, at),
             }
             if self.is_shutdown_timeout_over(at) {
-                record_shutdown_loss(without_copy);
-                return None;
+                return Err(Abandoned);
             }
             self.back_off(&mut pause).await;
         }
@@ -471,7 +503,7 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
 
 /// The number of messages that are lost if this work is abandoned. Messages that RabbitMQ will redeliver are not
 /// counted, nor are readings that are also still in the queue.
-fn count_without_copy(work: &Work) -> usize {
+fn count_lost_if_abandoned(work: &Work) -> usize {
     match work {
         Work::Batch(batch) => batch.messages.len().saturating_sub(batch.receipts.len()),
         Work::States(states) => states.alone.len(),

@@ -1,4 +1,7 @@
 //! A client for Gnocchi's REST API, authenticated with a Keystone token.
+//!
+//! Gnocchi stores *measures* (timestamped values) in *metrics*, and each metric belongs to a *resource*, such as a host
+//! or an instance. A metric's *archive policy* defines how its measures are aggregated and how long they are kept.
 
 use std::time::Duration;
 
@@ -94,20 +97,26 @@ impl Gnocchi {
             .iter()
             .filter(|sample| sample.project.is_none() || sample.project != excluded_project)
             .collect();
-        let is_ceilometer_meter = |meter: &str| ceilometer::archive_policy(meter).is_some();
-        if !self.is_shared
-            && samples
-                .iter()
-                .any(|sample| is_ceilometer_meter(&sample.meter))
-        {
+        let has_ceilometer_meter =
+            |sample: &&StoredSample| ceilometer::archive_policy(&sample.meter).is_some();
+        if !self.is_shared && samples.iter().any(has_ceilometer_meter) {
             self.is_shared = self.prepare_sharing().await?;
         }
 
         let measures = message::measures(&samples, |meter| self.archive_policy_of(meter));
-        let Err(post_error) = self.post_measures(&measures).await else {
-            return Ok(());
-        };
+        if let Err(error) = self.post_measures(&measures).await {
+            self.create_missing_resources(error, &samples).await?;
+            self.post_measures(&measures).await?;
+        }
+        Ok(())
+    }
 
+    /// Creates the resources whose absence caused `post_error`. Returns that error if it has another cause.
+    async fn create_missing_resources(
+        &mut self,
+        post_error: ha_openstack::Error,
+        samples: &[&StoredSample],
+    ) -> Result<(), SendError> {
         // Gnocchi creates missing metrics, but not missing resources: it lists those in its error response.
         let ha_openstack::Error::Status { body, .. } = &post_error else {
             return Err(post_error.into());
@@ -120,10 +129,10 @@ impl Gnocchi {
             return Err(post_error.into());
         }
         for id in unknown_resources {
-            self.create_resource(message::resources(id, &samples))
+            self.create_resource(message::resources(id, samples))
                 .await?;
         }
-        Ok(self.post_measures(&measures).await?)
+        Ok(())
     }
 
     /// Whether Gnocchi accepts a test sample that is known to be valid.
@@ -153,16 +162,7 @@ impl Gnocchi {
 
     /// Creates Ceilometer's archive policies if Ceilometer uses this Gnocchi. Returns whether they can be used.
     async fn prepare_sharing(&self) -> Result<bool, SendError> {
-        let preparing = async {
-            if !self.exists(&["resource_type", ceilometer::DISK]).await? {
-                return Ok::<_, SendError>(false);
-            }
-            for (name, policy) in ceilometer::archive_policies() {
-                self.ensure_policy(name, &policy).await?;
-            }
-            Ok(true)
-        };
-        match preparing.await {
+        match self.create_ceilometer_policies().await {
             Err(error) if error.has_status(StatusCode::FORBIDDEN) => {
                 // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
                 if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
@@ -176,6 +176,18 @@ impl Gnocchi {
             }
             result => result,
         }
+    }
+
+    /// Like [`Self::prepare_sharing`], but a missing permission is an error.
+    async fn create_ceilometer_policies(&self) -> Result<bool, SendError> {
+        let is_used_by_ceilometer = self.exists(&["resource_type", ceilometer::DISK]).await?;
+        if !is_used_by_ceilometer {
+            return Ok(false);
+        }
+        for (name, policy) in ceilometer::archive_policies() {
+            self.ensure_policy(name, &policy).await?;
+        }
+        Ok(true)
     }
 
     /// Creates an archive policy unless one with this name exists.
@@ -204,15 +216,17 @@ impl Gnocchi {
         let mut result = Ok(());
         for (name, resource) in types {
             result = self.post(&["resource", name], &resource).await;
-            match &result {
+            let Err(error) = &result else { break };
+            if error.has_status(StatusCode::CONFLICT) {
                 // Another client created it in the meantime.
-                Err(error) if error.has_status(StatusCode::CONFLICT) => return Ok(()),
-                // The type is missing or defined differently, so try the next type. Other errors may be temporary and
-                // must not cause this fallback, because a resource's type is permanent.
-                Err(error)
-                    if error.has_status(StatusCode::NOT_FOUND)
-                        || error.has_status(StatusCode::BAD_REQUEST) => {}
-                _ => break,
+                return Ok(());
+            }
+            // Try the next type only if this one is missing or defined differently. Other errors may be temporary,
+            // whereas a resource's type is permanent.
+            let is_type_unusable = error.has_status(StatusCode::NOT_FOUND)
+                || error.has_status(StatusCode::BAD_REQUEST);
+            if !is_type_unusable {
+                break;
             }
         }
         result

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ha_app::Configuration;
 use ha_config::Dispatcher;
-use ha_db::Database;
+use ha_db::{Database, StoredSample};
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use ha_support::metrics::metrics;
@@ -82,20 +82,24 @@ struct Exporter {
 
 impl Exporter {
     async fn run(mut self) {
-        let mut pause = PAUSE;
+        let mut is_failing = false;
         loop {
+            let pause = if is_failing {
+                PAUSE_AFTER_FAILURE
+            } else {
+                PAUSE
+            };
             tokio::time::sleep(pause).await;
             match self.export_pass().await {
                 Ok(()) => {
-                    let was_failing = pause > PAUSE;
-                    if was_failing {
+                    if is_failing {
                         tracing::info!("resumed sending samples to Gnocchi");
                     }
-                    pause = PAUSE;
+                    is_failing = false;
                 }
                 Err(error) => {
                     ERRORS.inc(&[]);
-                    pause = PAUSE_AFTER_FAILURE;
+                    is_failing = true;
                     let why = Chain(&error);
                     tracing::warn!(
                         "failed to send samples to Gnocchi: {why}; they stay in the database and will be retried"
@@ -150,31 +154,39 @@ impl Exporter {
             Ok(()) => {
                 SAMPLES.add(&[TAKEN], count);
                 self.batch_size = (self.batch_size * 2).min(BATCH_SAMPLES_MAX);
+                Ok(last.id)
             }
-            Err(error) if error.may_be_caused_by_samples() && count > 1 => {
+            Err(error) if !error.may_be_caused_by_samples() => Err(error),
+            Err(_) if count > 1 => {
                 self.batch_size = count / 2;
-                return Ok(sent);
+                Ok(sent)
             }
-            Err(error)
-                if error.may_be_caused_by_samples() && self.gnocchi.accepts_test_sample().await =>
-            {
-                SAMPLES.inc(&[REFUSED]);
-                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
-                if let Some(kept_back) = now_and_then("gnocchi_refused", "", clock::now()) {
-                    let meter = &last.meter;
-                    let resource = &last.resource;
-                    let why = Chain(&error);
-                    tracing::error!(
-                        kept_back,
-                        meter,
-                        resource,
-                        "skipping a sample that Gnocchi rejected: {why}"
-                    );
+            Err(error) => {
+                // If Gnocchi rejects a valid sample too, the fault is not in this one.
+                if !self.gnocchi.accepts_test_sample().await {
+                    return Err(error);
                 }
+                record_skipped(last, &error);
+                Ok(last.id)
             }
-            Err(error) => return Err(error),
         }
-        Ok(last.id)
+    }
+}
+
+/// Logs and counts a sample that is skipped because Gnocchi rejected it.
+fn record_skipped(sample: &StoredSample, error: &SendError) {
+    SAMPLES.inc(&[REFUSED]);
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
+    if let Some(kept_back) = now_and_then("gnocchi_refused", "", clock::now()) {
+        let meter = &sample.meter;
+        let resource = &sample.resource;
+        let why = Chain(error);
+        tracing::error!(
+            kept_back,
+            meter,
+            resource,
+            "skipping a sample that Gnocchi rejected: {why}"
+        );
     }
 }
 

@@ -42,16 +42,39 @@ const EPOCHS_MAX: usize = 4;
 /// wait is measured with the wall clock, so a long wait may really be a clock jump.
 const IN_SOCKET_MAX: i64 = 1_000_000;
 
+/// The meters from whose readings a sender's clock offset is estimated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClockSource {
+    /// The agent's heartbeat, which is the preferred source.
+    Heartbeat,
+    /// Storage connectivity, which is used until a heartbeat has been seen.
+    StorageConnectivity,
+}
+
+impl ClockSource {
+    /// Returns `None` for any other meter, and for a reading that is not about its own sender.
+    pub(super) fn of(message: &Received) -> Option<Self> {
+        let identity = message.identity.as_ref()?;
+        let meter = &message.meter.name;
+        let source = if *meter == meters::HEARTBEAT.name {
+            ClockSource::Heartbeat
+        } else if *meter == meters::STORAGE_CONNECTIVITY.name {
+            ClockSource::StorageConnectivity
+        } else {
+            return None;
+        };
+        (message.resource_id == identity.observer).then_some(source)
+    }
+}
+
 /// The parts of a reading that the estimate needs. Only *live* readings are used: those that were not replayed from a
 /// backlog, and whose timestamp is within the allowed clock skew.
 #[derive(Clone, Copy)]
 pub(super) struct LiveReading<'a> {
     pub(super) identity: &'a Identity,
     pub(super) observed_at: UtcTime,
-    /// Whether the reading may update its sender's clock offset. `Some(true)` is the agent's heartbeat, which is the
-    /// preferred source. `Some(false)` is a storage connectivity reading, which is used until a heartbeat has been
-    /// seen. `None` is any other reading, which is dated but does not update the offset.
-    pub(super) is_heartbeat: Option<bool>,
+    /// `None` for a reading that is dated, but does not update its sender's clock offset.
+    pub(super) clock_source: Option<ClockSource>,
 }
 
 impl<'a> LiveReading<'a> {
@@ -63,7 +86,7 @@ impl<'a> LiveReading<'a> {
         Some(LiveReading {
             identity: message.identity.as_ref()?,
             observed_at: message.timestamp?,
-            is_heartbeat: is_heartbeat(message),
+            clock_source: ClockSource::of(message),
         })
     }
 }
@@ -89,8 +112,8 @@ struct ClockEstimate {
     /// The last reading's sequence number; `observed_at` is its timestamp.
     seq: u64,
     observed_at: i64,
-    /// Whether the last reading was the agent's heartbeat, rather than a storage connectivity reading.
-    is_heartbeat: bool,
+    /// The last reading's meter.
+    source: ClockSource,
 }
 
 impl Delays {
@@ -124,42 +147,40 @@ impl Delays {
         let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
         let monotonic = elapsed.saturating_sub(in_socket);
 
-        let may_learn = in_socket < IN_SOCKET_MAX;
-        let delay = reading.and_then(|reading| self.transit_delay(reading, monotonic, may_learn));
-        UtcTime::from_unix_micros(arrived_at.saturating_sub(delay.unwrap_or(0)))
+        let mut delay = 0;
+        if let Some(reading) = reading {
+            if in_socket < IN_SOCKET_MAX {
+                self.learn_offset(reading, monotonic);
+            }
+            delay = self.transit_delay(reading, monotonic).unwrap_or(0);
+        }
+        UtcTime::from_unix_micros(arrived_at.saturating_sub(delay))
     }
 
-    /// The transit delay of a message that arrived at `monotonic`, or `None` if its sender's clock offset is unknown.
-    /// With `may_learn`, the reading first updates that offset.
-    fn transit_delay(
-        &mut self,
-        reading: LiveReading<'_>,
-        monotonic: i64,
-        may_learn: bool,
-    ) -> Option<i64> {
-        let identity = reading.identity;
+    /// Updates the sender's clock offset from a reading that arrived at `monotonic`, if the reading is a clock source.
+    fn learn_offset(&mut self, reading: LiveReading<'_>, monotonic: i64) {
+        let Some(source) = reading.clock_source else {
+            return;
+        };
         let observed_at = reading.observed_at.unix_micros();
-        // This is the sum of the clock offset and the transit delay.
-        let apparent_delay = monotonic.saturating_sub(observed_at);
-        if let Some(is_heartbeat) = reading.is_heartbeat
-            && may_learn
-        {
-            let estimate = ClockEstimate {
-                offset: apparent_delay,
-                known_at: monotonic,
-                seq: identity.seq,
-                observed_at,
-                is_heartbeat,
-            };
-            self.update_estimate(identity, estimate);
-        }
+        let estimate = ClockEstimate {
+            offset: monotonic.saturating_sub(observed_at),
+            known_at: monotonic,
+            seq: reading.identity.seq,
+            observed_at,
+            source,
+        };
+        self.update_estimate(reading.identity, estimate);
+    }
+
+    /// The transit delay of a reading that arrived at `monotonic`, or `None` if its sender's clock offset is unknown.
+    fn transit_delay(&self, reading: LiveReading<'_>, monotonic: i64) -> Option<i64> {
+        let identity = reading.identity;
         let epochs = self.epochs.get(&identity.observer)?;
         let (_, clock) = epochs.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
-        Some(
-            apparent_delay
-                .saturating_sub(clock.offset_at(monotonic))
-                .max(0),
-        )
+        let offset_plus_delay = monotonic.saturating_sub(reading.observed_at.unix_micros());
+        let delay = offset_plus_delay.saturating_sub(clock.offset_at(monotonic));
+        Some(delay.max(0))
     }
 
     /// Merges the estimate from one reading into the estimate of the reading's observer and epoch.
@@ -199,11 +220,12 @@ impl ClockEstimate {
     /// Updates the estimate with another reading. Out-of-order readings are ignored. Once a heartbeat has been seen,
     /// readings of other meters are ignored too.
     fn updated_with(self, next: ClockEstimate) -> ClockEstimate {
-        let is_weaker_source = self.is_heartbeat && !next.is_heartbeat;
+        let is_weaker_source =
+            self.source == ClockSource::Heartbeat && next.source != ClockSource::Heartbeat;
         if is_weaker_source || self.seq >= next.seq {
             return self;
         }
-        let is_set_back = self.is_heartbeat == next.is_heartbeat
+        let is_set_back = self.source == next.source
             && next.observed_at.saturating_add(REORDER_TOLERANCE) < self.observed_at;
         // The smaller offset is the more accurate one, because it contains less transit time. But if the sender's clock
         // was set back, its true offset has grown, so the estimate starts again from this reading.
@@ -213,20 +235,6 @@ impl ClockEstimate {
             next.offset.min(self.offset_at(next.known_at))
         };
         ClockEstimate { offset, ..next }
-    }
-}
-
-/// Classifies a reading for clock estimation. Returns `Some(true)` for a heartbeat, `Some(false)` for a storage
-/// connectivity reading, and `None` for readings that are not used to estimate the sender's clock.
-pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
-    let identity = message.identity.as_ref()?;
-    let meter = &message.meter.name;
-    let is_heartbeat = *meter == meters::HEARTBEAT.name;
-    let is_clock_source = is_heartbeat || *meter == meters::STORAGE_CONNECTIVITY.name;
-    if is_clock_source && message.resource_id == identity.observer {
-        Some(is_heartbeat)
-    } else {
-        None
     }
 }
 

@@ -32,7 +32,7 @@ use super::latest_state::Arrived;
 use super::receipt::Receipt;
 use super::repeat_queue::{QueuedFrame, RepeatBatch, RepeatQueue};
 use super::senders::Senders;
-use super::write_queue::{Batch, Due, Limits, States, Waiting};
+use super::write_queue::{Batch, Due, Limits, States, WriteQueue};
 
 metrics! {
     /// Metrics of the write queue.
@@ -99,6 +99,17 @@ pub enum Work {
     States(States),
 }
 
+/// What the writer does after it has checked the queue.
+enum NextStep {
+    Store(Work),
+    /// Wait until a receiver wakes the writer, but no longer than until the deadline, if there is one.
+    Wait {
+        deadline: Option<Instant>,
+    },
+    /// The queue is closed and empty.
+    Exit,
+}
+
 /// The state that both ends of the queue share.
 #[derive(Debug, Default)]
 struct Intake {
@@ -115,10 +126,10 @@ struct Intake {
 #[derive(Debug, Default)]
 struct IntakeState {
     /// The ordinary queue, which holds decoded messages.
-    waiting: Waiting,
+    ordinary: WriteQueue,
     /// The queue of undecoded frames that repeat the states of an earlier frame.
     repeats: RepeatQueue,
-    /// Whether the latest job was taken from `repeats`. The writer alternates between `repeats` and `waiting`.
+    /// Whether the latest job was taken from `repeats`. The writer alternates between `repeats` and `ordinary`.
     took_repeats: bool,
     /// The number of live [`Inlet`] handles.
     inlets: usize,
@@ -129,11 +140,16 @@ struct IntakeState {
 }
 
 impl IntakeState {
+    /// Whether all receivers have ended, so that no more messages will arrive.
+    fn is_closed(&self) -> bool {
+        self.inlets == 0
+    }
+
     /// Moves each heartbeat to the ordinary queue once no earlier repeated frame is waiting. The writer finishes one
     /// job before it takes the next, so it sees the heartbeat only after those frames are stored.
     fn forward_heartbeats(&mut self) {
         while let Some(number) = self.repeats.pop_heartbeat() {
-            self.waiting.push_heartbeat(number);
+            self.ordinary.push_heartbeat(number);
         }
     }
 
@@ -143,19 +159,14 @@ impl IntakeState {
     /// If the ordinary queue has work too, the two queues alternate. Urgent frames are then taken even before their
     /// timeout, because the ordinary batch may contain later readings from the same hosts.
     fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
-        let is_closed = self.inlets == 0;
-        let is_ordinary_due = matches!(due, Due::Batch | Due::States);
-        let is_due = self
-            .repeats
-            .due_at(limits.timeout)
-            .is_some_and(|at| at <= now);
-        // If the ordinary queue has work, the repeat queue goes first unless it had the previous turn. Otherwise the
-        // frames are taken once they are due, or at shutdown.
-        let has_turn = if is_ordinary_due {
-            !self.took_repeats
-        } else {
-            is_due || is_closed
+        let has_turn = match due {
+            Due::Batch | Due::States => !self.took_repeats,
+            Due::At(_) | Due::Nothing => {
+                let due_at = self.repeats.due_at(limits.timeout);
+                self.is_closed() || due_at.is_some_and(|at| at <= now)
+            }
         };
+        let is_closed = self.is_closed();
         let batch = if has_turn {
             self.repeats.take(is_closed, now)
         } else {
@@ -179,16 +190,17 @@ impl Intake {
         result
     }
 
-    fn queue(&self, arrived: Arrived) -> Result<(), Arrived> {
+    /// Queues a message, or returns it if there is no room.
+    fn try_push(&self, arrived: Arrived) -> Result<(), Arrived> {
         let mut state = self.state.lock();
-        let queued = state.waiting.queue(arrived);
+        let queued = state.ordinary.push(arrived);
         self.notify_writer(state);
         queued
     }
 
     /// Wakes the writer if enough messages are queued.
     fn notify_writer(&self, state: MutexGuard<'_, IntakeState>) {
-        let should_wake = state.waiting.fills(state.wake_threshold);
+        let should_wake = state.ordinary.fills_batch(state.wake_threshold);
         drop(state);
         if should_wake {
             self.wake_writer.notify_one();
@@ -226,7 +238,7 @@ impl Inlet {
         let is_draining = state
             .committed_at
             .is_some_and(|at| now < at + NEXT_COMMIT_WITHIN);
-        is_draining && state.waiting.is_nearly_full()
+        is_draining && state.ordinary.is_nearly_full()
     }
 
     /// Queues the messages of one datagram, up to the sender's share of the capacity. Returns what was dropped.
@@ -240,9 +252,9 @@ impl Inlet {
         let mut state = self.0.state.lock();
         for message in messages {
             let arrived = self.0.wrap_message(message, from, at, None);
-            if let Err(arrived) = state.waiting.queue(arrived) {
+            if let Err(arrived) = state.ordinary.push(arrived) {
                 // The queue has no room for the history, but the reading may still update the current state.
-                if state.waiting.keep_state(arrived) {
+                if state.ordinary.keep_state(arrived) {
                     lost.history += 1;
                 } else {
                     lost.states += 1;
@@ -298,23 +310,26 @@ impl Inlet {
         at: Instant,
     ) -> Vec<RepeatedFrame> {
         let senders = &self.0.senders;
-        let push = |frame: RepeatedFrame| {
+        let mut without_room = Vec::new();
+        for frame in frames {
             let host = senders.host(&frame.observer);
             let sender = senders.of_observer(Some(&frame.observer), frame.proof, from);
+            let queued = QueuedFrame {
+                frame,
+                sender,
+                host,
+                at,
+            };
             self.0.with_repeats(|repeats| {
-                let without_room = repeats.push(QueuedFrame {
-                    frame,
-                    sender,
-                    host,
-                    at,
-                });
+                if let Some(refused) = repeats.push(queued) {
+                    without_room.push(refused);
+                }
                 if is_urgent {
                     repeats.mark_urgent(host, at);
                 }
-                without_room
-            })
-        };
-        frames.into_iter().filter_map(push).collect()
+            });
+        }
+        without_room
     }
 
     /// Marks a host's queued repeated frames as urgent, so that they are stored without delay.
@@ -348,7 +363,7 @@ impl Inlet {
                 let mut room = pin!(self.0.room.notified());
                 // Register before trying, so that no notification is missed.
                 room.as_mut().enable();
-                match self.0.queue(next) {
+                match self.0.try_push(next) {
                     Ok(()) => break,
                     Err(without_room) => next = without_room,
                 }
@@ -364,7 +379,7 @@ impl Inlet {
         let mut lost = 0;
         for message in messages {
             let arrived = self.0.wrap_message(message, None, at, None);
-            if !state.waiting.keep_state(arrived) {
+            if !state.ordinary.keep_state(arrived) {
                 lost += 1;
             }
         }
@@ -393,56 +408,65 @@ impl Outlet {
     /// closed and empty.
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
         loop {
-            // This block returns any work that is due. Otherwise it yields the time at which to check again, or `None`
-            // to wait until a receiver wakes the writer. The lock is released before the wait.
-            let wake_at = {
-                let limits = limits();
-                let now = clock::now();
-                let mut state = self.0.state.lock();
-                let is_closed = state.inlets == 0;
-                let due = state.waiting.due(limits, is_closed, now);
-                if let Some(repeats) = state.take_repeats(due, limits, now) {
-                    // Starting and committing a transaction costs as much as storing hundreds of readings. So if this
-                    // batch empties the repeat queue, it also takes the waiting ordinary messages, even if they are not
-                    // due yet, which saves their transaction.
-                    let is_last = state.repeats.len() == 0;
-                    let others = if is_last {
-                        state.waiting.take_all(limits.size, now)
-                    } else {
-                        None
-                    };
-                    drop(state);
-                    self.0.room.notify_waiters();
-                    let batch = Batch::of_frames(&repeats.frames, repeats.since);
-                    return Some(Work::Batch(batch.with(others)));
-                }
-                let batch_at = match due {
-                    Due::Batch => {
-                        self.0.room.notify_waiters();
-                        return Some(Work::Batch(state.waiting.take(limits.size)?));
-                    }
-                    Due::States => {
-                        return Some(Work::States(state.waiting.states(limits)));
-                    }
-                    Due::Nothing if is_closed => return None,
-                    Due::Nothing => {
-                        // The first message starts the batch timeout, so it must wake the writer.
-                        state.wake_threshold = 1;
-                        None
-                    }
-                    Due::At(at) => {
-                        // The timeout is running, and only a full batch is due sooner.
-                        state.wake_threshold = limits.size;
-                        Some(at)
-                    }
-                };
-                let repeats_at = state.repeats.due_at(limits.timeout);
-                earliest(batch_at, repeats_at)
+            let deadline = match self.take_due_work(limits(), clock::now()) {
+                NextStep::Store(work) => return Some(work),
+                NextStep::Exit => return None,
+                NextStep::Wait { deadline } => deadline,
             };
             let notified = self.0.wake_writer.notified();
-            match wake_at {
+            match deadline {
                 Some(at) => drop(tokio::time::timeout_at(at.into(), notified).await),
                 None => notified.await,
+            }
+        }
+    }
+
+    /// Takes the work that is due. If there is none, sets how many messages it takes to wake the writer.
+    fn take_due_work(&self, limits: Limits, now: Instant) -> NextStep {
+        let mut state = self.0.state.lock();
+        let due = state.ordinary.due(limits, state.is_closed(), now);
+
+        if let Some(repeats) = state.take_repeats(due, limits, now) {
+            // Starting and committing a transaction costs as much as storing hundreds of readings. So a batch that
+            // empties the repeat queue also takes the ordinary messages, even if they are not due yet.
+            let ordinary_batch = if state.repeats.len() == 0 {
+                state.ordinary.take_batch_early(limits.size, now)
+            } else {
+                None
+            };
+            drop(state);
+            self.0.room.notify_waiters();
+            let mut batch = Batch::of_frames(&repeats.frames, repeats.since);
+            if let Some(ordinary_batch) = ordinary_batch {
+                batch = batch.followed_by(ordinary_batch);
+            }
+            return NextStep::Store(Work::Batch(batch));
+        }
+
+        let repeats_at = state.repeats.due_at(limits.timeout);
+        match due {
+            Due::Batch => {
+                self.0.room.notify_waiters();
+                match state.ordinary.take_batch(limits.size) {
+                    Some(batch) => NextStep::Store(Work::Batch(batch)),
+                    None => NextStep::Exit,
+                }
+            }
+            Due::States => NextStep::Store(Work::States(state.ordinary.take_states(limits))),
+            Due::Nothing if state.is_closed() => NextStep::Exit,
+            Due::Nothing => {
+                // The first message starts the batch timeout, so it must wake the writer.
+                state.wake_threshold = 1;
+                NextStep::Wait {
+                    deadline: repeats_at,
+                }
+            }
+            Due::At(at) => {
+                // The timeout is running, and only a full batch is due sooner.
+                state.wake_threshold = limits.size;
+                NextStep::Wait {
+                    deadline: earliest(Some(at), repeats_at),
+                }
             }
         }
     }
@@ -452,7 +476,7 @@ impl Outlet {
     ///
     /// For example, if the batch holds reading 12 of a host while reading 11 is still queued, both are stored together.
     /// Stored later, reading 11 would record no change of state.
-    pub(crate) fn complete(&self, batch: &mut Batch, frames: &mut Vec<RepeatedFrame>) {
+    pub(crate) fn add_earlier_readings(&self, batch: &mut Batch, frames: &mut Vec<RepeatedFrame>) {
         let frontier = Frontier::of(&batch.messages, frames);
         let (messages, earlier) = self.take_before(&frontier);
         frames.extend(earlier);
@@ -465,7 +489,7 @@ impl Outlet {
     ///
     /// States that arrived over UDP are ignored here. They exist because the queue was full, and making them wait for
     /// that queue would defeat their purpose.
-    pub(crate) fn overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
+    pub(crate) fn take_overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
         let from_broker: Vec<Arc<Received>> = states
             .alone
             .iter()
@@ -491,7 +515,7 @@ impl Outlet {
     /// Removes the messages and frames that precede `frontier` from both queues.
     fn take_before(&self, frontier: &Frontier<'_>) -> (Vec<Arc<Received>>, Vec<RepeatedFrame>) {
         let mut state = self.0.state.lock();
-        let messages = state.waiting.take_before(frontier);
+        let messages = state.ordinary.take_before(frontier);
         let frames = state.repeats.take_before(frontier);
         state.forward_heartbeats();
         let messages = messages.into_iter().map(|arrived| arrived.message);
@@ -507,19 +531,19 @@ impl Outlet {
 
     /// Requeues states that could not be stored. Returns the number dropped for lack of space.
     pub fn take_back(&self, states: States) -> usize {
-        self.0.state.lock().waiting.take_back(states)
+        self.0.state.lock().ordinary.take_back(states)
     }
 
     /// The number of queued messages that RabbitMQ would not redeliver. They are lost if the collector exits now.
     pub fn only_here(&self) -> usize {
         let state = self.0.state.lock();
-        state.waiting.only_here() + state.repeats.len()
+        state.ordinary.len_without_backlog() + state.repeats.len()
     }
 
     /// The number of queued messages.
     pub fn waiting(&self) -> usize {
         let state = self.0.state.lock();
-        state.waiting.len() + state.repeats.len()
+        state.ordinary.len() + state.repeats.len()
     }
 
     /// Updates the queue length gauge.
@@ -596,7 +620,7 @@ mod tests {
         let Some(Work::States(states)) = outlet.next(|| limits).await else {
             panic!("the state is not due first")
         };
-        let (batch, _) = outlet.overtaken_by(&states).unwrap();
+        let (batch, _) = outlet.take_overtaken_by(&states).unwrap();
         assert_eq!(ids(&batch.messages), ["1", "2"]);
     }
 

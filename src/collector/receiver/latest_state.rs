@@ -48,6 +48,14 @@ struct SenderStates {
     load: Load,
 }
 
+/// How much of the capacity a sender may use for a new state.
+#[derive(Clone, Copy)]
+enum Admission {
+    /// Only its share, which leaves room for other senders.
+    FairShare,
+    AnyFreeSpace,
+}
+
 impl OverflowStates {
     /// Creates an empty set with this capacity.
     pub(super) fn new(capacity: Load) -> Self {
@@ -66,30 +74,18 @@ impl OverflowStates {
     /// Keeps a reading of size `bytes`. The reading is ignored if it can't update a state, or if a newer reading of the
     /// same state is already held. Returns false if there is no room.
     pub(super) fn keep(&mut self, arrived: Arrived, bytes: usize) -> bool {
-        let capacity = self.capacity;
-        self.keep_if(arrived, bytes, |held, taken| {
-            held.may_grow(bytes, taken, capacity)
-        })
+        self.insert(arrived, bytes, Admission::FairShare)
     }
 
     /// Like [`Self::keep`], for a reading that [`Self::take`] returned but that could not be stored. Only the total
     /// capacity is checked, and not the sender's fair share, because the reading has already been admitted once.
     pub(super) fn put_back(&mut self, arrived: Arrived, bytes: usize) -> bool {
-        let capacity = self.capacity;
-        self.keep_if(arrived, bytes, |_, taken| {
-            taken.count < capacity.count && taken.bytes + bytes <= capacity.bytes
-        })
+        self.insert(arrived, bytes, Admission::AnyFreeSpace)
     }
 
-    /// Replaces an older reading of the same state, or adds a new state if `fits` allows it. `fits` receives the
-    /// sender's load and the total load. Returns false only if there is no room; a reading that is not needed counts as
-    /// kept.
-    fn keep_if(
-        &mut self,
-        arrived: Arrived,
-        bytes: usize,
-        fits: impl Fn(Load, Load) -> bool,
-    ) -> bool {
+    /// Replaces an older reading of the same state, or adds a new state. Returns false only if there is no room; a
+    /// reading that is not needed counts as kept.
+    fn insert(&mut self, arrived: Arrived, bytes: usize, admission: Admission) -> bool {
         let Some(identity) = live_identity(&arrived.message) else {
             return true;
         };
@@ -117,11 +113,7 @@ impl OverflowStates {
             return true;
         }
 
-        let load = self
-            .senders
-            .get(&arrived.sender)
-            .map(|sender_states| sender_states.load);
-        if !fits(load.unwrap_or_default(), self.taken) {
+        if !self.has_room(arrived.sender, bytes, admission) {
             return false;
         }
         self.taken.add(bytes);
@@ -129,6 +121,21 @@ impl OverflowStates {
         sender_states.load.add(bytes);
         sender_states.states.insert(key, (bytes, arrived));
         true
+    }
+
+    /// Whether a sender may add a new state of size `bytes`.
+    fn has_room(&self, sender: Sender, bytes: usize, admission: Admission) -> bool {
+        match admission {
+            Admission::FairShare => {
+                let sender_load = self.senders.get(&sender).map(|states| states.load);
+                let sender_load = sender_load.unwrap_or_default();
+                sender_load.may_grow(bytes, self.taken, self.capacity)
+            }
+            Admission::AnyFreeSpace => {
+                self.taken.count < self.capacity.count
+                    && self.taken.bytes + bytes <= self.capacity.bytes
+            }
+        }
     }
 
     /// Removes and returns up to `limit` states of each sender.

@@ -71,12 +71,14 @@ pub(super) struct RepeatBatch {
     pub(super) since: Instant,
 }
 
+/// The waiting frames, and the heartbeats that wait behind them.
 #[derive(Debug, Default)]
 pub(super) struct RepeatQueue {
     /// The queued frames, numbered in order of arrival.
     frames: VecDeque<(u64, QueuedFrame)>,
     /// The number of the last frame that was queued.
     last_frame_number: u64,
+    /// The number of queued readings, and the size of their datagrams.
     load: Load,
     /// Each sender's part of `load`.
     shares: HashMap<Sender, Load>,
@@ -94,7 +96,8 @@ impl RepeatQueue {
         let share = self.shares.get(&queued.sender).copied().unwrap_or_default();
         // `may_grow` checks for one free slot, but a frame counts once for each of its readings.
         let fits = self.load.count + size.count <= CAPACITY.count;
-        if !fits || !share.may_grow(size.bytes, self.load, CAPACITY) {
+        let has_room = fits && share.may_grow(size.bytes, self.load, CAPACITY);
+        if !has_room {
             return Some(queued.frame);
         }
         let share = self.shares.entry(queued.sender).or_default();
@@ -153,17 +156,20 @@ impl RepeatQueue {
     /// When the frames are due even if none is urgent. A full batch or a heartbeat ends the wait.
     fn regular_due_at(&self) -> Option<Instant> {
         let (_, first) = self.frames.front()?;
-        if self.load.count < BATCH_READINGS && self.heartbeats.is_empty() {
-            Some(first.at + WAIT_MAX)
-        } else {
+        let fills_batch = self.load.count >= BATCH_READINGS;
+        let delays_heartbeat = !self.heartbeats.is_empty();
+        if fills_batch || delays_heartbeat {
             Some(first.at)
+        } else {
+            Some(first.at + WAIT_MAX)
         }
     }
 
     /// Takes the oldest frames, if any frame is due or urgent, or if `is_ending` is true.
     pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
-        let is_due = self.regular_due_at()? <= now || self.urgent_since.is_some();
-        if !is_due && !is_ending {
+        let is_urgent = self.urgent_since.is_some();
+        let is_due = self.regular_due_at()? <= now || is_urgent || is_ending;
+        if !is_due {
             return None;
         }
         let (_, oldest) = self.frames.front()?;
@@ -188,7 +194,7 @@ impl RepeatQueue {
         let mut frames = Vec::from(std::mem::take(&mut self.frames));
         let mut taken = Vec::new();
         for (_, queued) in
-            frames.extract_if(.., |(_, queued)| frontier.follows_frame(&queued.frame))
+            frames.extract_if(.., |(_, queued)| frontier.overtakes_frame(&queued.frame))
         {
             self.release_capacity(&queued);
             taken.push(queued.frame);

@@ -18,6 +18,7 @@ pub mod nova_events;
 mod quarantine;
 mod queues;
 mod session;
+mod subscription;
 
 use std::sync::Arc;
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::consumer::{PAUSE_LIMIT, stopped};
 use super::queues;
-use super::session::Subscription;
+use super::subscription::Subscription;
 
 /// Maximum number of unacknowledged notifications. It is low because each may be large.
 const PREFETCH: u16 = 20;
@@ -95,27 +95,23 @@ impl NotificationListener {
                 ended = listening => ended,
             };
             let Err(error) = ended;
-            if !is_missing_exchange(&error) {
-                no_exchange_backoff = None;
-                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
-                if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
-                    tracing::warn!(
-                        vhost,
-                        kept_back,
-                        "cannot consume Nova notifications: {}; retrying",
-                        Chain(&*error)
-                    );
-                }
-            } else if no_exchange_backoff.is_none() {
+            let pause = if is_missing_exchange(&error) {
                 // Log a missing exchange only once. It can be permanent, because a copied ceilometer.conf also lists
                 // the virtual hosts of services other than Nova.
-                tracing::warn!(
-                    vhost,
-                    "no {exchange} exchange on this virtual host; waiting for Nova to create it"
-                );
-                no_exchange_backoff = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
-            }
-            let pause = no_exchange_backoff.as_mut().unwrap_or(&mut backoff).pause();
+                if no_exchange_backoff.is_none() {
+                    tracing::warn!(
+                        vhost,
+                        "no {exchange} exchange on this virtual host; waiting for Nova to create it"
+                    );
+                }
+                no_exchange_backoff
+                    .get_or_insert_with(|| Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT))
+                    .pause()
+            } else {
+                no_exchange_backoff = None;
+                warn_of_failure(vhost, &error);
+                backoff.pause()
+            };
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => return,
@@ -162,6 +158,18 @@ impl NotificationListener {
     }
 }
 
+fn warn_of_failure(vhost: &str, error: &ListenError) {
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
+    if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
+        tracing::warn!(
+            vhost,
+            kept_back,
+            "cannot consume Nova notifications: {}; retrying",
+            Chain(&**error)
+        );
+    }
+}
+
 fn is_missing_exchange(error: &ListenError) -> bool {
     let Some(BrokerError::Failed { source, .. }) = error.downcast_ref() else {
         return false;
@@ -197,15 +205,18 @@ async fn store_with_retries<E, F>(
 /// Parses a delivery. Counts it and returns `None` if it is irrelevant or malformed.
 fn parse_notification(delivery: &Delivery) -> Option<NovaNotification> {
     match nova::read(&delivery.data) {
-        Ok(Some(notification)) => return Some(notification),
-        Ok(None) => NOTIFICATIONS.inc(&["ignored"]),
+        Ok(Some(notification)) => Some(notification),
+        Ok(None) => {
+            NOTIFICATIONS.inc(&["ignored"]);
+            None
+        }
         Err(refusal) => {
             NOTIFICATIONS.inc(&["refused"]);
             if let Some(kept_back) = now_and_then("notification_refused", "", clock::now()) {
                 let reason = refusal.as_str();
                 tracing::warn!(reason, kept_back, "Nova notification refused: {refusal}");
             }
+            None
         }
     }
-    None
 }

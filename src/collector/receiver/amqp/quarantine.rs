@@ -60,25 +60,35 @@ impl<'a> Quarantine<'a> {
     /// Quarantines the body of a delivery, and settles its receipt.
     pub(super) async fn keep(&mut self, delivery: &Delivery, reason: Refusal, receipt: Receipt) {
         let events = &self.consumer.events;
+        match self.publish_with_retries(delivery, reason).await {
+            Ok(()) => {
+                events.quarantined(reason);
+                receipt.settle();
+            }
+            Err(error) => {
+                events.lost(reason, &error, clock::now());
+                receipt.lose();
+            }
+        }
+    }
+
+    /// Tries up to [`TRIES_MAX`] times to publish a copy, reconnecting after each failure. Returns the last error.
+    async fn publish_with_retries(
+        &mut self,
+        delivery: &Delivery,
+        reason: Refusal,
+    ) -> Result<(), QuarantineError> {
         let mut backoff = Backoff::up_to(PAUSE_LIMIT);
-        for attempt in 1..=TRIES_MAX {
-            match self.publish(delivery, reason).await {
-                Ok(()) => {
-                    events.quarantined(reason);
-                    receipt.settle();
-                    return;
-                }
-                Err(error) => {
-                    self.connection = None;
-                    if attempt == TRIES_MAX {
-                        events.lost(reason, &error, clock::now());
-                        receipt.lose();
-                        return;
-                    }
-                }
+        let mut tries = 0;
+        while let Err(error) = self.publish(delivery, reason).await {
+            self.connection = None;
+            tries += 1;
+            if tries == TRIES_MAX {
+                return Err(error);
             }
             tokio::time::sleep(backoff.pause()).await;
         }
+        Ok(())
     }
 
     /// Closes the connection, if one is open.

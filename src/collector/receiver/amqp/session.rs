@@ -4,22 +4,20 @@
 //! it is, and each delivery is acknowledged only once it is stored. The *live queue* holds only recent messages, which
 //! update the current state and are acknowledged at once. A *delivery* is one AMQP message, whose body may contain many
 //! metering messages.
+//!
+//! Each message of a history delivery is queued with a *receipt*, which the writer settles once the message is stored.
+//! The consumer holds one more receipt, the *ticket*, until it has unpacked the delivery. A delivery is acknowledged
+//! when all of its receipts are settled.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures_util::stream::Fuse;
-use futures_util::{FutureExt, StreamExt};
 use ha_model::{Received, Standing, UtcTime, Value};
 use ha_support::clock;
-use ha_transport::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
+use ha_transport::broker::{Backoff, BrokerError, Link};
 use ha_wire::{Refusal, Verifier, Via, envelope};
+use lapin::Channel;
 use lapin::message::Delivery;
-use lapin::options::{
-    BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicRejectOptions,
-};
-use lapin::types::{AMQPValue, FieldTable};
-use lapin::{Channel, Consumer as Deliveries};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
@@ -27,22 +25,17 @@ use tokio::sync::watch;
 use super::super::delay::Delays;
 use super::super::intake::{DROPPED, Inlet};
 use super::super::receipt::{Receipt, Settled, Tickets, receipts};
-use super::acks::{Ack, Unacked};
+use super::acks::Unacked;
 use super::consumer::{ConsumeError, Consumer, stopped};
 use super::quarantine::Quarantine;
 use super::queues;
+use super::subscription::{Subscription, send_ack};
 
-/// The prefetch count of the live queue. Live deliveries are acknowledged immediately, so a small value is enough to
-/// keep the connection busy.
-const LIVE_PREFETCH: u16 = 100;
 /// Maximum number of bytes read from the live queue before yielding to other tasks. The history consumer yields after
 /// each message, so current state has priority under load.
-const LIVE_TURN_BYTES_MAX: usize = 1 << 20;
+const LIVE_BYTES_AT_ONCE: usize = 1 << 20;
 /// Maximum number of messages of one body that are processed before yielding to other tasks.
 const CHUNK_MAX: usize = 256;
-/// How often an idle consumer checks that the broker and queue still exist. A hung broker sends nothing, and AMQP
-/// heartbeats may be disabled.
-const IDLE_CHECK_EVERY: Duration = Duration::from_secs(15);
 
 /// The minimum time between two checks for the shared exchange. The checks are rate-limited because old messages in a
 /// backlog may name an exchange that no longer exists.
@@ -54,92 +47,10 @@ pub(super) struct Session<'a> {
     pub(super) link: &'a Link,
 }
 
-/// A subscription to one queue.
-pub(super) struct Subscription {
-    queue: String,
-    channel: Channel,
-    /// Fused, because lapin signals the end of the stream only once, and [`Self::ready`] may consume that signal.
-    deliveries: Fuse<Deliveries>,
-}
-
-impl Subscription {
-    /// Starts consuming from a queue.
-    pub(super) async fn begin(
-        link: &Link,
-        queue: &str,
-        prefetch: u16,
-    ) -> Result<Self, BrokerError> {
-        Self::begin_with(link, queue, prefetch, FieldTable::default()).await
-    }
-
-    /// Starts consuming from the live queue, with a priority that no other collector is likely to have.
-    ///
-    /// With distinct priorities, one collector receives the messages of all hosts until it falls behind. With
-    /// round-robin delivery, all messages of one host could go to a hung collector. A working collector would then
-    /// receive only the other hosts and wrongly report that host as silent.
-    async fn begin_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
-        // The current time in microseconds serves as an arbitrary number that differs between collectors.
-        let priority = clock::utc().unix_micros() % i64::from(i32::MAX);
-        let mut arguments = FieldTable::default();
-        arguments.insert("x-priority".into(), AMQPValue::LongLongInt(priority));
-        Self::begin_with(link, queue, LIVE_PREFETCH, arguments).await
-    }
-
-    async fn begin_with(
-        link: &Link,
-        queue: &str,
-        prefetch: u16,
-        arguments: FieldTable,
-    ) -> Result<Self, BrokerError> {
-        let options = BasicConsumeOptions::default();
-        let consuming = link.consume_with(queue, prefetch, options, arguments);
-        let (channel, deliveries) = consuming.await?;
-        Ok(Subscription {
-            queue: queue.to_owned(),
-            channel,
-            deliveries: deliveries.fuse(),
-        })
-    }
-
-    /// Waits for the next delivery. While idle, periodically checks that the broker responds and the queue exists.
-    pub(super) async fn next(&mut self, link: &Link) -> Result<Delivery, ConsumeError> {
-        loop {
-            match tokio::time::timeout(IDLE_CHECK_EVERY, self.deliveries.next()).await {
-                Ok(Some(Ok(delivery))) => return Ok(delivery),
-                Ok(Some(Err(source))) => {
-                    let doing = format!("failed to consume from queue {}", self.queue);
-                    return Err(BrokerError::Failed { doing, source }.into());
-                }
-                Ok(None) => return Err(self.cancelled_error(link)),
-                // Nothing has arrived for `IDLE_CHECK_EVERY`.
-                Err(_) => {
-                    if link.queue_state(&self.queue).await?.is_none() {
-                        return Err(self.cancelled_error(link));
-                    }
-                }
-            }
-        }
-    }
-
-    /// Returns the next delivery if it has already arrived.
-    pub(super) fn ready(&mut self) -> Option<Delivery> {
-        match self.deliveries.next().now_or_never() {
-            Some(Some(Ok(delivery))) => Some(delivery),
-            _ => None,
-        }
-    }
-
-    /// Acknowledges this delivery and all earlier ones.
-    pub(super) async fn acknowledge_up_to(&self, delivery: u64) -> Result<(), BrokerError> {
-        send_ack(&self.channel, Ack::AcknowledgeUpTo(delivery)).await
-    }
-
-    fn cancelled_error(&self, link: &Link) -> ConsumeError {
-        ConsumeError::Cancelled {
-            member: link.member().to_owned(),
-            queue: self.queue.clone(),
-        }
-    }
+/// Why a session stops consuming.
+enum Ending {
+    Shutdown,
+    Failed(ConsumeError),
 }
 
 impl Session<'_> {
@@ -165,33 +76,33 @@ impl Session<'_> {
         events.connected(self.link.member());
         backoff.worked();
 
-        // `tickets` issues the receipts for each history delivery. Once all receipts of a delivery are settled, because
-        // its messages are stored or quarantined, the delivery appears in `settlements` and is acknowledged.
+        // A delivery appears in `settlements` once all of its receipts are settled.
         let (tickets, settlements) = receipts();
         let unacked = Mutex::default();
         let channel = history.channel.clone();
         let mut acknowledging = pin!(self.acknowledge(&channel, settlements, &unacked));
-        // Run the two consumers and the acknowledgements until one of them fails. `None` means that shutdown was
-        // requested.
-        let failure = tokio::select! {
+        // Run the two consumers and the acknowledgements until one of them fails, or shutdown is requested.
+        let ending = tokio::select! {
             biased;
-            () = stopped(stop) => None,
+            () = stopped(stop) => Ending::Shutdown,
             result = &mut acknowledging => match result {
-                Ok(()) => Some(history.cancelled_error(self.link)),
-                Err(error) => Some(error.into()),
+                Ok(()) => Ending::Failed(history.cancelled_error(self.link)),
+                Err(error) => Ending::Failed(error.into()),
             },
-            error = self.consume_live(&mut live, delays, open_inlet) => Some(error),
-            error = self.consume_history(&mut history, &tickets, &unacked, open_inlet, quarantine) => Some(error),
+            error = self.consume_live(&mut live, delays, open_inlet) => Ending::Failed(error),
+            error = self.consume_history(&mut history, &tickets, &unacked, open_inlet, quarantine) => {
+                Ending::Failed(error)
+            }
         };
-        let result = match failure {
-            Some(error) => Err(error),
-            None => {
+        let result = match ending {
+            Ending::Failed(error) => Err(error),
+            Ending::Shutdown => {
                 // Dropping the inlet and the tickets tells the writer and the acknowledging task that no more messages
                 // will arrive.
                 *inlet = None;
                 drop(tickets);
-                cancel_subscription(&live).await?;
-                cancel_subscription(&history).await?;
+                live.cancel().await?;
+                history.cancel().await?;
                 acknowledging.await.map_err(ConsumeError::from)
             }
         };
@@ -239,7 +150,7 @@ impl Session<'_> {
             };
             unacked.lock().insert(delivery.delivery_tag);
             let ticket = tickets.open(delivery.delivery_tag);
-            match self.process_delivery(&delivery, &ticket, inlet).await {
+            match self.queue_history(&delivery, &ticket, inlet).await {
                 Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
                 None => ticket.settle(),
             }
@@ -261,10 +172,9 @@ impl Session<'_> {
         not_before: &mut Instant,
     ) -> Result<(), BrokerError> {
         let declared = &self.consumer.settings.declared;
-        if self.link.exchange(declared) != declared.exchange
-            && delivery.exchange.as_str() == declared.exchange
-            && clock::now() >= *not_before
-        {
+        let uses_fallback = self.link.exchange(declared) != declared.exchange;
+        let configured_exists = delivery.exchange.as_str() == declared.exchange;
+        if uses_fallback && configured_exists && clock::now() >= *not_before {
             let queues = queues::of_topic(&self.consumer.topic);
             self.link.declare(declared, &queues).await?;
             *not_before = clock::now() + REBIND_INTERVAL;
@@ -274,7 +184,7 @@ impl Session<'_> {
 
     /// Verifies a delivery's messages and queues them for the writer, waiting for space. Returns the first reason for a
     /// refusal, if any.
-    async fn process_delivery(
+    async fn queue_history(
         &self,
         delivery: &Delivery,
         ticket: &Receipt,
@@ -285,37 +195,43 @@ impl Session<'_> {
         events.delivered(delivery.data.len(), delivery.redelivered);
         let verifier = self.consumer.verifier.get();
         let wall = clock::utc();
+        let body = match envelope::open(&delivery.data) {
+            Ok(body) => body,
+            Err(refusal) => {
+                events.refused(refusal, 1, now);
+                return Some(refusal);
+            }
+        };
+
         let mut refusals = Vec::new();
-        match envelope::open(&delivery.data) {
-            Err(refusal) => refusals.push(refusal),
-            Ok(body) => {
-                let mut messages = body.messages().peekable();
-                while messages.peek().is_some() {
-                    let mut chunk = Vec::new();
-                    for message in messages.by_ref().take(CHUNK_MAX) {
-                        let accepted = message
-                            .and_then(|message| accept_as_history(message, &verifier, topic, wall));
-                        match accepted {
-                            Ok(message) => chunk.push((message, ticket.another())),
-                            Err(refusal) => refusals.push(refusal),
-                        }
-                    }
-                    events.verdicts.accepted(chunk.len());
-                    inlet.deliver(chunk, now).await;
-                    if messages.peek().is_some() {
-                        // Yield, so that a large body doesn't starve other tasks.
-                        tokio::task::yield_now().await;
-                    }
+        let mut messages = body.messages().peekable();
+        while messages.peek().is_some() {
+            let mut chunk = Vec::new();
+            for message in messages.by_ref().take(CHUNK_MAX) {
+                match message.and_then(|message| accept_as_history(message, &verifier, topic, wall))
+                {
+                    Ok(message) => chunk.push((message, ticket.another())),
+                    Err(refusal) => refusals.push(refusal),
                 }
             }
-        }
-        // A run of equal refusals is counted and logged in one step.
-        for equal_refusals in refusals.chunk_by(|refusal, next| refusal == next) {
-            if let [refusal, ..] = equal_refusals {
-                events.refused(*refusal, equal_refusals.len(), now);
+            events.verdicts.accepted(chunk.len());
+            inlet.deliver(chunk, now).await;
+            if messages.peek().is_some() {
+                // Yield, so that a large body doesn't starve other tasks.
+                tokio::task::yield_now().await;
             }
         }
+        self.record_refusals(&refusals, now);
         refusals.first().copied()
+    }
+
+    /// Logs and counts refusals. A run of equal refusals takes one log line.
+    fn record_refusals(&self, refusals: &[Refusal], now: Instant) {
+        for run in refusals.chunk_by(|refusal, next| refusal == next) {
+            if let Some(&refusal) = run.first() {
+                self.consumer.events.refused(refusal, run.len(), now);
+            }
+        }
     }
 
     /// Updates the current state from the live queue. Only losses are counted here, because every message is also
@@ -334,7 +250,7 @@ impl Session<'_> {
             self.queue_states(&delivery, delays, inlet);
             let mut bytes = delivery.data.len();
             // The deliveries that have already arrived share one acknowledgement.
-            while bytes < LIVE_TURN_BYTES_MAX
+            while bytes < LIVE_BYTES_AT_ONCE
                 && let Some(next) = subscription.ready()
             {
                 delivery = next;
@@ -356,14 +272,10 @@ impl Session<'_> {
         let verifier = self.consumer.verifier.get();
         let (messages, refusals) =
             ha_wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
-        // If every message was refused, record the host that the first message names. That host is still sending, for
-        // example with the wrong secret, and must not be reported as silent.
         if messages.is_empty()
-            && let Some(why) = refusals.first()
-            && let Ok(body) = envelope::open(&delivery.data)
-            && let Some(Ok(first)) = body.messages().next()
+            && let Some(&why) = refusals.first()
         {
-            events.health.refused(&first, *why, now);
+            self.record_refused_host(delivery, why, now);
         }
         // Check each timestamp against the collector's clock, record any clock skew, and backdate the arrival time by
         // the estimated transit delay.
@@ -378,6 +290,16 @@ impl Session<'_> {
         });
         let lost = inlet.show(messages, now);
         DROPPED.add(&["state_lost"], lost);
+    }
+
+    /// Records the host that the first message of a wholly refused delivery names. That host is still sending, for
+    /// example with the wrong secret, and must not be reported as silent.
+    fn record_refused_host(&self, delivery: &Delivery, why: Refusal, now: Instant) {
+        if let Ok(body) = envelope::open(&delivery.data)
+            && let Some(Ok(first)) = body.messages().next()
+        {
+            self.consumer.events.health.refused(&first, why, now);
+        }
     }
 
     /// Acknowledges or rejects settled deliveries, until the `Tickets` and all receipts are dropped.
@@ -415,40 +337,4 @@ fn accept_as_history<K: AsRef<str>>(
     }
     verifier.judge(&mut message, wall)?;
     Ok(message)
-}
-
-/// Sends an acknowledgement or rejection to the broker.
-async fn send_ack(channel: &Channel, ack: Ack) -> Result<(), BrokerError> {
-    let (delivery, multiple) = match ack {
-        Ack::Acknowledge(delivery) => (delivery, false),
-        Ack::AcknowledgeUpTo(delivery) => (delivery, true),
-        Ack::Reject(delivery) => {
-            let rejecting = channel.basic_reject(delivery, BasicRejectOptions { requeue: false });
-            return in_time(
-                "failed to reject a RabbitMQ message",
-                REPLY_LIMIT,
-                rejecting,
-            )
-            .await;
-        }
-    };
-    let acknowledging = channel.basic_ack(delivery, BasicAckOptions { multiple });
-    in_time(
-        "failed to acknowledge a RabbitMQ message",
-        REPLY_LIMIT,
-        acknowledging,
-    )
-    .await
-}
-
-async fn cancel_subscription(subscription: &Subscription) -> Result<(), BrokerError> {
-    let tag = subscription.deliveries.get_ref().tag();
-    let cancelling = subscription
-        .channel
-        .basic_cancel(tag, BasicCancelOptions::default());
-    let doing = format!(
-        "failed to cancel the consumer of queue {}",
-        subscription.queue
-    );
-    in_time(doing, REPLY_LIMIT, cancelling).await
 }

@@ -21,7 +21,7 @@ use ha_model::{
 };
 use ha_wire::{Frame, Measurement, entry};
 
-use crate::receiver::delay;
+use crate::receiver::delay::ClockSource;
 
 /// How long a host's frames remain urgent after a state change or a gap between frames. This covers the three polls
 /// that confirm a storage loss.
@@ -52,9 +52,8 @@ pub(super) struct FrameKind {
 pub(super) struct Role {
     /// Whether the reading reports a state. A frame is a repeat only if the volumes of such readings are unchanged.
     is_state: bool,
-    /// `Some(true)` for a heartbeat, `Some(false)` for a storage connectivity reading, and `None` if the reading is not
-    /// used to estimate the sender's clock. See [`delay::is_heartbeat`].
-    pub(super) is_heartbeat: Option<bool>,
+    /// Set if the reading is used to estimate the sender's clock offset.
+    pub(super) clock_source: Option<ClockSource>,
 }
 
 /// The last accepted frame of a kind.
@@ -98,47 +97,29 @@ impl KnownFrames {
         FrameKind { layout, key }
     }
 
-    /// Remembers a frame whose readings were all accepted. Returns `None` if the frame is not remembered.
+    /// Remembers a frame whose readings were all accepted, so that its repeats can be recognised.
     pub(super) fn learn(
         &mut self,
         kind: FrameKind,
         readings: &[Received],
         checked_at_reload: u64,
         now: Instant,
-    ) -> Option<()> {
+    ) {
         self.forget_stale_kinds(now);
 
-        let first = readings.first()?;
-        let first_seq = first.identity.as_ref()?.seq;
-        match self.kinds.get(&kind.key) {
+        let Some(identity) = readings.first().and_then(|first| first.identity.as_ref()) else {
+            return;
+        };
+        let may_remember = match self.kinds.get(&kind.key) {
             // A late or replayed frame must not replace a newer one.
-            Some(known) if known.first_seq >= first_seq => return None,
-            None if self.kinds.len() >= KINDS_MAX => return None,
-            _ => {}
+            Some(known) => identity.seq > known.first_seq,
+            None => self.kinds.len() < KINDS_MAX,
+        };
+        if may_remember
+            && let Some(known) = KnownFrame::of(readings, &self.hasher, checked_at_reload, now)
+        {
+            self.kinds.insert(kind.key, known);
         }
-
-        let metadata = first.metadata.as_map()?;
-        let interval = declared_interval(entry(metadata, INTERVAL)?)?;
-        let gap_max = interval.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
-        let role = |reading: &Received| Role {
-            is_state: meters::is_state(&reading.meter.name),
-            is_heartbeat: delay::is_heartbeat(reading),
-        };
-        let roles: Box<[Role]> = readings.iter().map(role).collect();
-        let volumes = readings.iter().filter_map(|reading| reading.volume);
-        let known = KnownFrame {
-            states: hash_states(&self.hasher, &roles, volumes),
-            roles,
-            first_seq,
-            observed_at: first.timestamp?,
-            checked_at_reload,
-            gap_max: Duration::try_from_secs_f64(gap_max).ok()?,
-            timeout_seconds: believed_for(Some(interval)).as_secs_f64(),
-            last_at: now,
-            regular_since: now,
-        };
-        self.kinds.insert(kind.key, known);
-        Some(())
     }
 
     /// Returns the known frame of this kind if the measurements repeat it, which means that they are newer and report
@@ -157,7 +138,8 @@ impl KnownFrames {
         let is_newer = first.seq > known.first_seq;
         let is_in_time =
             first.observed_at.seconds_since(known.observed_at) <= known.timeout_seconds;
-        if !is_newer || !is_in_time || measurements.len() != known.roles.len() {
+        let may_be_repeat = is_newer && is_in_time && measurements.len() == known.roles.len();
+        if !may_be_repeat {
             return None;
         }
         let volumes = measurements.iter().map(|measurement| measurement.volume);
@@ -176,9 +158,40 @@ impl KnownFrames {
 }
 
 impl KnownFrame {
-    /// Records a repeat, and returns whether it is urgent.
-    pub(super) fn repeat(&mut self, first: &Measurement, now: Instant) -> bool {
-        if now > self.last_at + self.gap_max {
+    /// Summarises a decoded frame. Returns `None` if its first reading has no identity, timestamp or polling interval.
+    fn of(
+        readings: &[Received],
+        hasher: &RandomState,
+        checked_at_reload: u64,
+        now: Instant,
+    ) -> Option<Self> {
+        let first = readings.first()?;
+        let metadata = first.metadata.as_map()?;
+        let interval = declared_interval(entry(metadata, INTERVAL)?)?;
+        let gap_max = interval.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
+        let role = |reading: &Received| Role {
+            is_state: meters::is_state(&reading.meter.name),
+            clock_source: ClockSource::of(reading),
+        };
+        let roles: Box<[Role]> = readings.iter().map(role).collect();
+        let volumes = readings.iter().filter_map(|reading| reading.volume);
+        Some(KnownFrame {
+            states: hash_states(hasher, &roles, volumes),
+            roles,
+            first_seq: first.identity.as_ref()?.seq,
+            observed_at: first.timestamp?,
+            checked_at_reload,
+            gap_max: Duration::try_from_secs_f64(gap_max).ok()?,
+            timeout_seconds: believed_for(Some(interval)).as_secs_f64(),
+            last_at: now,
+            regular_since: now,
+        })
+    }
+
+    /// Records the arrival of a repeat, whose first reading is `first`. Returns whether the repeat is urgent.
+    pub(super) fn record_repeat(&mut self, first: &Measurement, now: Instant) -> bool {
+        let follows_gap = now > self.last_at + self.gap_max;
+        if follows_gap {
             self.regular_since = now;
         }
         self.first_seq = first.seq;
@@ -235,7 +248,7 @@ mod tests {
             let kind = self.known.kind_of(&frame, ([127, 0, 0, 1], 1).into());
             let measurements = frame.measurements().unwrap();
             let known = self.known.repeated_by(kind, &measurements);
-            match known.map(|known| known.repeat(&measurements[0], now)) {
+            match known.map(|known| known.record_repeat(&measurements[0], now)) {
                 Some(true) => "urgent",
                 Some(false) => "waits",
                 None => {

@@ -88,81 +88,139 @@ impl UdpReceiver {
     /// Blocks the thread and receives until `stop` is set, then drains the socket buffer. Each datagram is verified
     /// with the configuration in effect when it is processed.
     pub fn run(
-        mut self,
+        self,
         verifier: &Shared<Verifier>,
         inlet: &Inlet,
         health: &ReceiverHealth,
         stop: &AtomicBool,
     ) {
-        let mut buffer = vec![0; DATAGRAM_MAX];
-        let mut pending = LoadShedder::new(inlet, health);
-        let mut verifier = DatagramVerifier::new(verifier, inlet, health);
-        let mut drain_deadline = None;
-        while drain_deadline.is_none_or(|deadline| clock::now() < deadline) {
-            if drain_deadline.is_none() && stop.load(Ordering::Relaxed) {
-                drain_deadline = Some(clock::now() + DRAIN_MAX);
-            }
-            let is_draining = drain_deadline.is_some();
-            let now = clock::now();
-            // The write queue is congested if it is nearly full but the writer is making progress. Verification then
-            // pauses, and datagrams wait in `pending`. During shutdown there is no time for that.
-            let is_congested = !is_draining && inlet.is_congested(now);
-            // Wait for a datagram only if there is nothing to verify, or if verification is paused.
-            let may_block = !is_draining && (pending.is_empty() || is_congested);
+        let mut receiver = ReceiveLoop {
+            socket: self.socket,
+            buffer: vec![0; DATAGRAM_MAX],
+            unverified: LoadShedder::new(inlet, health),
+            verifier: DatagramVerifier::new(verifier, inlet, health),
+            health,
+        };
+        while !stop.load(Ordering::Relaxed) {
+            let mode = if inlet.is_congested(clock::now()) {
+                Mode::Congested
+            } else {
+                Mode::Normal
+            };
+            receiver.receive_some(mode);
+        }
+        receiver.drain();
+    }
+}
 
-            let mut read_count = 0;
-            let mut repeats = 0;
-            while read_count < READ_AHEAD {
-                let flags = if read_count == 0 && may_block {
-                    MsgFlags::empty()
-                } else {
-                    MsgFlags::MSG_DONTWAIT
-                };
-                let Some(arrived) = self.socket.next(&mut buffer, flags, health) else {
-                    break;
-                };
-                let datagram = buffer.get(..arrived.length).unwrap_or_default();
-                // A repeated frame normally skips `pending` only if no earlier datagram of its sender waits there,
-                // which keeps the sender's datagrams in order. During congestion it always skips it. Repeats are cheap
-                // to store only as long as a host's frames have no gaps, so letting them through keeps those hosts
-                // cheap, and the overload subsides.
-                let may_bypass_buffer = is_congested || !pending.holds_sender_of(&arrived);
-                if may_bypass_buffer && verifier.take_repeat(datagram, &arrived) {
-                    repeats += 1;
-                } else {
-                    pending.push(datagram, arrived);
-                }
-                read_count += 1;
-            }
+/// The conditions under which datagrams are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Normal,
+    /// The write queue is nearly full, but the writer is making progress. Verification pauses until there is room.
+    Congested,
+    /// The collector is shutting down, so the receiver never waits.
+    Draining,
+}
 
-            // Reading fewer than `READ_AHEAD` datagrams means that the socket had nothing more to read.
-            let is_caught_up = read_count < READ_AHEAD && pending.is_empty();
-            if is_caught_up && is_draining {
+/// The result of reading ahead from the socket.
+struct ReadAhead {
+    /// How many of the datagrams were repeated frames that were queued for the writer at once.
+    repeats: u32,
+    /// Whether the socket has no more datagrams, and none waits for verification.
+    is_caught_up: bool,
+}
+
+/// The state of the receiving thread.
+struct ReceiveLoop<'a> {
+    socket: Socket,
+    /// Holds the datagram that was read last.
+    buffer: Vec<u8>,
+    unverified: LoadShedder<'a>,
+    verifier: DatagramVerifier<'a>,
+    health: &'a ReceiverHealth,
+}
+
+impl ReceiveLoop<'_> {
+    /// Reads the datagrams that have arrived, and verifies a few.
+    fn receive_some(&mut self, mode: Mode) {
+        let read = self.read_ahead(mode);
+        if read.is_caught_up && read.repeats > 0 {
+            #[allow(clippy::disallowed_methods)]
+            // The pause is harmless, because the kernel timestamps the datagrams that arrive during it.
+            std::thread::sleep(PAUSE_MAX.min(PAUSE_PER_REPEAT * read.repeats));
+        }
+        if mode != Mode::Congested {
+            self.verify_some();
+        }
+    }
+
+    /// Processes the remaining datagrams at shutdown, for at most [`DRAIN_MAX`].
+    fn drain(&mut self) {
+        let deadline = clock::now() + DRAIN_MAX;
+        loop {
+            if self.read_ahead(Mode::Draining).is_caught_up {
                 return;
             }
-            if is_caught_up && repeats > 0 {
-                #[allow(clippy::disallowed_methods)]
-                // The pause is harmless, because the kernel timestamps the datagrams that arrive during it.
-                std::thread::sleep(PAUSE_MAX.min(PAUSE_PER_REPEAT * repeats));
-            }
-
-            if !is_congested {
-                for _ in 0..VERIFIED_AT_ONCE {
-                    let Some((arrived, datagram)) = pending.pop() else {
-                        break;
-                    };
-                    verifier.verify(&datagram, &arrived);
-                }
+            self.verify_some();
+            if clock::now() >= deadline {
+                break;
             }
         }
-
-        let datagrams = pending.len();
+        let datagrams = self.unverified.len();
         if datagrams > 0 {
             DROPPED.add(&[TRANSPORT], datagrams);
             tracing::error!(
                 datagrams,
                 "shutdown timed out; dropping unprocessed UDP datagrams"
             );
+        }
+    }
+
+    /// Reads up to [`READ_AHEAD`] datagrams. Repeated frames go to the writer's queue, and the others to `unverified`.
+    fn read_ahead(&mut self, mode: Mode) -> ReadAhead {
+        // Wait for the first datagram only if there is nothing else to do.
+        let may_block = match mode {
+            Mode::Normal => self.unverified.is_empty(),
+            Mode::Congested => true,
+            Mode::Draining => false,
+        };
+        let mut repeats = 0;
+        for index in 0..READ_AHEAD {
+            let flags = if index == 0 && may_block {
+                MsgFlags::empty()
+            } else {
+                MsgFlags::MSG_DONTWAIT
+            };
+            let Some(arrived) = self.socket.next(&mut self.buffer, flags, self.health) else {
+                return ReadAhead {
+                    repeats,
+                    is_caught_up: self.unverified.is_empty(),
+                };
+            };
+            let datagram = self.buffer.get(..arrived.length).unwrap_or_default();
+            // A repeat normally must not overtake earlier datagrams of its sender. During congestion it may: repeats
+            // are cheap to store only while a host's frames have no gaps, so letting them through ends the overload.
+            let may_bypass = mode == Mode::Congested || !self.unverified.holds_sender_of(&arrived);
+            if may_bypass && self.verifier.try_queue_repeat(datagram, &arrived) {
+                repeats += 1;
+            } else {
+                self.unverified.push(datagram, arrived);
+            }
+        }
+        ReadAhead {
+            repeats,
+            is_caught_up: false,
+        }
+    }
+
+    /// Verifies up to [`VERIFIED_AT_ONCE`] waiting datagrams, and queues their messages for the writer.
+    fn verify_some(&mut self) {
+        for _ in 0..VERIFIED_AT_ONCE {
+            let Some((arrived, datagram)) = self.unverified.pop() else {
+                break;
+            };
+            self.verifier.verify(&datagram, &arrived);
         }
     }
 }

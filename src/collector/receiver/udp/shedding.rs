@@ -92,21 +92,10 @@ impl<'a> LoadShedder<'a> {
         if self.unverified.push(sender, datagram.len(), kept).is_ok() {
             return;
         }
-        if !self.is_flooded_by(sender) {
+        if self.is_flooded_by(sender) {
+            record_flood_drop(&arrived);
+        } else {
             self.record_dropped(1, arrived.read_at);
-            return;
-        }
-        // A flooding sender loses only its own datagrams, so this does not affect the collector's health.
-        DROPPED.inc(&[TRANSPORT]);
-        // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
-        if let Some(kept_back) = now_and_then("over_share", "", arrived.read_at)
-            && let Some(from) = arrived.from
-        {
-            tracing::warn!(
-                %from,
-                kept_back,
-                "dropped UDP datagrams from a sender that exceeds its share of the receive queue"
-            );
         }
     }
 
@@ -138,6 +127,22 @@ impl<'a> LoadShedder<'a> {
                 "dropped UDP datagrams because the collector is overloaded"
             );
         }
+    }
+}
+
+/// Logs and counts a dropped datagram of a flooding sender. Only that sender loses data, so this does not affect the
+/// collector's health.
+fn record_flood_drop(arrived: &DatagramInfo) {
+    DROPPED.inc(&[TRANSPORT]);
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
+    if let Some(kept_back) = now_and_then("over_share", "", arrived.read_at)
+        && let Some(from) = arrived.from
+    {
+        tracing::warn!(
+            %from,
+            kept_back,
+            "dropped UDP datagrams from a sender that exceeds its share of the receive queue"
+        );
     }
 }
 

@@ -3,6 +3,9 @@
 //! There are two paths. A *frame* (a compact datagram) that reports the same states as an earlier accepted frame is a
 //! *repeat*: it is authenticated, but queued without decoding its readings. Every other datagram is decoded in full. A
 //! reading is *live* if it may update the current state, which requires a timestamp within the allowed clock skew.
+//!
+//! Each accepted reading is *dated*: it gets the time at which it would have arrived without any delay in transit, so
+//! that a delayed reading does not make its host look recently alive.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,7 +14,7 @@ use ha_model::{Identity, Received, Shared, Standing, UtcTime};
 use ha_support::clock;
 use ha_wire::{Frame, Measurement, Refusal, RepeatedFrame, Verifier, Via};
 
-use super::known_frames::KnownFrames;
+use super::known_frames::{KnownFrames, Role};
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
 use crate::receiver::delay::{Delays, LiveReading};
@@ -36,6 +39,31 @@ pub(super) struct DatagramVerifier<'a> {
     known_frames: KnownFrames,
 }
 
+/// An accepted repeat.
+struct Repeat {
+    frame: RepeatedFrame,
+    /// Whether the frame must be stored without waiting for others.
+    is_urgent: bool,
+}
+
+/// The current time on both clocks.
+#[derive(Clone, Copy)]
+struct Now {
+    wall: UtcTime,
+    monotonic: Instant,
+}
+
+impl Now {
+    /// Reads the wall clock before the monotonic clock. If the thread stalls between the two reads, a reading then
+    /// seems to have arrived more slowly, which is harmless. In the other order it would seem faster than it was, and
+    /// the sender's clock offset, which follows the fastest delivery, would be wrong.
+    fn read() -> Self {
+        let wall = clock::utc();
+        let monotonic = clock::now();
+        Now { wall, monotonic }
+    }
+}
+
 impl<'a> DatagramVerifier<'a> {
     pub(super) fn new(
         configured: &'a Shared<Verifier>,
@@ -57,32 +85,22 @@ impl<'a> DatagramVerifier<'a> {
 
     /// Verifies and decodes one datagram, then queues its messages or counts their refusals. Never blocks.
     pub(super) fn verify(&mut self, datagram: &[u8], arrived: &DatagramInfo) {
-        if self.take_repeat(datagram, arrived) {
+        if self.try_queue_repeat(datagram, arrived) {
             return;
         }
-        // This is a collector heartbeat, which is neither counted nor stored as a reading.
         if arrived.is_own {
-            let (messages, _) = ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
-            for message in &messages {
-                if let Some(heartbeat) = &message.identity {
-                    self.inlet.push_heartbeat(heartbeat.seq);
-                }
-            }
+            self.queue_heartbeat(datagram, arrived);
             return;
         }
         self.count_datagram(datagram);
-        let messages = self.decode(datagram, arrived);
+        let messages = self.accept_in_full(datagram, arrived);
         self.queue_messages(messages, arrived);
     }
 
-    /// Like [`Self::verify`] if the datagram repeats an accepted frame. Otherwise it does nothing and returns false.
-    pub(super) fn take_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> bool {
-        let verifier = self.configured.get();
-        if !Arc::ptr_eq(&verifier, &self.verifier) {
-            self.verifier = verifier;
-            self.reloads += 1;
-        }
-        let Some((frame, is_urgent)) = self.accept_as_repeat(datagram, arrived) else {
+    /// Verifies and queues the datagram if it repeats an accepted frame. Returns false for any other datagram.
+    pub(super) fn try_queue_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> bool {
+        self.refresh_verifier();
+        let Some(Repeat { frame, is_urgent }) = self.accept_as_repeat(datagram, arrived) else {
             return false;
         };
         self.count_datagram(datagram);
@@ -93,6 +111,25 @@ impl<'a> DatagramVerifier<'a> {
             self.queue_messages(without_room.readings(), arrived);
         }
         true
+    }
+
+    /// Switches to the latest verifier, if the configuration has changed.
+    fn refresh_verifier(&mut self) {
+        let verifier = self.configured.get();
+        if !Arc::ptr_eq(&verifier, &self.verifier) {
+            self.verifier = verifier;
+            self.reloads += 1;
+        }
+    }
+
+    /// Queues a heartbeat that the collector has sent to itself. It is neither counted nor stored as a reading.
+    fn queue_heartbeat(&self, datagram: &[u8], arrived: &DatagramInfo) {
+        let (messages, _) = ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
+        for message in &messages {
+            if let Some(heartbeat) = &message.identity {
+                self.inlet.push_heartbeat(heartbeat.seq);
+            }
+        }
     }
 
     fn count_datagram(&self, datagram: &[u8]) {
@@ -110,13 +147,9 @@ impl<'a> DatagramVerifier<'a> {
         }
     }
 
-    /// Accepts a datagram if it repeats a previously accepted frame. Returns the frame and whether it is urgent.
-    /// Returns `None` for all other datagrams, including those that must be refused. [`Self::decode`] handles these.
-    fn accept_as_repeat(
-        &mut self,
-        datagram: &[u8],
-        arrived: &DatagramInfo,
-    ) -> Option<(RepeatedFrame, bool)> {
+    /// Accepts a datagram if it repeats a previously accepted frame. Returns `None` for all other datagrams, including
+    /// those that must be refused. [`Self::accept_in_full`] handles these.
+    fn accept_as_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Option<Repeat> {
         let frame = Frame::open(datagram).ok()?;
         let kind = self.known_frames.kind_of(&frame, arrived.to);
         let measurements = frame.measurements().ok()?;
@@ -131,12 +164,8 @@ impl<'a> DatagramVerifier<'a> {
             known.checked_at_reload = self.reloads;
         }
 
-        // Read the wall clock before the monotonic clock. If the thread stalls between the two reads, the reading then
-        // seems to have arrived more slowly, which is harmless. In the other order it would seem faster than it was,
-        // and the sender's clock offset, which follows the fastest delivery, would be wrong.
-        let wall = clock::utc();
-        let now = clock::now();
-        let received_at = arrived.at.unwrap_or(wall);
+        let now = Now::read();
+        let received_at = arrived.at.unwrap_or(now.wall);
         let are_all_live = measurements.iter().all(|measurement| {
             self.verifier
                 .is_live(frame.epoch, measurement.observed_at, received_at)
@@ -151,30 +180,16 @@ impl<'a> DatagramVerifier<'a> {
             epoch: frame.epoch,
             seq: first.seq,
         };
-        let is_urgent = known.repeat(first, now);
-        self.health.in_time(&identity, now);
-
-        // Pair each measurement with the time at which it would have arrived without any transit delay.
-        let mut dated: Vec<(Measurement, UtcTime)> = Vec::with_capacity(measurements.len());
-        for (measurement, role) in measurements.into_iter().zip(&known.roles) {
-            // Readings with the same timestamp have the same delay, so the previous result is reused. The exception is
-            // a reading that updates the sender's clock offset, for which `is_heartbeat` is `Some`.
-            let arrived_at = if let Some((previous, arrived_at)) = dated.last()
-                && previous.observed_at == measurement.observed_at
-                && role.is_heartbeat.is_none()
-            {
-                *arrived_at
-            } else {
-                identity.seq = measurement.seq;
-                let reading = LiveReading {
-                    identity: &identity,
-                    observed_at: measurement.observed_at,
-                    is_heartbeat: role.is_heartbeat,
-                };
-                self.delays.arrival(Some(reading), arrived.at, now, wall)
-            };
-            dated.push((measurement, arrived_at));
-        }
+        let is_urgent = known.record_repeat(first, now.monotonic);
+        self.health.in_time(&identity, now.monotonic);
+        let dated = date_measurements(
+            &mut self.delays,
+            &mut identity,
+            measurements,
+            &known.roles,
+            arrived,
+            now,
+        );
         let frame = RepeatedFrame {
             datagram: datagram.into(),
             observer: identity.observer,
@@ -184,46 +199,54 @@ impl<'a> DatagramVerifier<'a> {
             layout: kind.layout,
             measurements: dated,
         };
-        Some((frame, is_urgent))
+        Some(Repeat { frame, is_urgent })
     }
 
-    /// Decodes a datagram in full, and returns the accepted messages.
-    fn decode(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
-        let verifier = &*self.verifier;
-        let (messages, mut refusals) = ha_wire::receive(datagram, verifier, Via::Udp(arrived.to));
-        // Read the wall clock first, for the same reason as in `accept_as_repeat`.
-        let wall = clock::utc();
-        let now = clock::now();
-        let mut dated = Vec::with_capacity(messages.len());
+    /// Decodes and verifies a whole datagram, and records the outcome. Returns the accepted messages, dated.
+    fn accept_in_full(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
+        let (messages, mut refusals) =
+            ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
+        let now = Now::read();
+        let mut accepted = Vec::with_capacity(messages.len());
         for mut message in messages {
-            let judged = verifier.judge(&mut message, arrived.at.unwrap_or(wall));
-            self.health.dated(&message, now);
-            match judged {
-                Ok(()) => {
-                    message.arrived_at = arrived.at;
-                    self.delays.date(&mut message, now, wall);
-                    dated.push(message);
-                }
+            match self.check_time_and_date(&mut message, arrived, now) {
+                Ok(()) => accepted.push(message),
                 Err(refusal) => refusals.push(refusal),
             }
         }
 
-        if !dated.is_empty() {
-            if let Ok(frame) = Frame::open(datagram) {
-                self.flush_earlier_frames(&frame, &dated, arrived, now);
-                // Repeats are not decoded, so remember only a frame whose readings were all accepted as live.
-                let is_live = |message: &Received| message.evidence.standing == Standing::Live;
-                if refusals.is_empty() && dated.iter().all(is_live) {
-                    let kind = self.known_frames.kind_of(&frame, arrived.to);
-                    self.known_frames.learn(kind, &dated, self.reloads, now);
-                }
+        let now = now.monotonic;
+        if accepted.is_empty() {
+            if let Some(refusal) = refusals.first() {
+                self.record_refused_host(datagram, *refusal, now);
             }
-        } else if let Some(refusal) = refusals.first() {
-            self.record_refused_host(datagram, *refusal, now);
+        } else if let Ok(frame) = Frame::open(datagram) {
+            self.flush_earlier_frames(&frame, &accepted, arrived, now);
+            // Repeats are not decoded, so remember only a frame whose readings were all accepted as live.
+            let is_live = |message: &Received| message.evidence.standing == Standing::Live;
+            if refusals.is_empty() && accepted.iter().all(is_live) {
+                let kind = self.known_frames.kind_of(&frame, arrived.to);
+                self.known_frames.learn(kind, &accepted, self.reloads, now);
+            }
         }
-        self.verdicts.accepted(dated.len());
+        self.verdicts.accepted(accepted.len());
         self.record_refusals(refusals, arrived, now);
-        dated
+        accepted
+    }
+
+    /// Checks a message's epoch and timestamp, records any clock skew, and dates the message unless it is refused.
+    fn check_time_and_date(
+        &mut self,
+        message: &mut Received,
+        arrived: &DatagramInfo,
+        now: Now,
+    ) -> Result<(), Refusal> {
+        let checked = self.verifier.judge(message, arrived.at.unwrap_or(now.wall));
+        self.health.dated(message, now.monotonic);
+        checked?;
+        message.arrived_at = arrived.at;
+        self.delays.date(message, now.monotonic, now.wall);
+        Ok(())
     }
 
     /// Queues the host's earlier frames as urgent, because they must be stored before the readings of a decoded frame.
@@ -264,4 +287,37 @@ impl<'a> DatagramVerifier<'a> {
             }
         }
     }
+}
+
+/// Pairs each measurement of a repeat with the time at which it would have arrived without any transit delay.
+/// `identity` names the frame's sender; its sequence number is overwritten.
+fn date_measurements(
+    delays: &mut Delays,
+    identity: &mut Identity,
+    measurements: Vec<Measurement>,
+    roles: &[Role],
+    arrived: &DatagramInfo,
+    now: Now,
+) -> Vec<(Measurement, UtcTime)> {
+    let mut dated: Vec<(Measurement, UtcTime)> = Vec::with_capacity(measurements.len());
+    for (measurement, role) in measurements.into_iter().zip(roles) {
+        // Readings with the same timestamp have the same delay, so the previous result is reused. A clock source must
+        // still be passed on, because it updates the sender's clock offset.
+        if let Some(&(previous, arrived_at)) = dated.last()
+            && previous.observed_at == measurement.observed_at
+            && role.clock_source.is_none()
+        {
+            dated.push((measurement, arrived_at));
+            continue;
+        }
+        identity.seq = measurement.seq;
+        let reading = LiveReading {
+            identity,
+            observed_at: measurement.observed_at,
+            clock_source: role.clock_source,
+        };
+        let arrived_at = delays.arrival(Some(reading), arrived.at, now.monotonic, now.wall);
+        dated.push((measurement, arrived_at));
+    }
+    dated
 }

@@ -1,0 +1,76 @@
+//! The two kinds of work that the database writer takes from the write queue.
+//!
+//! A [`Batch`] stores messages both as *history*, the list of samples, and as *current state*, the latest value of each
+//! meter and resource. [`States`] stores only current state, which keeps it fresh while history is delayed.
+//!
+//! Either kind can carry a collector heartbeat, a numbered message that the collector sends to itself. Its field is
+//! named `sign` in the released API.
+//!
+//! Pure: no I/O and no clock.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use ha_model::Received;
+use ha_wire::RepeatedFrame;
+
+use crate::receiver::fair_queue::Sender;
+use crate::receiver::latest_state::Arrived;
+use crate::receiver::receipt::Receipt;
+
+/// Messages to be stored together.
+#[derive(Debug)]
+pub struct Batch {
+    /// The messages in order of arrival.
+    pub messages: Vec<Arc<Received>>,
+    /// The receipts to settle once all messages are stored.
+    pub receipts: Vec<Receipt>,
+    /// When the first message arrived.
+    pub since: Instant,
+    /// The number of the collector heartbeat, if any, to mark as completed once these messages are stored.
+    pub sign: Option<u64>,
+}
+
+impl Batch {
+    /// A batch without messages, which counts as waiting from `since`.
+    pub(crate) fn empty(since: Instant) -> Self {
+        Batch {
+            messages: Vec::new(),
+            receipts: Vec::new(),
+            since,
+            sign: None,
+        }
+    }
+
+    /// Decodes frames, of which the first arrived at `since`.
+    pub(crate) fn of_frames(frames: &[RepeatedFrame], since: Instant) -> Self {
+        let readings = frames.iter().flat_map(RepeatedFrame::readings);
+        Batch {
+            messages: readings.map(Arc::new).collect(),
+            ..Batch::empty(since)
+        }
+    }
+
+    /// Appends another batch, so that one transaction stores both.
+    pub(crate) fn followed_by(mut self, other: Batch) -> Self {
+        self.messages.extend(other.messages);
+        self.receipts.extend(other.receipts);
+        self.since = self.since.min(other.since);
+        self.sign = self.sign.max(other.sign);
+        self
+    }
+}
+
+/// Readings whose states are to be stored immediately.
+#[derive(Debug, Default)]
+pub struct States {
+    /// Readings whose history is still queued, in order of arrival for each sender.
+    pub waiting: Vec<Arc<Received>>,
+    /// Readings whose history is not queued: it was dropped, or arrives separately.
+    pub alone: Vec<Arrived>,
+    /// The number of the collector heartbeat, if any, to mark as completed once these states are stored.
+    pub sign: Option<u64>,
+    /// The number of readings in `waiting` from each sender. If the write fails, the queue uses these counts to mark
+    /// the readings as pending again.
+    pub(super) counts: Vec<(Sender, usize)>,
+}
