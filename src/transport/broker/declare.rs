@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::connect::{Broker, Link, REPLY_LIMIT, in_time};
 use super::error::{BrokerError, PRECONDITION_FAILED, unless_refused};
+use super::exchange::ExchangeOutcome;
 
 /// The delivery limit for quorum queues that only this project declares. By default, RabbitMQ 4 drops a message after
 /// 20 redeliveries. RabbitMQ 4 accepts -1 for "unlimited", but with that value RabbitMQ 3 would drop a message at its
@@ -73,7 +74,8 @@ impl Broker {
             // one retry.
             let was_refused = self.refuses_transient_queues.load(Ordering::Relaxed);
             let link = self.connect().await?;
-            let result = if declared.exchange == self.settings().declared.exchange {
+            let is_own_exchange = declared.exchange == self.settings().declared.exchange;
+            let result = if is_own_exchange {
                 link.declare(declared, queues).await
             } else {
                 link.declare_queues(declared, queues).await
@@ -118,8 +120,8 @@ impl Link {
             .filter_map(|queue| queue.routing_key.as_deref())
             .collect();
         let mut differing = differing_queues(queues, &outcomes);
-        let exchange_differs = self.ensure_exchange(declared, has_defaults, &keys).await?;
-        if exchange_differs {
+        let exchange = self.ensure_exchange(declared, has_defaults, &keys).await?;
+        if exchange == ExchangeOutcome::Different {
             differing.insert(0, declared.exchange.clone());
         }
         self.bind_queues(self.exchange(declared), queues).await?;
@@ -164,25 +166,12 @@ impl Link {
             .own
             .clone()
             .unwrap_or_else(|| configured_properties(declared));
-        let is_transient = !options.durable && !options.exclusive;
-        let needs_replacement =
-            is_transient && self.refuses_transient_queues.load(Ordering::Relaxed);
-        let configured = (Outcome::AsConfigured, (options, arguments.clone()));
-        let replaced = (Outcome::Replaced, as_quorum(arguments));
-        // The declarations to try, in order of preference.
-        let candidates = if needs_replacement {
-            vec![replaced]
-        } else if !is_transient || queue.own.is_none() {
-            vec![configured]
-        } else if declared.quorum {
-            // Fall back to a transient queue for two cases: an older collector has already declared the queue as
-            // transient, or RabbitMQ is older than 3.10 and has no message TTL for quorum queues.
-            vec![replaced, configured]
-        } else {
-            // An earlier run may already have declared this queue as a quorum queue. Accept that without a warning.
-            vec![configured, replaced]
-        };
-        for (outcome, (options, arguments)) in candidates {
+        for &outcome in self.declarations_to_try(declared, queue, options) {
+            let (options, arguments) = if outcome == Outcome::Replaced {
+                as_quorum(arguments.clone())
+            } else {
+                (options, arguments.clone())
+            };
             if self.try_declare(queue, options, arguments).await? {
                 return Ok(outcome);
             }
@@ -195,6 +184,34 @@ impl Link {
         self.try_declare(queue, passive, FieldTable::default())
             .await?;
         Ok(Outcome::Different)
+    }
+
+    /// How to declare a queue whose configured options are `options`: as configured, replaced by a quorum queue, or
+    /// both, in order of preference.
+    fn declarations_to_try(
+        &self,
+        declared: &Declared,
+        queue: &Queue,
+        options: QueueDeclareOptions,
+    ) -> &'static [Outcome] {
+        if options.durable || options.exclusive {
+            return &[Outcome::AsConfigured];
+        }
+        // The queue is transient.
+        if self.refuses_transient_queues.load(Ordering::Relaxed) {
+            return &[Outcome::Replaced];
+        }
+        if queue.own.is_none() {
+            return &[Outcome::AsConfigured];
+        }
+        if declared.quorum {
+            // Fall back to a transient queue for two cases: an older collector has already declared the queue as
+            // transient, or RabbitMQ is older than 3.10 and has no message TTL for quorum queues.
+            &[Outcome::Replaced, Outcome::AsConfigured]
+        } else {
+            // An earlier run may already have declared this queue as a quorum queue. Accept that without a warning.
+            &[Outcome::AsConfigured, Outcome::Replaced]
+        }
     }
 
     /// Sends one queue declaration. Returns true if the broker accepted it, and false if the queue exists with

@@ -33,6 +33,15 @@ const FALLBACK: &str = "ceilometer_ha";
 /// An exchange without outgoing bindings, which therefore passes every message to its alternate exchange.
 const FORWARD: &str = "ceilometer_ha.forward";
 
+/// How the exchange on the broker compares with the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExchangeOutcome {
+    /// No difference was found.
+    Accepted,
+    /// The exchange already existed with other properties, and is used unchanged.
+    Different,
+}
+
 impl Link {
     /// The exchange that the last [`Self::declare`] selected for publishing and binding.
     #[doc(hidden)]
@@ -44,30 +53,25 @@ impl Link {
         }
     }
 
-    /// Selects an exchange for these routing keys and creates it if necessary. Returns true if the exchange was found
-    /// to exist with properties that differ from the configuration.
+    /// Selects an exchange for these routing keys and creates it if necessary. `has_defaults` means that the
+    /// configuration matches oslo.messaging's defaults.
     pub(super) async fn ensure_exchange(
         &self,
         declared: &Declared,
         has_defaults: bool,
         keys: &[&str],
-    ) -> Result<bool, BrokerError> {
+    ) -> Result<ExchangeOutcome, BrokerError> {
         self.uses_fallback.store(false, Ordering::Relaxed);
-        // Only the shared exchange needs care, and only if we would create it with non-default properties.
-        if declared.exchange != SHARED || has_defaults {
+        let could_break_ceilometer = declared.exchange == SHARED && !has_defaults;
+        if !could_break_ceilometer {
             return self.declare_configured(declared).await;
         }
         if self.exchange_exists(SHARED).await? {
-            for key in keys {
-                // Tolerate two refusals: the fallback exchange exists only if some client has needed it, and a
-                // restricted user may lack permission to bind it.
-                let bound = self.bind_exchange(SHARED, FALLBACK, key).await;
-                unless_refused(ACCESS_REFUSED, unless_refused(NOT_FOUND, bound))?;
-            }
-            return Ok(false);
+            self.forward_shared_to_fallback(keys).await?;
+            return Ok(ExchangeOutcome::Accepted);
         }
-        let has_fallback = unless_refused(ACCESS_REFUSED, self.declare_fallback().await)?.is_some();
-        if !has_fallback {
+        let is_forbidden = unless_refused(ACCESS_REFUSED, self.declare_fallback().await)?.is_none();
+        if is_forbidden {
             tracing::warn!(
                 "no permission to declare the RabbitMQ exchanges {FALLBACK} and {FORWARD}; creating {SHARED} instead, \
                  which breaks a Ceilometer with different queue durability settings"
@@ -75,19 +79,36 @@ impl Link {
             return self.declare_configured(declared).await;
         }
         self.uses_fallback.store(true, Ordering::Relaxed);
-        Ok(false)
+        Ok(ExchangeOutcome::Accepted)
     }
 
-    /// Declares the configured exchange with the configured properties. Returns true if the exchange already exists
-    /// with different properties.
-    async fn declare_configured(&self, declared: &Declared) -> Result<bool, BrokerError> {
+    /// Makes [`SHARED`] forward messages with these routing keys to [`FALLBACK`], where that is possible.
+    async fn forward_shared_to_fallback(&self, keys: &[&str]) -> Result<(), BrokerError> {
+        for key in keys {
+            let bound = self.bind_exchange(SHARED, FALLBACK, key).await;
+            // The fallback exchange exists only if some client has needed it.
+            let bound = unless_refused(NOT_FOUND, bound);
+            // A restricted user may lack permission to bind it.
+            unless_refused(ACCESS_REFUSED, bound)?;
+        }
+        Ok(())
+    }
+
+    /// Declares the configured exchange with the configured properties.
+    async fn declare_configured(
+        &self,
+        declared: &Declared,
+    ) -> Result<ExchangeOutcome, BrokerError> {
         let options = ExchangeDeclareOptions {
             durable: declared.durable,
             auto_delete: declared.auto_delete,
             ..ExchangeDeclareOptions::default()
         };
         let declaring = self.declare_exchange(&declared.exchange, options, FieldTable::default());
-        Ok(unless_refused(PRECONDITION_FAILED, declaring.await)?.is_none())
+        match unless_refused(PRECONDITION_FAILED, declaring.await)? {
+            Some(()) => Ok(ExchangeOutcome::Accepted),
+            None => Ok(ExchangeOutcome::Different),
+        }
     }
 
     /// Declares the exchanges [`FALLBACK`] and [`FORWARD`], and binds them so that messages flow on to [`SHARED`].

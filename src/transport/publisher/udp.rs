@@ -118,6 +118,13 @@ struct Connection {
     is_loopback_v4: bool,
 }
 
+/// How a datagram was sent.
+enum Sent {
+    AtOnce,
+    /// The first attempt failed with this error, and the second succeeded.
+    OnRetry(io::Error),
+}
+
 impl UdpPublisher {
     /// Creates a publisher for this host and port. `path` is its URL as included in messages.
     pub fn new(host: &str, port: u16, path: &str, signing: &Shared<Signing>) -> Self {
@@ -178,17 +185,14 @@ impl UdpPublisher {
 
     /// Sends one datagram, and retries once on a new socket if that fails. A connected socket can fail because it
     /// reports an error caused by an earlier datagram, or because its source address has been removed.
-    ///
-    /// Returns `Ok(None)` if the first attempt succeeded, and `Ok(Some(error))` with the first attempt's error if the
-    /// retry succeeded.
-    fn send(&mut self, datagram: &[u8]) -> io::Result<Option<io::Error>> {
+    fn send(&mut self, datagram: &[u8]) -> io::Result<Sent> {
         let source = self.source;
         let Err(first_error) = self.ensure_connection()?.send(datagram, source) else {
-            return Ok(None);
+            return Ok(Sent::AtOnce);
         };
         self.connection = None;
         self.ensure_connection()?.send(datagram, source)?;
-        Ok(Some(first_error))
+        Ok(Sent::OnRetry(first_error))
     }
 
     /// Sends readings, and continues after errors. The call may block, but not indefinitely.
@@ -224,16 +228,19 @@ impl UdpPublisher {
         Some(self.encode_datagrams(&polls, limit))
     }
 
+    /// Sends encoded datagrams, and continues after errors.
     #[doc(hidden)]
     pub fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
         let mut outcome = Outcome::default();
         for Datagram { bytes, messages } in datagrams {
             match self.send(&bytes) {
-                Ok(first_error) => {
+                Ok(sent) => {
                     outcome.sent += messages;
                     outcome.datagrams += 1;
                     outcome.bytes += u64::try_from(bytes.len()).unwrap_or_default();
-                    outcome.refused = first_error.or(outcome.refused);
+                    if let Sent::OnRetry(first_error) = sent {
+                        outcome.refused = Some(first_error);
+                    }
                 }
                 Err(error) => {
                     outcome.failed += messages;
@@ -246,26 +253,39 @@ impl UdpPublisher {
 
     /// Encodes polls in the configured format, and packs them into datagrams of up to `limit` bytes.
     fn encode_datagrams(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
+        if self.is_compact {
+            self.encode_frames(polls, limit)
+        } else {
+            self.encode_messages(polls, limit)
+        }
+    }
+
+    /// Encodes polls as compact frames.
+    fn encode_frames(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
         let signing = self.signing.get();
         let mut datagrams = Vec::new();
-        if self.is_compact {
-            // Polls share a frame only if they have the same interval. Otherwise, the contents of a frame would depend
-            // on which pollsters happened to be due. With constant contents, the collector recognizes a frame's layout
-            // and need not decode it again.
-            for group in polls.chunk_by(|a, b| interval_of(a) == interval_of(b)) {
-                let mut group = group.to_vec();
-                group.sort_by_key(|poll| rank_in_frame(poll));
-                let readings = group.into_iter().flatten();
-                datagrams.extend(ha_wire::frames(readings, &self.path, &signing, limit));
-            }
-        } else {
-            for poll in polls {
-                let messages = poll
-                    .iter()
-                    .map(|reading| ha_wire::encode(reading, &self.path, &signing))
-                    .collect();
-                datagrams.extend(ha_wire::pack(messages, limit));
-            }
+        // Polls share a frame only if they have the same interval. Otherwise, the contents of a frame would depend on
+        // which pollsters happened to be due. With constant contents, the collector recognizes a frame's layout and
+        // need not decode it again.
+        for group in polls.chunk_by(|poll, next| interval_of(poll) == interval_of(next)) {
+            let mut group = group.to_vec();
+            group.sort_by_key(|poll| rank_in_frame(poll));
+            let readings = group.into_iter().flatten();
+            datagrams.extend(ha_wire::frames(readings, &self.path, &signing, limit));
+        }
+        datagrams
+    }
+
+    /// Encodes polls in Ceilometer's format. A datagram holds readings of only one poll.
+    fn encode_messages(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
+        let signing = self.signing.get();
+        let mut datagrams = Vec::new();
+        for poll in polls {
+            let messages = poll
+                .iter()
+                .map(|reading| ha_wire::encode(reading, &self.path, &signing))
+                .collect();
+            datagrams.extend(ha_wire::pack(messages, limit));
         }
         datagrams
     }

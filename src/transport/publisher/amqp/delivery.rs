@@ -89,27 +89,14 @@ impl Delivery<'_> {
         match self {
             Delivery::Connected { member } => {
                 CONNECTED.set(&[publisher], true);
-                swap_connected(publisher, true);
+                swap_connection_state(publisher, ConnectionState::Connected);
                 tracing::info!(publisher, member, "connected to RabbitMQ");
             }
             Delivery::Disconnected { why } => {
                 CONNECTED.set(&[publisher], false);
                 BLOCKED.set(&[publisher], false);
-                let was_connected = swap_connected(publisher, false);
-                match was_connected {
-                    // During an outage, log repeated attempts only at debug level.
-                    Some(false) => {
-                        tracing::debug!(publisher, why, "RabbitMQ is still unavailable");
-                    }
-                    Some(true) => {
-                        tracing::warn!(
-                            publisher,
-                            why,
-                            "lost the connection to RabbitMQ; reconnecting"
-                        );
-                    }
-                    None => tracing::warn!(publisher, why, "RabbitMQ is unavailable; retrying"),
-                }
+                let previous = swap_connection_state(publisher, ConnectionState::Disconnected);
+                log_disconnect(publisher, why, previous);
             }
             Delivery::Blocked { why } => {
                 BLOCKED.set(&[publisher], true);
@@ -154,12 +141,38 @@ impl Delivery<'_> {
     }
 }
 
-/// Records whether a publisher is connected, and returns whether it was connected before. Returns `None` if this is the
-/// first state that is recorded for the publisher.
-fn swap_connected(publisher: &str, is_connected: bool) -> Option<bool> {
-    static STATES: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
-    let mut states = STATES.lock();
-    states.insert(publisher.to_owned(), is_connected)
+/// The outcome of a publisher's latest connection attempt.
+#[derive(Clone, Copy)]
+enum ConnectionState {
+    NotTriedYet,
+    Connected,
+    Disconnected,
+}
+
+/// Records a publisher's connection state, and returns the previous one.
+fn swap_connection_state(publisher: &str, state: ConnectionState) -> ConnectionState {
+    static STATES: Mutex<BTreeMap<String, ConnectionState>> = Mutex::new(BTreeMap::new());
+    let previous = STATES.lock().insert(publisher.to_owned(), state);
+    previous.unwrap_or(ConnectionState::NotTriedYet)
+}
+
+/// Logs one warning at the start of an outage, and further failed attempts only at debug level.
+fn log_disconnect(publisher: &str, why: &str, previous: ConnectionState) {
+    match previous {
+        ConnectionState::NotTriedYet => {
+            tracing::warn!(publisher, why, "RabbitMQ is unavailable; retrying");
+        }
+        ConnectionState::Connected => {
+            tracing::warn!(
+                publisher,
+                why,
+                "lost the connection to RabbitMQ; reconnecting"
+            );
+        }
+        ConnectionState::Disconnected => {
+            tracing::debug!(publisher, why, "RabbitMQ is still unavailable");
+        }
+    }
 }
 
 /// Logs the range of readings that RabbitMQ or the spool has accepted. These readings survive an agent crash. This log

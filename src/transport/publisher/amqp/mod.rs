@@ -1,5 +1,8 @@
 //! The `notifier://` publisher: sends signed messages to a RabbitMQ topic, with publisher confirms.
 //!
+//! A *round* is the set of readings from one poll. Rounds arrive through a [`Queue`]. One that cannot be delivered in
+//! time moves to the [`Backlog`], which keeps it for a retry or drops it, according to the publisher's policy.
+//!
 //! Each publisher runs on its own thread ([`NotifierPublisher::run`]). Each connection gets a new tokio runtime, so an
 //! abandoned connection leaks no tasks. Fresh readings are sent first, to the exchange. Delayed and retried readings
 //! are sent afterwards. They go directly to the history queue, so that no collector mistakes them for current state.
@@ -205,10 +208,19 @@ impl NotifierPublisher {
     /// Whether shutdown is complete: the queue is closed, and either nothing is left to send or [`DRAIN_LIMIT`] has
     /// expired.
     fn is_finished(&mut self) -> bool {
-        // A persistent backlog survives the shutdown, so it need not be sent first.
-        let is_drained =
-            self.queue.is_empty() && (self.backlog.is_empty() || self.backlog.is_kept());
-        self.poll_shutdown().is_some() && (is_drained || self.is_past_drain_limit())
+        let is_drained = self.is_drained();
+        if self.poll_shutdown().is_none() {
+            return false;
+        }
+        is_drained || self.is_past_drain_limit()
+    }
+
+    /// Whether nothing is left that must be sent before shutdown. A persistent backlog survives the shutdown.
+    fn is_drained(&self) -> bool {
+        if !self.queue.is_empty() {
+            return false;
+        }
+        self.backlog.is_empty() || self.backlog.is_kept()
     }
 
     fn is_past_drain_limit(&mut self) -> bool {

@@ -37,6 +37,9 @@ const CONFIRM_LIMIT: Duration = Duration::from_secs(5);
 /// The pause before the backlog is retried after a rejection, because a full queue stays full for a while.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
+/// AMQP's default exchange, which delivers a message only to the queue that its routing key names.
+const DEFAULT_EXCHANGE: &str = "";
+
 /// The publishing state of one connection.
 pub(super) struct Session<'a> {
     publisher: &'a mut NotifierPublisher,
@@ -53,8 +56,25 @@ struct InFlight {
     encoded: EncodedBatch,
     /// The number of earlier delivery attempts.
     tries: u32,
-    /// Whether the batch is sent as current state, as opposed to coming from the backlog.
-    is_live: bool,
+    origin: Origin,
+}
+
+/// Where a round comes from.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// It has just been polled, and is sent as current state.
+    Live,
+    /// It was delayed or undelivered, and is sent only as history.
+    Backlog,
+}
+
+/// The batches that are published before waiting for the broker.
+#[derive(Default)]
+struct Group {
+    batches: Vec<InFlight>,
+    /// The number of the last round that was taken from the backlog, if any. After delivery, the rounds up to this
+    /// number are removed from the backlog.
+    last_backlog_round: Option<u64>,
 }
 
 impl InFlight {
@@ -95,10 +115,10 @@ impl<'a> Session<'a> {
         let queue = Arc::clone(&self.publisher.queue);
         while !self.publisher.is_finished() {
             self.publisher.expire_stale_rounds();
-            let (mut group, last_backlog_round) = self.next_group();
+            let mut group = self.next_group();
             // There is nothing to send. Wait for a connection event or a new round, and check the backlog again after a
             // short time.
-            if group.is_empty() && last_backlog_round.is_none() {
+            if group.batches.is_empty() && group.last_backlog_round.is_none() {
                 tokio::select! {
                     event = events.next() => self.handle_event(event)?,
                     () = queue.changed() => {}
@@ -106,11 +126,11 @@ impl<'a> Session<'a> {
                 }
                 continue;
             }
-            if let Err(lost) = self.deliver(&mut group, &mut events).await {
-                self.abandon_group(group, lost.reason);
+            if let Err(lost) = self.deliver(&mut group.batches, &mut events).await {
+                self.abandon_group(group.batches, lost.reason);
                 return Err(lost);
             }
-            if let Some(number) = last_backlog_round {
+            if let Some(number) = group.last_backlog_round {
                 self.publisher.backlog.sent(number);
                 self.publisher.report_backlog();
             }
@@ -118,35 +138,30 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Builds the next group: fresh rounds first, then backlog rounds. The second value is the round number of the last
-    /// backlog round that was taken, if any. After delivery, the caller removes the rounds up to that number from the
-    /// backlog.
-    fn next_group(&mut self) -> (Vec<InFlight>, Option<u64>) {
+    /// Builds the next group: fresh rounds first, then backlog rounds. It is empty while the broker blocks publishing.
+    fn next_group(&mut self) -> Group {
+        let mut group = Group::default();
         if self.is_blocked {
-            return (Vec::new(), None);
+            return group;
         }
-        let mut group = Vec::new();
-        while group.len() < GROUP_MAX
+        while group.batches.len() < GROUP_MAX
             && let Some(batch) = self.publisher.queue.take()
         {
-            let is_live = true;
-            self.add_round(&mut group, &Undelivered { batch, tries: 0 }, is_live);
+            self.add_round(&mut group, &Undelivered { batch, tries: 0 }, Origin::Live);
         }
-        let mut last_backlog_round = None;
         let now = clock::now();
         if now >= self.retry_backlog_at {
-            let room = GROUP_MAX.saturating_sub(group.len());
+            let room = GROUP_MAX.saturating_sub(group.batches.len());
             for (number, round) in self.publisher.backlog.peek(room, now) {
-                let is_live = false;
-                self.add_round(&mut group, &round, is_live);
-                last_backlog_round = Some(number);
+                self.add_round(&mut group, &round, Origin::Backlog);
+                group.last_backlog_round = Some(number);
             }
         }
-        (group, last_backlog_round)
+        group
     }
 
-    /// Encodes a round and adds its batches to the group.
-    fn add_round(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
+    /// Encodes a round and adds its batches to the group. A reading that is too large is reported as lost instead.
+    fn add_round(&self, group: &mut Group, round: &Undelivered, origin: Origin) {
         for encoded in self.publisher.encode_batches(&round.batch) {
             if encoded.bodies.is_empty() {
                 // The reading is too large, so retrying is pointless.
@@ -156,10 +171,10 @@ impl<'a> Session<'a> {
                 self.publisher.report_lost(readings);
                 continue;
             }
-            group.push(InFlight {
+            group.batches.push(InFlight {
                 encoded,
                 tries: round.tries,
-                is_live,
+                origin,
             });
         }
     }
@@ -277,12 +292,15 @@ impl<'a> Session<'a> {
     fn abandon_group(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
         for flight in group {
             let batch = flight.encoded.batch;
-            if flight.is_live {
-                let tries = 1;
-                self.publisher.move_to_backlog(batch, reason, tries);
-            } else {
-                let readings = batch.len();
-                (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
+            match flight.origin {
+                Origin::Live => {
+                    let tries = 1;
+                    self.publisher.move_to_backlog(batch, reason, tries);
+                }
+                Origin::Backlog => {
+                    let readings = batch.len();
+                    (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
+                }
             }
         }
     }
@@ -323,10 +341,11 @@ async fn publish(
     };
     let mut sent = Vec::new();
     for flight in group {
-        // Backlog rounds use AMQP's default exchange, whose name is empty. It delivers a message only to the queue that
-        // the routing key names, which is the history queue. Old readings thus never reach the queues for current
-        // state.
-        let exchange = if flight.is_live { exchange } else { "" };
+        // Backlog rounds go only to the history queue, so that old readings never reach the queues for current state.
+        let exchange = match flight.origin {
+            Origin::Live => exchange,
+            Origin::Backlog => DEFAULT_EXCHANGE,
+        };
         for body in &flight.encoded.bodies {
             let publishing = channel.basic_publish(
                 exchange.into(),

@@ -98,17 +98,7 @@ impl DiskFolder {
         for dir in path.ancestors().take(3) {
             sync_dir(dir)?;
         }
-        let lock_file = open_or_create(&path.join("lock"))?;
-        let lock =
-            Flock::lock(lock_file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| {
-                match error {
-                    Errno::EWOULDBLOCK => io::Error::new(
-                        io::ErrorKind::ResourceBusy,
-                        "the spool is locked by another publisher or agent",
-                    ),
-                    other => other.into(),
-                }
-            })?;
+        let lock = lock_exclusively(&path.join("lock"))?;
         let is_version_current = version::check(path)?;
         if !is_version_current {
             // Only log a failure to write the version file. Readings must still be delivered when the disk is full, and
@@ -172,7 +162,8 @@ impl Folder for DiskFolder {
 
     fn append(&mut self, at: Position, bytes: &[u8]) -> io::Result<()> {
         let open_file = self.writing.take();
-        let file = if at.offset == 0 {
+        let is_new_segment = at.offset == 0;
+        let file = if is_new_segment {
             self.create_segment(at.segment)?
         } else {
             // A segment is never reopened, so only the one that is still open can be continued.
@@ -184,7 +175,7 @@ impl Folder for DiskFolder {
         file.write_all_at(bytes, to_u64(at.offset))?;
         file.sync_data()?;
         // A new file survives a power failure only once its directory has been synced.
-        if at.offset == 0 {
+        if is_new_segment {
             sync_dir(&self.path)?;
         }
         // Writing to a deleted file succeeds, but the data is lost when the file is closed.
@@ -230,6 +221,18 @@ impl Folder for DiskFolder {
     /// The progress text has a fixed length, so each write completely overwrites the previous text.
     fn set_progress(&mut self, text: &str) -> io::Result<()> {
         self.progress.write_all_at(text.as_bytes(), 0)
+    }
+}
+
+/// Locks a file, creating it if necessary. Fails at once if it is already locked.
+fn lock_exclusively(path: &Path) -> io::Result<Flock<File>> {
+    match Flock::lock(open_or_create(path)?, FlockArg::LockExclusiveNonblock) {
+        Ok(lock) => Ok(lock),
+        Err((_, Errno::EWOULDBLOCK)) => Err(io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            "the spool is locked by another publisher or agent",
+        )),
+        Err((_, errno)) => Err(errno.into()),
     }
 }
 

@@ -68,7 +68,7 @@ struct State {
     /// The number assigned to the last round in `handed_out`. Numbering starts at 1.
     last_round_number: u64,
     /// All records before this position have been sent. The worker resets this field to `None` when it takes the value.
-    sent: Option<Position>,
+    sent_until: Option<Position>,
     /// The size and contents of the store on disk.
     stats: Stats,
     /// When the worker last accessed the disk, and the age of the oldest record at that time.
@@ -92,12 +92,18 @@ struct HandedOut {
     batch: Batch,
 }
 
+impl HandedOut {
+    fn is_only_in_memory(&self) -> bool {
+        self.end.is_none()
+    }
+}
+
 /// One unit of work for the I/O thread.
 struct Task {
     /// The rounds to write.
     group: Vec<Batch>,
     /// All records before this position have been sent and may be deleted.
-    sent: Option<Position>,
+    sent_until: Option<Position>,
     /// The number of rounds to read ahead.
     rounds_to_read: usize,
     /// Whether to attempt writing. After a failure, this is true only when a retry is due.
@@ -156,16 +162,27 @@ impl Spool {
         }
     }
 
-    /// Records whether the disk is usable, and emits an event if that changed. `failure` is the error message, or
-    /// `None` if the disk works.
-    fn report_disk_state(&self, failure: Option<String>) {
+    /// Records that the disk works, and reports the recovery if a failure had been reported.
+    fn record_disk_working(&self) {
         let mut state = self.state.lock();
-        state.is_disk_working = failure.is_none();
-        let has_changed = state.failure_is_reported != failure.is_some();
-        state.failure_is_reported = failure.is_some();
+        state.is_disk_working = true;
+        let has_recovered = state.failure_is_reported;
+        state.failure_is_reported = false;
         drop(state);
-        if has_changed {
-            (self.on_event)(failure.map_or(SpoolEvent::Works, SpoolEvent::Failed));
+        if has_recovered {
+            (self.on_event)(SpoolEvent::Works);
+        }
+    }
+
+    /// Records a disk error, and reports it if it is the first of an outage.
+    fn record_disk_failure(&self, why: String) {
+        let mut state = self.state.lock();
+        state.is_disk_working = false;
+        let is_new_failure = !state.failure_is_reported;
+        state.failure_is_reported = true;
+        drop(state);
+        if is_new_failure {
+            (self.on_event)(SpoolEvent::Failed(why));
         }
     }
 
@@ -209,13 +226,10 @@ impl Backlog for Arc<Spool> {
     fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)> {
         let mut state = self.state.lock();
         // Rounds that were handed out but not yet sent are returned again, so fetch only the difference.
-        for _ in state.handed_out.len()..most {
-            let Some((end, batch)) = state.next_round(now) else {
-                break;
-            };
-            state.last_round_number += 1;
-            let number = state.last_round_number;
-            state.handed_out.push_back(HandedOut { number, end, batch });
+        while state.handed_out.len() < most
+            && let Some(round) = state.take_next_round(now)
+        {
+            state.handed_out.push_back(round);
         }
         let rounds = state
             .handed_out
@@ -239,10 +253,10 @@ impl Backlog for Arc<Spool> {
             .partition_point(|round| round.number <= number);
         for round in state.handed_out.drain(..count) {
             // A round that was sent from memory has no record to delete.
-            if round.end.is_none() {
+            if round.is_only_in_memory() {
                 continue;
             }
-            state.sent = state.sent.max(round.end);
+            state.sent_until = state.sent_until.max(round.end);
             state.stats.records = state.stats.records.saturating_sub(1);
             state.stats.readings = state.stats.readings.saturating_sub(round.batch.len());
         }
@@ -271,7 +285,7 @@ impl Backlog for Arc<Spool> {
         // writing now. Inserting them in reverse at one index keeps their order.
         let after_writing = state.writing;
         for round in std::mem::take(&mut state.handed_out).into_iter().rev() {
-            if round.end.is_none() {
+            if round.is_only_in_memory() {
                 state.waiting.insert(after_writing, round.batch);
             }
         }
@@ -284,22 +298,28 @@ impl Backlog for Arc<Spool> {
 impl State {
     /// Returns the number of rounds that are not on disk.
     fn unwritten_rounds(&self) -> usize {
-        let unwritten = self.handed_out.iter().filter(|round| round.end.is_none());
+        let unwritten = self
+            .handed_out
+            .iter()
+            .filter(|round| round.is_only_in_memory());
         self.waiting.len() + unwritten.count()
     }
 
-    /// Returns the next round for the publisher, with its end position on disk. A round that is not on disk yet is
-    /// returned only while the disk is unusable.
-    fn next_round(&mut self, now: Instant) -> Option<(Option<Position>, Batch)> {
-        if let Some((end, batch)) = self.ready.pop_front() {
-            return Some((Some(end), batch));
-        }
-        if self.is_usable(now) {
-            return None;
-        }
-        // Skip the rounds that the worker is writing.
-        let batch = self.waiting.remove(self.writing)?;
-        Some((None, batch))
+    /// Removes the next round for the publisher, and gives it a number. A round that is not on disk yet is taken only
+    /// while the disk is unusable.
+    fn take_next_round(&mut self, now: Instant) -> Option<HandedOut> {
+        let (end, batch) = match self.ready.pop_front() {
+            Some((end, batch)) => (Some(end), batch),
+            None if self.is_usable(now) => return None,
+            // Skip the rounds that the worker is writing.
+            None => (None, self.waiting.remove(self.writing)?),
+        };
+        self.last_round_number += 1;
+        Some(HandedOut {
+            number: self.last_round_number,
+            end,
+            batch,
+        })
     }
 
     /// Returns the position up to which records may be deleted, or `None` if nothing may be deleted now.
@@ -308,9 +328,9 @@ impl State {
     /// publisher marks its record as sent and appends the round to the backlog again. Until that copy has been written,
     /// the old record is the only one that would survive a crash.
     fn deletable_until(&self) -> Option<Position> {
-        let sent = self.sent?;
+        let sent_until = self.sent_until?;
         if self.unwritten_rounds() == 0 {
-            Some(sent)
+            Some(sent_until)
         } else {
             None
         }
@@ -325,15 +345,15 @@ impl State {
         } else {
             Vec::new()
         };
-        let sent = self.deletable_until();
-        if sent.is_some() {
-            self.sent = None;
+        let sent_until = self.deletable_until();
+        if sent_until.is_some() {
+            self.sent_until = None;
         }
         self.writing = group.len();
         self.busy_since = Some(now);
         Task {
             group,
-            sent,
+            sent_until,
             rounds_to_read: READY_MAX.saturating_sub(self.ready.len()),
             may_write,
             is_closed: self.is_closed,
@@ -352,6 +372,12 @@ impl State {
             group.push(batch.clone());
         }
         group
+    }
+
+    /// Whether the worker of a closed spool goes on: the disk works, and something remains to be written or deleted.
+    fn has_work_after_closing(&self) -> bool {
+        let has_work = !self.waiting.is_empty() || self.deletable_until().is_some();
+        self.is_disk_working && has_work
     }
 
     /// Marks the worker's task as finished.

@@ -185,43 +185,67 @@ impl<F: Folder> Store<F> {
                 "the spool is full because files that were already delivered cannot be deleted";
             return Err(io::Error::new(io::ErrorKind::StorageFull, error));
         }
-        let segment_bytes_max = self.segment_bytes_max();
-        // Continue the last segment if it is still open and has room for the first record. Otherwise, start a new one.
-        let begin = match self.segments.back() {
-            Some(last) if self.can_append && last.bytes + first_bytes <= segment_bytes_max => {
-                Position {
-                    segment: last.number,
-                    offset: last.bytes,
-                }
-            }
-            _ => Position {
-                segment: self.next_segment,
-                offset: 0,
-            },
-        };
+        let begin = self.append_position(first_bytes);
+        let (text, new_entries) = self.encode_fitting(records, begin, at);
+        self.write(begin, &text)?;
+        self.records.extend(&new_entries);
+        Ok(new_entries.len())
+    }
 
+    /// Where a record of this size goes: to the end of the last segment if that is still open and has room, and
+    /// otherwise to the start of a new one.
+    fn append_position(&self, bytes: usize) -> Position {
+        if let Some(last) = self.segments.back()
+            && self.can_append
+            && last.bytes + bytes <= self.segment_bytes_max()
+        {
+            return Position {
+                segment: last.number,
+                offset: last.bytes,
+            };
+        }
+        self.next_segment_start()
+    }
+
+    fn next_segment_start(&self) -> Position {
+        Position {
+            segment: self.next_segment,
+            offset: 0,
+        }
+    }
+
+    /// Encodes as many records as fit at `begin`, and returns their text and index entries. The first record is always
+    /// included, so the caller must have made room for it.
+    fn encode_fitting(
+        &self,
+        records: &[Record],
+        begin: Position,
+        at: UtcTime,
+    ) -> (String, Vec<IndexEntry>) {
+        let segment_bytes_max = self.segment_bytes_max();
+        let fits =
+            |length: usize| begin.offset + length <= segment_bytes_max && self.has_room(length);
         let mut text = String::new();
-        let mut new_entries = Vec::new();
+        let mut entries = Vec::new();
         for record in records {
-            let new_length = text.len() + record.bytes();
-            // The first record is always taken, because room was made for it above.
-            if !new_entries.is_empty() {
-                let fits =
-                    begin.offset + new_length <= segment_bytes_max && self.has_room(new_length);
-                if !fits {
-                    break;
-                }
+            let is_included = entries.is_empty() || fits(text.len() + record.bytes());
+            if !is_included {
+                break;
             }
             let record_begin = begin.after(text.len());
             text.push_str(&record.line(record_begin, at));
-            new_entries.push(IndexEntry {
+            entries.push(IndexEntry {
                 begin: record_begin,
                 end: begin.after(text.len()),
                 readings: record.readings,
                 at,
             });
         }
+        (text, entries)
+    }
 
+    /// Writes and syncs encoded records at `begin`, and updates the list of segments.
+    fn write(&mut self, begin: Position, text: &str) -> io::Result<()> {
         // Close the segment before writing, and reopen it only after success. A failed write may leave a partial record
         // at the end, after which nothing may be appended.
         self.can_append = false;
@@ -238,8 +262,7 @@ impl<F: Folder> Store<F> {
         if let Some(last) = self.segments.back_mut() {
             last.bytes += text.len();
         }
-        self.records.extend(&new_entries);
-        Ok(new_entries.len())
+        Ok(())
     }
 
     /// Reads up to `most` of the next records in order, dropping those older than [`AGE_MAX`].
@@ -290,10 +313,7 @@ impl<F: Folder> Store<F> {
         self.delete_finished_segments();
         let sent_until = match self.records.front() {
             Some(oldest) => oldest.begin,
-            None => Position {
-                segment: self.next_segment,
-                offset: 0,
-            },
+            None => self.next_segment_start(),
         };
         if sent_until != self.saved_progress {
             self.dir.set_progress(&record::progress(sent_until))?;
@@ -336,56 +356,55 @@ impl<F: Folder> Store<F> {
     /// Recovers the unsent records that an earlier run left in a segment. That run sent all records before
     /// `sent_until`.
     fn recover_segment(&mut self, number: u64, sent_until: Position) {
-        let from = Position {
-            segment: number,
-            offset: if number == sent_until.segment {
-                sent_until.offset
-            } else {
-                0
-            },
+        let offset = if number == sent_until.segment {
+            sent_until.offset
+        } else {
+            0
         };
         let mut segment = Segment {
             number,
-            bytes: from.offset,
+            bytes: offset,
             is_damaged: false,
         };
         // A segment before `sent_until` was sent completely. It is not read, and is listed only so that it gets
         // deleted.
         if number >= sent_until.segment {
-            match self.dir.read(from, SEGMENT_BYTES_MAX) {
-                Ok(bytes) => {
-                    segment.bytes += bytes.len();
-                    segment.is_damaged = self.recover_records(&bytes, from);
-                }
-                Err(_) => {
-                    segment.is_damaged = true;
-                    self.losses.damaged += 1;
-                }
-            }
+            self.index_records(&mut segment, offset);
         }
         self.segments.push_back(segment);
     }
 
-    /// Indexes the records in `bytes`. Returns whether any was corrupt.
-    fn recover_records(&mut self, bytes: &[u8], from: Position) -> bool {
-        let damaged_before = self.losses.damaged;
-        for record in decode(bytes, from) {
-            match record {
-                Some(record) => self.records.push_back(IndexEntry {
-                    begin: record.begin,
-                    end: record.end,
-                    readings: record.readings.len(),
-                    at: record.at,
-                }),
-                None => self.losses.damaged += 1,
-            }
+    /// Reads a segment from `offset` to its end and indexes its records. Updates the segment's size, and marks it as
+    /// damaged if it is unreadable or has a corrupt record.
+    fn index_records(&mut self, segment: &mut Segment, offset: usize) {
+        let from = Position {
+            segment: segment.number,
+            offset,
+        };
+        let Ok(bytes) = self.dir.read(from, SEGMENT_BYTES_MAX) else {
+            segment.is_damaged = true;
+            self.losses.damaged += 1;
+            return;
+        };
+        segment.bytes += bytes.len();
+        for record in decode(&bytes, from) {
+            let Some(record) = record else {
+                segment.is_damaged = true;
+                self.losses.damaged += 1;
+                continue;
+            };
+            self.records.push_back(IndexEntry {
+                begin: record.begin,
+                end: record.end,
+                readings: record.readings.len(),
+                at: record.at,
+            });
         }
-        self.losses.damaged > damaged_before
     }
 
     /// Drops the oldest segments until `bytes` more bytes fit. Records that were already read will still be sent.
     fn make_room(&mut self, bytes: usize) {
-        while (!self.has_room(bytes) || self.segments.len() >= SEGMENTS_MAX)
+        while self.is_full_for(bytes)
             && let Some(oldest) = self.records.front().map(|record| record.begin.segment)
         {
             let count = self
@@ -443,6 +462,11 @@ impl<F: Folder> Store<F> {
         }
     }
 
+    /// Whether `bytes` more bytes would exceed the size limit, or the number of segments is at its limit.
+    fn is_full_for(&self, bytes: usize) -> bool {
+        !self.has_room(bytes) || self.segments.len() >= SEGMENTS_MAX
+    }
+
     fn has_room(&self, bytes: usize) -> bool {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         self.total_bytes().saturating_add(bytes) <= self.bytes_max
@@ -455,15 +479,17 @@ impl<F: Folder> Store<F> {
 }
 
 /// Decodes part of a segment, in the format that it was written in. A segment never mixes formats, because only the
-/// process that created it appends to it.
+/// process that created it appends to it. Each corrupt record yields `None`.
 fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     let current = record::decode(bytes, from);
-    if current.iter().all(Option::is_none) {
-        let old = format1::decode(bytes, from);
-        if old.iter().any(Option::is_some) {
-            return old;
-        }
+    if current.iter().any(Option::is_some) {
+        return current;
     }
+    let old = format1::decode(bytes, from);
+    if old.iter().any(Option::is_some) {
+        return old;
+    }
+    // Nothing is valid in either format.
     current
 }
 

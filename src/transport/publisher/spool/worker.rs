@@ -1,4 +1,8 @@
 //! The spool's I/O thread: writes undelivered readings, reads them back for sending, and retries after disk errors.
+//!
+//! The thread takes one task after another from the [`Spool`], and applies it to the [`Store`] on disk. A task
+//! deletes the records that were sent, writes new *rounds* (the readings of one poll), and reads records ahead for the
+//! publisher.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -32,41 +36,27 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         sent_until: Position::default(),
         started_utc: clock::utc(),
         started: clock::now(),
+        retry_pause: PAUSE_FIRST,
+        // The first task is due immediately, and opens the store.
+        due: clock::now(),
     };
-    // The delay before the next retry. It doubles with each consecutive disk error.
-    let mut pause = PAUSE_FIRST;
-    // When the worker runs a task even if the publisher has no work for it: to retry after an error, or to drop expired
-    // records. The first task is due immediately, and opens the store.
-    let mut due = clock::now();
     loop {
         let has_unread = worker.store.as_ref().is_some_and(Store::has_unread);
-        let task = spool.next_task(due, has_unread);
+        let task = spool.next_task(worker.due, has_unread);
         let result = worker.run_task(&task);
         spool.state.lock().finish_task();
         match result {
+            Ok(()) if task.may_write => worker.handle_success(),
             // After a disk error, tasks only read and delete until the retry is due. The success of such a task does
             // not show that writing works again, so the disk still counts as failed.
-            Ok(()) if !task.may_write => {}
-            Ok(()) => {
-                spool.report_disk_state(None);
-                pause = PAUSE_FIRST;
-                due = clock::now() + EXPIRE_PERIOD;
-            }
-            Err(error) => {
-                worker.reset_after_error(&error);
-                spool.report_disk_state(Some(error.to_string()));
-                due = clock::now() + pause;
-                pause = (pause * 2).min(PAUSE_LIMIT);
-            }
+            Ok(()) => {}
+            Err(error) => worker.handle_failure(&error),
         }
         let mut state = spool.state.lock();
-        let has_work = !state.waiting.is_empty() || state.deletable_until().is_some();
-        // After closing, go on only while the disk works and something remains to be written or deleted.
-        let can_continue = state.is_disk_working && has_work;
-        if task.is_closed && !can_continue {
-            let waiting = std::mem::take(&mut state.waiting);
+        if task.is_closed && !state.has_work_after_closing() {
+            let unwritten = std::mem::take(&mut state.waiting);
             drop(state);
-            let lost = waiting.iter().map(|batch| batch.len()).sum();
+            let lost = unwritten.iter().map(|batch| batch.len()).sum();
             worker.report_lost(SpoolLoss::Disk, lost);
             return;
         }
@@ -90,20 +80,20 @@ struct Worker<'a, F, O> {
     /// wall clock does not expire any record.
     started_utc: UtcTime,
     started: Instant,
+    /// The delay before the next retry. It doubles with each consecutive disk error.
+    retry_pause: Duration,
+    /// When to run a task even if the publisher has no work: to retry after an error, or to drop expired records.
+    due: Instant,
 }
 
 impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     /// Performs a task, opening the store first if necessary, and passes the results to the spool.
     fn run_task(&mut self, task: &Task) -> io::Result<()> {
-        self.sent_until = self.sent_until.max(task.sent.unwrap_or_default());
+        self.sent_until = self.sent_until.max(task.sent_until.unwrap_or_default());
         let now = self.now();
         let mut store = match self.store.take() {
             Some(store) => store,
-            None => {
-                let mut store = Store::open((self.open)()?, self.bytes_max)?;
-                store.resume(self.read_until);
-                store
-            }
+            None => self.open_store()?,
         };
         store.expire(now);
         // Attempt all three steps, and return their errors only at the end. On a full disk writing fails, but reading
@@ -111,14 +101,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         let delete_result = store.sent(self.sent_until);
         let write_result = self.write_group(&mut store, &task.group, now);
         let read_result = store.read(task.rounds_to_read, now);
-        let Losses {
-            full,
-            too_old,
-            damaged,
-        } = store.losses();
-        self.report_lost(SpoolLoss::Full, full);
-        self.report_lost(SpoolLoss::TooOld, too_old);
-        self.report_lost(SpoolLoss::Damaged, damaged);
+        self.report_store_losses(store.losses());
         let stats = store.stats();
         self.store = Some(store);
 
@@ -137,6 +120,14 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
             state.ready.push_back((end, readings.into()));
         }
         write_result.and(delete_result)
+    }
+
+    /// Opens the store, and continues reading where this run left off.
+    fn open_store(&self) -> io::Result<Store<F>> {
+        let folder = (self.open)()?;
+        let mut store = Store::open(folder, self.bytes_max)?;
+        store.resume(self.read_until);
+        Ok(store)
     }
 
     /// Writes a group of rounds, with a single sync if it fits in one segment.
@@ -164,9 +155,16 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         Ok(())
     }
 
-    /// Closes the store after an error, so that the next task reopens it. The store stays open if the disk is full or
-    /// read-only, because those errors leave the files unchanged.
-    fn reset_after_error(&mut self, error: &io::Error) {
+    /// Records that the disk works, and schedules the next check for expired records.
+    fn handle_success(&mut self) {
+        self.spool.record_disk_working();
+        self.retry_pause = PAUSE_FIRST;
+        self.due = clock::now() + EXPIRE_PERIOD;
+    }
+
+    /// Records a disk error, and schedules the retry.
+    fn handle_failure(&mut self, error: &io::Error) {
+        // A full or read-only disk leaves the files unchanged. After any other error, the next task reopens the store.
         let is_intact = matches!(
             error.kind(),
             io::ErrorKind::StorageFull
@@ -176,6 +174,20 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         if !is_intact {
             self.store = None;
         }
+        self.spool.record_disk_failure(error.to_string());
+        self.due = clock::now() + self.retry_pause;
+        self.retry_pause = (self.retry_pause * 2).min(PAUSE_LIMIT);
+    }
+
+    fn report_store_losses(&self, losses: Losses) {
+        let Losses {
+            full,
+            too_old,
+            damaged,
+        } = losses;
+        self.report_lost(SpoolLoss::Full, full);
+        self.report_lost(SpoolLoss::TooOld, too_old);
+        self.report_lost(SpoolLoss::Damaged, damaged);
     }
 
     fn report_lost(&self, reason: SpoolLoss, readings: usize) {
