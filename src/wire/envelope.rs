@@ -1,5 +1,12 @@
 //! Wraps and unwraps metering messages in oslo.messaging's notification envelope, version 2.0.
 //!
+//! The *body* of an AMQP message is the envelope. It holds the *notification* as one JSON string, and the
+//! notification's *payload* is the list of metering messages:
+//!
+//! ```text
+//! {"oslo.message": "{\"event_type\": …, \"payload\": [message, …]}", "oslo.version": "2.0"}
+//! ```
+//!
 //! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
@@ -121,9 +128,10 @@ fn find_members<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],
 ) -> Result<[Option<&'a str>; N], Refusal> {
-    let mut members = [None; N];
+    let mut members: [Option<&'a str>; N] = [None; N];
     json::for_each_member(text, |key, value| {
-        let Some((member, _)) = members.iter_mut().zip(names).find(|(_, name)| *name == key) else {
+        let index = names.iter().position(|name| *name == key);
+        let Some(member) = index.and_then(|index| members.get_mut(index)) else {
             return Ok(());
         };
         if member.is_some() {

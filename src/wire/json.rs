@@ -1,5 +1,9 @@
 //! Parses JSON as Python's `json` module writes it, including NaN and infinities.
 //!
+//! A *body* is the JSON text of an AMQP message, and holds many metering *messages*. It is read in two passes: the
+//! `skip_*` methods check the syntax and find the raw text of a value, and the `read_*` methods then decode one message
+//! at a time. An invalid message can therefore be refused without losing the others.
+//!
 //! Nesting depth and the number of values per message have the same limits as for msgpack.
 //!
 //! Pure: no I/O and no clock.
@@ -17,6 +21,9 @@ use super::msgpack::{self, DEPTH_MAX, ENTRIES_MAX, Message};
 /// deeper body is rejected entirely, before any message is read.
 pub(super) const BODY_DEPTH_MAX: usize = 2 * DEPTH_MAX;
 
+/// The nesting depth of a value that no array or object encloses.
+const TOP_LEVEL: usize = 0;
+
 /// Parses `text` as one JSON object and calls `each` with every member's key and raw value. Checks the syntax of the
 /// whole text.
 pub(super) fn for_each_member<'a>(
@@ -24,27 +31,22 @@ pub(super) fn for_each_member<'a>(
     mut each: impl FnMut(&str, &'a str) -> Result<(), Refusal>,
 ) -> Result<(), Refusal> {
     let mut reader = Reader::new(text);
-    let is_map = reader.next_is(b'{');
-    if is_map {
-        // The argument of `skip_value` is the nesting depth: 1 for a member of the outer object.
-        reader.read_members(|key, reader| each(&key, reader.skip_value(1)?))?;
-    } else {
+    if !reader.next_is(b'{') {
         // Check the syntax anyway, to tell invalid JSON from valid JSON of the wrong type.
-        reader.skip_value(0)?;
+        reader.skip_value(TOP_LEVEL)?;
+        reader.expect_end()?;
+        return Err(Refusal::NotAnEnvelope);
     }
-    reader.skip_whitespace();
-    match reader.peek() {
-        Some(_) => Err(Refusal::NotJson),
-        None if is_map => Ok(()),
-        None => Err(Refusal::NotAnEnvelope),
-    }
+    reader.read_members(|key, reader| each(&key, reader.skip_value(TOP_LEVEL + 1)?))?;
+    reader.expect_end()
 }
 
 /// Decodes each message of a JSON array, or `text` as one message if it is not an array. The syntax must already have
 /// been checked.
 pub(super) fn decode_messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, Refusal>> {
     let mut reader = Reader::new(text);
-    let is_list = reader.next_is(b'[') && reader.consume(b'[');
+    reader.skip_whitespace();
+    let is_list = reader.consume(b'[');
     std::iter::from_fn(move || {
         reader.skip_whitespace();
         if is_list {
@@ -55,7 +57,7 @@ pub(super) fn decode_messages(text: &str) -> impl Iterator<Item = Result<Message
         if message.is_err() {
             // Skip an invalid message. At the end of the input there is no value to skip, which ends the iteration.
             reader.at = start;
-            reader.skip_value(1).ok()?;
+            reader.skip_value(TOP_LEVEL + 1).ok()?;
         }
         Some(message)
     })
@@ -100,7 +102,7 @@ impl<'a> Reader<'a> {
             return Err(Refusal::NotAMap);
         }
         self.entries_left = ENTRIES_MAX;
-        self.read_entries(0)
+        self.read_entries(TOP_LEVEL)
     }
 
     /// Reads a value of any type. `depth` is the number of arrays and objects of the message that enclose the value.
@@ -281,6 +283,15 @@ impl<'a> Reader<'a> {
             Ok(())
         } else {
             Err(Refusal::NotJson)
+        }
+    }
+
+    /// Fails unless only whitespace remains.
+    fn expect_end(&mut self) -> Result<(), Refusal> {
+        self.skip_whitespace();
+        match self.peek() {
+            Some(_) => Err(Refusal::NotJson),
+            None => Ok(()),
         }
     }
 

@@ -14,7 +14,8 @@ use parking_lot::RwLock;
 
 use super::signature::HmacSha256;
 
-/// The hosts in a database migrated from release 0.1 that have not authenticated yet. Clones share the set.
+/// The hosts in a database migrated from release 0.1 that have not authenticated yet. Clones share the set,
+/// which is `None` until it has been loaded.
 #[derive(Debug, Clone, Default)]
 pub struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
 
@@ -23,9 +24,11 @@ impl LegacyHosts {
     /// the verifier, so it may still list a host that has just authenticated.
     pub fn load(&self, hosts: &[String]) {
         let mut current = self.0.write();
-        let is_still_listed =
-            |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));
-        *current = Some(hosts.iter().filter(is_still_listed).cloned().collect());
+        let mut listed: BTreeSet<String> = hosts.iter().cloned().collect();
+        if let Some(previous) = current.as_ref() {
+            listed.retain(|host| previous.contains(host));
+        }
+        *current = Some(listed);
     }
 
     pub(super) fn contains(&self, host: &str) -> bool {

@@ -1,5 +1,12 @@
 //! Converts readings to signed datagrams, and datagrams to verified messages.
 //!
+//! A *message* is a map in Ceilometer's metering format, with additional `ha_*` entries. It is authenticated twice:
+//! by Ceilometer's *signature*, which uses the secret that the fleet shares, and by a MAC (named `proof` in
+//! identifiers), which uses the key of the *observer*, the host that took the reading. A *path* is the URL of the
+//! publisher that sends the message.
+//!
+//! Sending is [`encode`] and then [`pack`]. Receiving is [`accept`].
+//!
 //! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
@@ -238,8 +245,8 @@ fn unsigned_entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'stati
     .into()
 }
 
-/// Applies [`portable_float`] to floats at the top level and in maps. Both Python dialects already format floats in lists
-/// identically.
+/// Applies [`portable_float`] to floats at the top level and in maps. Both Python dialects already format floats in
+/// lists identically.
 fn portable_value(value: &Value) -> Value {
     match value {
         Value::Float(number) => portable_float(*number),
@@ -278,11 +285,12 @@ pub(super) fn portable_float(number: f64) -> Value {
     }
     // The dialects disagree, so keep only the twelve significant digits that Python 2 prints.
     let shorter: f64 = format!("{rounded:.11e}").parse().unwrap_or(rounded);
-    match format!("{shorter:.0}").parse() {
-        // From 1e16, both dialects use scientific notation.
-        Ok(whole) if (1e11..1e16).contains(&shorter.abs()) => Value::Int(whole),
-        _ => Value::Float(shorter),
+    // From 1e16, both dialects use scientific notation.
+    let is_scientific_only_in_python_2 = (1e11..1e16).contains(&shorter.abs());
+    if is_scientific_only_in_python_2 && let Ok(whole) = format!("{shorter:.0}").parse() {
+        return Value::Int(whole);
     }
+    Value::Float(shorter)
 }
 
 /// The entries of a verified message. Unknown entries are ignored, because newer senders may add keys. The signature
@@ -311,11 +319,7 @@ impl<K: AsRef<str>> Fields<K> {
                 unit: self.take_nullable_text("counter_unit")?,
             },
             volume: self.take_volume("counter_volume")?,
-            path: match self.take("ha_path") {
-                None | Some(Value::Null) => None,
-                Some(Value::Text(text)) => Some(text),
-                Some(_) => return Err(Refusal::BadField("ha_path")),
-            },
+            path: self.take_path()?,
             evidence: Evidence::default(),
             arrived_at: None,
         })
@@ -324,12 +328,12 @@ impl<K: AsRef<str>> Fields<K> {
     /// Moves a value out of the message. Each name is requested only once.
     fn take(&mut self, name: &str) -> Option<Value> {
         // Search from `next` to the end, and then wrap around.
-        let (before, after) = self.entries.split_at_mut_checked(self.next)?;
-        let after = (self.next..).zip(after);
-        let before = (0..).zip(before);
-        let (index, (_, value)) = after
-            .chain(before)
-            .find(|(_, (key, _))| key.as_ref() == name)?;
+        let mut indexes = (self.next..self.entries.len()).chain(0..self.next);
+        let index = indexes.find(|&index| {
+            let entry = self.entries.get(index);
+            entry.is_some_and(|(key, _)| key.as_ref() == name)
+        })?;
+        let (_, value) = self.entries.get_mut(index)?;
         self.next = index + 1;
         Some(std::mem::replace(value, Value::Null))
     }
@@ -342,30 +346,46 @@ impl<K: AsRef<str>> Fields<K> {
     /// these fields. A message that has only some of them is rejected.
     fn take_identity(&mut self) -> Result<Option<Identity>, Refusal> {
         let names = ["ha_epoch", "ha_observer", "ha_seq", "ha_v"];
-        let (epoch, observer, seq, version) = match names.map(|name| self.take(name)) {
-            [None, None, None, None] => return Ok(None),
-            [
-                Some(epoch),
-                Some(Value::Text(observer)),
-                Some(seq),
-                Some(version),
-            ] => (epoch.as_u64(), observer, seq.as_u64(), version.as_u64()),
-            _ => return Err(Refusal::BadIdentity),
+        let values = names.map(|name| self.take(name));
+        if values.iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        let [
+            Some(epoch),
+            Some(Value::Text(observer)),
+            Some(seq),
+            Some(version),
+        ] = values
+        else {
+            return Err(Refusal::BadIdentity);
         };
-        if version.is_none_or(|version| version == 0) {
+        let is_supported = version.as_u64().is_some_and(|version| version > 0);
+        if !is_supported {
             return Err(Refusal::UnsupportedVersion);
         }
         if !is_host_name(&observer) {
             return Err(Refusal::NotAHost);
         }
-        let epoch = epoch.ok_or(Refusal::BadIdentity)?;
+        let epoch = epoch.as_u64().ok_or(Refusal::BadIdentity)?;
         // Sequence numbers start at 1.
-        let seq = seq.filter(|seq| *seq > 0).ok_or(Refusal::BadIdentity)?;
+        let seq = seq
+            .as_u64()
+            .filter(|seq| *seq > 0)
+            .ok_or(Refusal::BadIdentity)?;
         Ok(Some(Identity {
             observer,
             epoch,
             seq,
         }))
+    }
+
+    /// Reads `ha_path`, which a plain Ceilometer message does not have.
+    fn take_path(&mut self) -> Result<Option<String>, Refusal> {
+        match self.take("ha_path") {
+            None | Some(Value::Null) => Ok(None),
+            Some(Value::Text(text)) => Ok(Some(text)),
+            Some(_) => Err(Refusal::BadField("ha_path")),
+        }
     }
 
     fn take_text(&mut self, name: &'static str) -> Result<String, Refusal> {

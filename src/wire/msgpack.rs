@@ -50,15 +50,18 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
     };
     let mut messages = Vec::with_capacity(count);
     for _ in 0..count {
-        match decoder.read_message() {
-            // The message may be invalid, but its end was found, so decoding continues.
-            Ok(message) => messages.push(message),
-            // After a syntax error, the start of the next message is unknown.
-            Err(refusal) => {
-                messages.push(Err(refusal));
+        let start = decoder.rest;
+        let message = decoder.read_message();
+        if message.is_err() {
+            // Decoding stopped somewhere inside the message, so find its end by skipping it from the start. If that
+            // fails too, the syntax is invalid, and the start of the next message is unknown.
+            decoder.rest = start;
+            if let Err(syntax_error) = decoder.skip() {
+                messages.push(Err(syntax_error));
                 return messages;
             }
         }
+        messages.push(message);
     }
     if !decoder.rest.is_empty() {
         messages.push(Err(Refusal::NotMsgpack));
@@ -69,8 +72,8 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
 /// Appends one value. An integer that needs more than 64 bits is written as a string, which does not change the
 /// signature.
 pub fn write(out: &mut ByteBuf, value: &Value) {
+    // Writing to a `ByteBuf` cannot fail, so `let Ok(..)` always matches, here and in the other writers.
     match value {
-        // Writing to a `ByteBuf` cannot fail, so these patterns are irrefutable.
         Value::Null => {
             let Ok(()) = encode::write_nil(out);
         }
@@ -162,21 +165,14 @@ impl<'a> Decoder<'a> {
         Ok(None)
     }
 
-    /// Decodes the next message. `Ok(Err(_))` means that the message is invalid and the decoder is now positioned at
-    /// the following message. `Err(_)` means that the end of the message cannot be found.
-    fn read_message(&mut self) -> Result<Result<Message<'a>, Refusal>, Refusal> {
-        let start = self.rest;
+    /// Decodes the next message. After an error, the cursor may be anywhere inside the message.
+    fn read_message(&mut self) -> Result<Message<'a>, Refusal> {
         self.entries_left = ENTRIES_MAX;
-        let message = match self.read_head()? {
-            Head::Map(count) => self.read_entries(count, 0),
-            _ => Err(Refusal::NotAMap),
+        let Head::Map(count) = self.read_head()? else {
+            return Err(Refusal::NotAMap);
         };
-        // Decoding stopped somewhere inside the message, so find its end by skipping it from the start.
-        if message.is_err() {
-            self.rest = start;
-            self.skip()?;
-        }
-        Ok(message)
+        let depth = 0;
+        self.read_entries(count, depth)
     }
 
     /// Skips one value without allocating or recursing.
@@ -210,7 +206,7 @@ impl<'a> Decoder<'a> {
     }
 
     fn read_list(&mut self, count: usize, depth: usize) -> Result<Vec<Value>, Refusal> {
-        self.check_limits(count, depth)?;
+        self.charge_collection(count, depth)?;
         let mut items = Vec::with_capacity(count);
         for _ in 0..count {
             items.push(self.read_value(depth + 1)?);
@@ -223,7 +219,7 @@ impl<'a> Decoder<'a> {
     where
         K: From<Cow<'a, str>> + Ord,
     {
-        self.check_limits(count, depth)?;
+        self.charge_collection(count, depth)?;
         let mut entries = Vec::with_capacity(count);
         for _ in 0..count {
             let key = self.read_key()?;
@@ -235,8 +231,9 @@ impl<'a> Decoder<'a> {
         Ok(entries)
     }
 
-    /// Checks a list or map against the depth and entry limits before memory is reserved for it.
-    fn check_limits(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
+    /// Checks the depth of a list or map and counts its entries against the message's limit, before memory is reserved
+    /// for it.
+    fn charge_collection(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
         if depth >= DEPTH_MAX {
             return Err(Refusal::TooDeep);
         }

@@ -37,16 +37,7 @@ fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Opti
     let publisher = header("publisher_id")?
         .split_once([':', '.'])
         .map(|(_, host)| host.to_owned());
-    // When an instance moves, the notification's publisher is one of the two hosts, and the payload names the other
-    // host.
-    let (host, destination) = match event {
-        // The payload of an offloaded instance has no host.
-        Kind::Offloaded => (publisher, None),
-        Kind::ResizeReverted | Kind::Unshelved => (None, text("host").or(publisher)),
-        Kind::LiveMigrated | Kind::Evacuated => (text("host"), publisher),
-        Kind::Migrated | Kind::ResizeConfirmed => (publisher, text("host")),
-        _ => (text("host"), None),
-    };
+    let Hosts { host, destination } = Hosts::of(event, publisher, text("host"));
     if destination.is_some() && destination == host {
         // The instance was rebuilt or resized on the same host.
         return None;
@@ -77,6 +68,44 @@ fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Opti
     })
 }
 
+/// The hosts that a change concerns.
+struct Hosts {
+    /// The host of the service or instance. If the instance moves, this is the host that it leaves.
+    host: Option<String>,
+    /// The host that the instance moves to.
+    destination: Option<String>,
+}
+
+impl Hosts {
+    /// When an instance moves, the notification's publisher is one of the two hosts, and the payload names the other.
+    /// Which is which depends on the event.
+    fn of(event: Kind, publisher: Option<String>, in_payload: Option<String>) -> Self {
+        match event {
+            // The payload of an offloaded instance has no host.
+            Kind::Offloaded => Hosts {
+                host: publisher,
+                destination: None,
+            },
+            Kind::ResizeReverted | Kind::Unshelved => Hosts {
+                host: None,
+                destination: in_payload.or(publisher),
+            },
+            Kind::LiveMigrated | Kind::Evacuated => Hosts {
+                host: in_payload,
+                destination: publisher,
+            },
+            Kind::Migrated | Kind::ResizeConfirmed => Hosts {
+                host: publisher,
+                destination: in_payload,
+            },
+            _ => Hosts {
+                host: in_payload,
+                destination: None,
+            },
+        }
+    }
+}
+
 /// Classifies a notification by its event type. Returns `None` if it is irrelevant.
 fn event_kind(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<Kind> {
     let event_type = non_empty_text(entry(notification, "event_type"))?;
@@ -104,17 +133,20 @@ fn event_kind(notification: &Message<'_>, payload: &[(String, Value)]) -> Option
 
 /// Classifies a compute service's state by the flags in a `service.update` or `service.create` payload.
 fn service_state(payload: &[(String, Value)]) -> Kind {
-    let is_forced_down = is_true(payload, "forced_down");
     let is_disabled = is_true(payload, "disabled");
-    match (is_forced_down, is_disabled) {
-        // A service that is forced down and disabled needs its own kind only if it has no `disabled_reason`. Otherwise
-        // `ForcedDown` is enough, because the stored reason shows that the service is also disabled.
-        (true, true) if non_empty_text(entry(payload, "disabled_reason")).is_none() => {
-            Kind::ForcedDownAndDisabled
-        }
-        (true, _) => Kind::ForcedDown,
-        (false, true) => Kind::Disabled,
-        (false, false) => Kind::Enabled,
+    if !is_true(payload, "forced_down") {
+        return if is_disabled {
+            Kind::Disabled
+        } else {
+            Kind::Enabled
+        };
+    }
+    // A stored reason already shows that the service is also disabled. Without one, the kind has to show it.
+    let has_reason = non_empty_text(entry(payload, "disabled_reason")).is_some();
+    if is_disabled && !has_reason {
+        Kind::ForcedDownAndDisabled
+    } else {
+        Kind::ForcedDown
     }
 }
 

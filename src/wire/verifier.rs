@@ -60,10 +60,18 @@ pub struct Verifier {
     policy: Arc<VerifierRules>,
     /// The hosts that are known to have their own key.
     owners: KeyOwners,
-    /// Which hosts may run an agent of release 0.1: all for `Some(true)`, none for `Some(false)`, and those in
-    /// `legacy_hosts` for `None`.
-    accept_legacy: Option<bool>,
+    legacy_policy: LegacyPolicy,
+    /// The hosts that are known to have run an agent of release 0.1, and have not sent a current MAC since.
     legacy_hosts: LegacyHosts,
+}
+
+/// Which hosts may run an agent of release 0.1.
+#[derive(Debug, Clone, Copy)]
+enum LegacyPolicy {
+    AllHosts,
+    NoHost,
+    /// Those in [`Verifier::legacy_hosts`].
+    KnownHosts,
 }
 
 /// Called with the observer, if any, of each message that is signed with the secondary secret.
@@ -90,7 +98,7 @@ impl Verifier {
             secondary: None,
             policy: Arc::new(policy),
             owners: owners.clone(),
-            accept_legacy: None,
+            legacy_policy: LegacyPolicy::KnownHosts,
             legacy_hosts: LegacyHosts::default(),
         }
     }
@@ -99,8 +107,13 @@ impl Verifier {
     /// `None` allows those in `hosts`.
     #[doc(hidden)]
     pub fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
+        let legacy_policy = match accept {
+            Some(true) => LegacyPolicy::AllHosts,
+            Some(false) => LegacyPolicy::NoHost,
+            None => LegacyPolicy::KnownHosts,
+        };
         Verifier {
-            accept_legacy: accept,
+            legacy_policy,
             legacy_hosts: hosts.clone(),
             ..self
         }
@@ -121,16 +134,18 @@ impl Verifier {
         &self,
         message: &[(K, Value)],
     ) -> Result<&SharedSecret, Refusal> {
-        let result = signature::verify(message, &self.primary.secret);
-        if result == Err(Refusal::BadSignature)
-            && let Some((secondary, on_use)) = &self.secondary
-        {
-            signature::verify(message, &secondary.secret)?;
-            on_use(entry(message, "ha_observer").and_then(Value::as_str));
-            return Ok(secondary);
+        match (
+            signature::verify(message, &self.primary.secret),
+            &self.secondary,
+        ) {
+            (Ok(()), _) => Ok(&self.primary),
+            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
+                signature::verify(message, &secondary.secret)?;
+                on_use(entry(message, "ha_observer").and_then(Value::as_str));
+                Ok(secondary)
+            }
+            (Err(refusal), _) => Err(refusal),
         }
-        result?;
-        Ok(&self.primary)
     }
 
     /// Authenticates a message and returns how it was authenticated.
@@ -150,11 +165,10 @@ impl Verifier {
         let mac_entry = entry(message, proof::KEY).and_then(Value::as_str);
         let Some(mac_text) = mac_entry.filter(|text| !text.is_empty()) else {
             // An agent of release 0.1 sends no MAC unless it has a host key.
-            return if self.must_use_host_key(observer) {
-                Err(Refusal::NoProof)
-            } else {
-                self.admit_legacy(observer)
-            };
+            if self.must_use_host_key(observer) {
+                return Err(Refusal::NoProof);
+            }
+            return self.admit_legacy(observer);
         };
         let claimed = ClaimedMac::read(mac_text).ok_or(Refusal::BadProof)?;
         let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
@@ -181,14 +195,13 @@ impl Verifier {
             Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
             result => result,
         };
-        let result = check(&self.primary);
-        if result == Err(Refusal::BadSignature)
-            && let Some((secondary, on_use)) = &self.secondary
-        {
-            check(secondary)?;
-            on_use(Some(observer));
-        } else {
-            result?;
+        match (check(&self.primary), &self.secondary) {
+            (Ok(()), _) => {}
+            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
+                check(secondary)?;
+                on_use(Some(observer));
+            }
+            (Err(refusal), _) => return Err(refusal),
         }
         self.admit(observer, number)
     }
@@ -223,9 +236,10 @@ impl Verifier {
 
     /// Accepts a message from an agent of release 0.1, if this host may still run one.
     fn admit_legacy(&self, observer: &str) -> Result<Proof, Refusal> {
-        let is_accepted = match self.accept_legacy {
-            Some(accepts_all) => accepts_all,
-            None => self.legacy_hosts.contains(observer),
+        let is_accepted = match self.legacy_policy {
+            LegacyPolicy::AllHosts => true,
+            LegacyPolicy::NoHost => false,
+            LegacyPolicy::KnownHosts => self.legacy_hosts.contains(observer),
         };
         if is_accepted {
             Ok(Authentication::Legacy.into())
@@ -234,7 +248,8 @@ impl Verifier {
         }
     }
 
-    /// Verifies a MAC with the observer's key of this number.
+    /// Verifies a MAC with the observer's key of this number. On success, the key is cached, and the observer is
+    /// remembered as a key owner if the key was issued to it.
     fn verify_mac(
         &self,
         signer: &SharedSecret,
@@ -245,20 +260,16 @@ impl Verifier {
         if self.policy.keys.is_retired(observer, number) {
             return Err(Refusal::ExpiredKey);
         }
-        if let Some(is_valid) = signer.check_with_cached_key(observer, number, &is_valid_for) {
-            return if is_valid {
-                Ok(())
-            } else {
-                Err(Refusal::BadProof)
-            };
+        match signer.check_with_cached_key(observer, number, &is_valid_for) {
+            CacheCheck::Valid => return Ok(()),
+            CacheCheck::Invalid => return Err(Refusal::BadProof),
+            CacheCheck::NotCached => {}
         }
-        let key = match number {
-            keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
-            _ => self
-                .policy
-                .keys
-                .find(observer, number)
-                .ok_or(Refusal::UnknownKey)?,
+        let key = if number == keys::SHARED {
+            HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?
+        } else {
+            let issued = self.policy.keys.find(observer, number);
+            issued.ok_or(Refusal::UnknownKey)?
         };
         if !is_valid_for(&key) {
             return Err(Refusal::BadProof);
@@ -326,19 +337,28 @@ impl Verifier {
         let Some(tolerance) = self.policy.clock_tolerance else {
             return Ok(());
         };
-        let epoch = received.identity.as_ref().map(|identity| identity.epoch);
-        if is_epoch_in_future(epoch.unwrap_or(0), now, tolerance) {
+        // A plain Ceilometer message has no epoch, and never updates the current state.
+        let Some(identity) = &received.identity else {
+            return Ok(());
+        };
+        if is_epoch_in_future(identity.epoch, now, tolerance) {
             received.evidence.standing = Standing::Future;
             return Err(Refusal::EpochAhead);
         }
-        if received.identity.is_some()
-            && received.evidence.standing == Standing::Live
+        if received.evidence.standing == Standing::Live
             && let Some(at) = received.timestamp
         {
             received.evidence.standing = classify_timestamp(at, now, tolerance);
         }
         Ok(())
     }
+}
+
+/// The result of checking a MAC with a cached key.
+enum CacheCheck {
+    Valid,
+    Invalid,
+    NotCached,
 }
 
 impl SharedSecret {
@@ -349,20 +369,22 @@ impl SharedSecret {
         }
     }
 
-    /// Verifies the MAC with a cached key, and returns whether the MAC is valid. Returns `None` if the key is not
-    /// cached.
+    /// Verifies the MAC with a cached key, if the cache holds the observer's key of this number.
     fn check_with_cached_key(
         &self,
         observer: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
-    ) -> Option<bool> {
+    ) -> CacheCheck {
         let key_cache = self.key_cache.read();
-        let key = key_cache.get(observer)?;
-        if key.number() != number {
-            return None;
+        let Some(key) = key_cache.get(observer).filter(|key| key.number() == number) else {
+            return CacheCheck::NotCached;
+        };
+        if is_valid_for(key) {
+            CacheCheck::Valid
+        } else {
+            CacheCheck::Invalid
         }
-        Some(is_valid_for(key))
     }
 
     fn cache_key(&self, key: HostKey) {

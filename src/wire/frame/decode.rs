@@ -119,13 +119,16 @@ impl<'a> Frame<'a> {
         let mut measurements = Vec::with_capacity(16);
         while !input.0.is_empty() {
             let [flags] = input.read_array()?;
-            if flags & !(measurement_flag::SEQ | measurement_flag::TIMESTAMP) != 0 {
+            let has_seq = flags & measurement_flag::SEQ != 0;
+            let has_timestamp = flags & measurement_flag::TIMESTAMP != 0;
+            let unknown_flags = flags & !(measurement_flag::SEQ | measurement_flag::TIMESTAMP);
+            if unknown_flags != 0 {
                 return Err(MALFORMED);
             }
             if measurements.len() == READINGS_MAX {
                 return Err(Refusal::TooManyMessages);
             }
-            seq = if flags & measurement_flag::SEQ != 0 {
+            seq = if has_seq {
                 input.read_number()?
             } else {
                 seq.wrapping_add(1)
@@ -134,7 +137,7 @@ impl<'a> Frame<'a> {
             if seq == 0 {
                 return Err(Refusal::BadIdentity);
             }
-            if flags & measurement_flag::TIMESTAMP != 0 {
+            if has_timestamp {
                 micros = micros.wrapping_add(from_zigzag(input.read_number()?));
             }
             let head = input.read_head()?;
@@ -156,14 +159,16 @@ impl<'a> Frame<'a> {
         let mut layout = LayoutReader::new(self.layout, self.observer, self.path)?;
         // A frame has no Ceilometer signature, so its MAC is stored in that field.
         let signature = base16ct::lower::encode_string(self.mac);
-        let next_reading = |measurement: Measurement| {
+        let measurements = self.measurements()?;
+        let mut readings = Vec::with_capacity(measurements.len());
+        for measurement in measurements {
             let (series, message_id) = layout.next_series()?;
             let identity = Identity {
                 observer: self.observer.to_owned(),
                 epoch: self.epoch,
                 seq: measurement.seq,
             };
-            Ok(Received {
+            readings.push(Received {
                 message_id: message_id.unwrap_or_else(|| identity.message_id()),
                 identity: Some(identity),
                 path: Some(self.path.to_owned()),
@@ -181,10 +186,8 @@ impl<'a> Frame<'a> {
                 project_id: series.project_id,
                 timestamp: Some(measurement.observed_at),
                 metadata: series.metadata,
-            })
-        };
-        let readings = self.measurements()?.into_iter().map(next_reading);
-        let readings = readings.collect::<Result<_, Refusal>>()?;
+            });
+        }
         // The layout must have exactly one series for each measurement.
         if !layout.is_finished() {
             return Err(MALFORMED);

@@ -99,6 +99,13 @@ struct FrameWriter<'a> {
     entries: Vec<(&'a str, &'a Value)>,
 }
 
+/// How floats in metadata are written. Ceilometer's format rounds them, except inside lists.
+#[derive(Clone, Copy)]
+enum Floats {
+    Rounded,
+    Exact,
+}
+
 impl<'a> FrameWriter<'a> {
     fn new(first: &'a Identity, key: Option<&HostKey>, path: &str, source: &'a str) -> Self {
         let mut header = Output(Vec::with_capacity(512));
@@ -138,17 +145,20 @@ impl<'a> FrameWriter<'a> {
         let layout_length = self.layout.0.len();
         let measurements_length = self.measurements.0.len();
         self.write_reading(reading);
-        // Count the first measurement at its maximum size, so that the decision does not depend on the timestamp.
-        let varying =
-            self.measurements.0.len() - self.first_measurement_bytes + FIRST_MEASUREMENT_BYTES_MAX;
-        let fixed = self.header.0.len() + LENGTH_BYTES_MAX + self.layout.0.len() + MAC_BYTES;
-        let fits = fixed + varying <= limit;
+        let fits = self.reserved_bytes() <= limit;
         if !fits {
             self.layout.0.truncate(layout_length);
             self.measurements.0.truncate(measurements_length);
             self.readings -= 1;
         }
         fits
+    }
+
+    /// The size of the sealed frame, with the layout's length field and the first measurement at their maximum sizes.
+    fn reserved_bytes(&self) -> usize {
+        let later_measurements = self.measurements.0.len() - self.first_measurement_bytes;
+        let measurements = FIRST_MEASUREMENT_BYTES_MAX + later_measurements;
+        self.header.0.len() + LENGTH_BYTES_MAX + self.layout.0.len() + measurements + MAC_BYTES
     }
 
     /// Joins the three parts and appends the MAC.
@@ -180,8 +190,10 @@ impl<'a> FrameWriter<'a> {
         self.readings += 1;
     }
 
-    /// Writes a reading's layout entry. Destructures without `..`, so that a new field must be handled here.
+    /// Writes a reading's *series*, which is its entry in the layout: a byte of flags, and the fields that differ from
+    /// the previous reading.
     fn write_series(&mut self, reading: &'a Reading, previous: Option<&Sample>) {
+        // There is no `..`, so that a new field must be handled here.
         let Sample {
             meter,
             volume: _,
@@ -192,33 +204,7 @@ impl<'a> FrameWriter<'a> {
             metadata,
         } = &reading.sample;
 
-        // The first reading is compared with the format's defaults: no meter, the observer as the resource, no owner
-        // and no metadata.
-        let mut fields = 0;
-        if previous.is_none_or(|previous| previous.meter != *meter) {
-            fields |= field::METER;
-        }
-        let previous_resource =
-            previous.map_or(&self.first.observer, |previous| &previous.resource_id);
-        if previous_resource != resource_id {
-            fields |= field::RESOURCE;
-        }
-        let is_same_owner = match previous {
-            Some(previous) => previous.user_id == *user_id && previous.project_id == *project_id,
-            None => user_id.is_none() && project_id.is_none(),
-        };
-        if !is_same_owner {
-            fields |= field::OWNER;
-        }
-        let is_same_metadata = previous.map_or(metadata.is_empty(), |previous| {
-            previous.metadata == *metadata
-        });
-        if !is_same_metadata {
-            fields |= field::METADATA;
-        }
-        if reading.message_id != reading.identity.message_id() {
-            fields |= field::MESSAGE_ID;
-        }
+        let fields = changed_fields(reading, previous, &self.first.observer);
         self.layout.0.push(fields);
 
         let has = |field: u8| fields & field != 0;
@@ -251,15 +237,14 @@ impl<'a> FrameWriter<'a> {
             Some(index) => self.layout.write_count(tags::KNOWN_ENTRY, index),
             None => {
                 self.write_text(key);
-                let rounds_floats = true;
-                self.write_value(value, rounds_floats);
+                self.write_value(value, Floats::Rounded);
                 self.entries.push((key, value));
             }
         }
     }
 
-    /// Writes a metadata value. `rounds_floats` is false inside lists, where Ceilometer's format does not round floats.
-    fn write_value(&mut self, value: &'a Value, rounds_floats: bool) {
+    /// Writes a metadata value.
+    fn write_value(&mut self, value: &'a Value, floats: Floats) {
         match value {
             Value::Null => self.layout.write_head(tags::SPECIAL, special::NULL),
             Value::Bool(false) => self.layout.write_head(tags::SPECIAL, special::FALSE),
@@ -274,21 +259,22 @@ impl<'a> FrameWriter<'a> {
                 self.layout.write_literal(&number.to_string());
                 self.texts.push("");
             }
-            Value::Float(number) if rounds_floats => self.layout.write_rounded_float(*number),
-            Value::Float(number) => self.layout.write_float(*number),
+            Value::Float(number) => match floats {
+                Floats::Rounded => self.layout.write_rounded_float(*number),
+                Floats::Exact => self.layout.write_float(*number),
+            },
             Value::Text(text) => self.write_text(text),
             Value::List(items) => {
                 self.layout.write_count(tags::LIST, items.len());
-                let rounds_item_floats = false;
                 for item in items {
-                    self.write_value(item, rounds_item_floats);
+                    self.write_value(item, Floats::Exact);
                 }
             }
             Value::Map(entries) => {
                 self.layout.write_count(tags::MAP, entries.len());
                 for (key, value) in entries {
                     self.write_text(key);
-                    self.write_value(value, rounds_floats);
+                    self.write_value(value, floats);
                 }
             }
         }
@@ -325,6 +311,32 @@ impl<'a> FrameWriter<'a> {
         }
         self.texts.push(text);
     }
+}
+
+/// Returns the [`field`] flags of the fields that a reading's layout entry must contain.
+fn changed_fields(reading: &Reading, previous: Option<&Sample>, observer: &str) -> u8 {
+    let sample = &reading.sample;
+    let flag_if = |is_needed: bool, flag: u8| if is_needed { flag } else { 0 };
+    let has_own_id = reading.message_id != reading.identity.message_id();
+    let message_id = flag_if(has_own_id, field::MESSAGE_ID);
+
+    let Some(previous) = previous else {
+        // The first reading is compared with the format's defaults: no meter, the observer as the resource, no owner
+        // and no metadata.
+        let has_owner = sample.user_id.is_some() || sample.project_id.is_some();
+        return field::METER
+            | flag_if(sample.resource_id != observer, field::RESOURCE)
+            | flag_if(has_owner, field::OWNER)
+            | flag_if(!sample.metadata.is_empty(), field::METADATA)
+            | message_id;
+    };
+    let has_other_owner =
+        sample.user_id != previous.user_id || sample.project_id != previous.project_id;
+    flag_if(sample.meter != previous.meter, field::METER)
+        | flag_if(sample.resource_id != previous.resource_id, field::RESOURCE)
+        | flag_if(has_other_owner, field::OWNER)
+        | flag_if(sample.metadata != previous.metadata, field::METADATA)
+        | message_id
 }
 
 /// Returns a reading's sequence number and timestamp, which are encoded relative to those of the previous reading.

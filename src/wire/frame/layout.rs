@@ -46,14 +46,22 @@ impl Series {
     }
 }
 
+/// A metadata entry that later readings of the frame may refer to.
+struct KnownEntry {
+    key: String,
+    value: Value,
+    /// The bytes that were charged for it, and are charged again for each reference.
+    bytes: usize,
+}
+
 /// Reads a layout, one series at a time.
 pub(super) struct LayoutReader<'a> {
     input: Input<'a>,
     observer: &'a str,
     /// The strings defined so far. Their indexes follow those of [`WORDS`].
     texts: Vec<Cow<'a, str>>,
-    /// The metadata entries defined so far, each with the bytes charged for it.
-    entries: Vec<((String, Value), usize)>,
+    /// The metadata entries defined so far.
+    entries: Vec<KnownEntry>,
     /// The previous reading's fields, which the next reading inherits unless it overrides them.
     previous: Series,
     /// The bytes charged to the memory budget so far.
@@ -147,23 +155,30 @@ impl<'a> LayoutReader<'a> {
 
     /// Reads a top-level metadata entry, which may refer to an earlier one.
     fn read_metadata_entry(&mut self) -> Result<(String, Value), Refusal> {
-        match self.input.read_head()? {
-            (tags::KNOWN_ENTRY, index) => {
-                let index = usize::try_from(index).map_err(|_| MALFORMED)?;
-                let (entry, bytes) = self.entries.get(index).cloned().ok_or(MALFORMED)?;
-                self.charge(bytes)?;
-                Ok(entry)
-            }
-            head => {
-                let before = self.charged;
-                let key = self.read_text_after(head)?;
-                // As in msgpack, the message and its metadata map count as two levels.
-                let value = self.read_value(DEPTH_MAX - 2)?;
-                let entry = (key, value);
-                self.entries.push((entry.clone(), self.charged - before));
-                Ok(entry)
-            }
+        let head = self.input.read_head()?;
+        if let (tags::KNOWN_ENTRY, index) = head {
+            return self.copy_known_entry(index);
         }
+        let before = self.charged;
+        let key = self.read_text_after(head)?;
+        // As in msgpack, the message and its metadata map count as two levels.
+        let value = self.read_value(DEPTH_MAX - 2)?;
+        self.entries.push(KnownEntry {
+            key: key.clone(),
+            value: value.clone(),
+            bytes: self.charged - before,
+        });
+        Ok((key, value))
+    }
+
+    /// Resolves a back-reference to a metadata entry.
+    fn copy_known_entry(&mut self, index: u64) -> Result<(String, Value), Refusal> {
+        let index = usize::try_from(index).map_err(|_| MALFORMED)?;
+        let known = self.entries.get(index).ok_or(MALFORMED)?;
+        let entry = (known.key.clone(), known.value.clone());
+        let bytes = known.bytes;
+        self.charge(bytes)?;
+        Ok(entry)
     }
 
     /// Reads the `count` entries of a map with `read_entry`. A duplicate key is an error.
@@ -183,23 +198,23 @@ impl<'a> LayoutReader<'a> {
         Ok(Value::Map(entries))
     }
 
-    /// Reads a value that may contain `depth` levels of lists and maps.
-    fn read_value(&mut self, depth: usize) -> Result<Value, Refusal> {
+    /// Reads a value that may contain `levels_left` levels of lists and maps.
+    fn read_value(&mut self, levels_left: usize) -> Result<Value, Refusal> {
         let head = self.input.read_head()?;
         if let Some(scalar) = self.input.read_scalar(head)? {
             return Ok(scalar);
         }
         Ok(match head {
             (tags::LIST, count) => {
-                let inner_depth = depth.checked_sub(1).ok_or(Refusal::TooDeep)?;
+                let inner_levels = levels_left.checked_sub(1).ok_or(Refusal::TooDeep)?;
                 let count = self.reserve(count, size_of::<Value>())?;
-                let items = (0..count).map(|_| self.read_value(inner_depth));
+                let items = (0..count).map(|_| self.read_value(inner_levels));
                 Value::List(items.collect::<Result<_, _>>()?)
             }
             (tags::MAP, count) => {
-                let inner_depth = depth.checked_sub(1).ok_or(Refusal::TooDeep)?;
+                let inner_levels = levels_left.checked_sub(1).ok_or(Refusal::TooDeep)?;
                 self.read_map(count, |reader| {
-                    Ok((reader.read_text()?, reader.read_value(inner_depth)?))
+                    Ok((reader.read_text()?, reader.read_value(inner_levels)?))
                 })?
             }
             head => Value::Text(self.read_text_after(head)?),
@@ -218,34 +233,44 @@ impl<'a> LayoutReader<'a> {
         self.read_text_after(head)
     }
 
-    /// Reads the string that begins with `head`, and adds a new string to the table.
+    /// Reads the string that begins with `head`. Unless it is a back-reference, it is added to the table.
     fn read_text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
-        let literal_text: Cow<'a, str> = match head {
-            (tags::KNOWN_TEXT, index) => {
-                let index = usize::try_from(index).map_err(|_| MALFORMED)?;
-                let table_text = match index.checked_sub(WORDS.len()) {
-                    Some(index) => self.texts.get(index).map(AsRef::as_ref),
-                    None => WORDS.get(index).copied(),
-                };
-                let text = table_text.ok_or(MALFORMED)?.to_owned();
-                self.charge(text.len())?;
-                return Ok(text);
-            }
+        let text = if let (tags::KNOWN_TEXT, index) = head {
+            self.known_text(index).ok_or(MALFORMED)?.to_owned()
+        } else {
+            let new_text = self.read_new_text(head)?;
+            let text = new_text.as_ref().to_owned();
+            self.texts.push(new_text);
+            text
+        };
+        self.charge(text.len())?;
+        Ok(text)
+    }
+
+    /// Resolves a back-reference to a string: a word of the dictionary, or one that the frame has defined.
+    fn known_text(&self, index: u64) -> Option<&str> {
+        let index = usize::try_from(index).ok()?;
+        match index.checked_sub(WORDS.len()) {
+            Some(index) => self.texts.get(index).map(AsRef::as_ref),
+            None => WORDS.get(index).copied(),
+        }
+    }
+
+    /// Reads a string that is not a back-reference.
+    fn read_new_text(&mut self, head: (u64, u64)) -> Result<Cow<'a, str>, Refusal> {
+        let text: Cow<'a, str> = match head {
             (tags::TEXT, length) => self.input.read_utf8(length)?.into(),
             (tags::SPECIAL, special::UUID) => {
                 hyphenated(u128::from_be_bytes(self.input.read_array()?)).into()
             }
             (tags::SPECIAL, special::BELOW_OBSERVER) => {
                 let rest = self.input.read_literal()?;
-                // Two strings enter the table: first the part after the slash, here, and then the whole text, below.
+                // Two strings enter the table: first the part after the slash, and then the whole text.
                 self.texts.push(rest.into());
                 [self.observer, rest].join("/").into()
             }
             _ => return Err(MALFORMED),
         };
-        let text = literal_text.as_ref().to_owned();
-        self.texts.push(literal_text);
-        self.charge(text.len())?;
         Ok(text)
     }
 
