@@ -18,9 +18,16 @@ const CLOUD_UNLISTED: &str = "cloud_unlisted";
 #[derive(Default)]
 pub(super) struct Blockers {
     pub(super) current: Vec<Blocker>,
-    /// When each current blocker first appeared, by its code. The time is replaced with None once the `Blocked` event
-    /// has been returned, so that the event is journalled only once, and only such a blocker gets an `Unblocked` event.
-    pending_since: BTreeMap<String, Option<Instant>>,
+    /// Whether each current blocker has been journalled yet, by its code.
+    stages: BTreeMap<String, Stage>,
+}
+
+#[derive(PartialEq)]
+enum Stage {
+    /// The blocker has not lasted for [`ANNOUNCE_AFTER`] yet. If it disappears now, nothing is journalled.
+    Pending { since: Instant },
+    /// The blocker has had its `Blocked` event, so it gets an `Unblocked` event when it disappears.
+    Journalled,
 }
 
 impl Blockers {
@@ -41,22 +48,23 @@ impl Blockers {
         };
         let mut events = Vec::new();
 
-        self.pending_since.retain(|code, since| {
-            let persists = current.iter().any(|blocker| blocker.code == *code);
-            let was_journalled = since.is_none();
-            if !persists && was_journalled {
+        let is_current = |code: &String| current.iter().any(|blocker| blocker.code == *code);
+        for (code, stage) in &self.stages {
+            if *stage == Stage::Journalled && !is_current(code) {
                 events.push(event(EventKind::Unblocked, format!("{code}: resolved")));
             }
-            persists
-        });
+        }
+        self.stages.retain(|code, _| is_current(code));
 
         for blocker in &current {
-            let since = self
-                .pending_since
+            let stage = self
+                .stages
                 .entry(blocker.code.clone())
-                .or_insert(Some(now));
-            if since.is_some_and(|first_seen| now >= first_seen + ANNOUNCE_AFTER) {
-                *since = None;
+                .or_insert(Stage::Pending { since: now });
+            if let Stage::Pending { since } = *stage
+                && now >= since + ANNOUNCE_AFTER
+            {
+                *stage = Stage::Journalled;
                 let message = format!("{}: {}; {}", blocker.code, blocker.message, blocker.remedy);
                 events.push(event(EventKind::Blocked, message));
             }

@@ -18,7 +18,7 @@ use ha_decider_core::coverage::{
     self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
     Protection, Reason,
 };
-use ha_decider_core::{Facts, Incident, Mode, Order, Phase, Policy, State};
+use ha_decider_core::{Facts, Mode, Order, Phase, Policy, State};
 use ha_model::Secret;
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -33,11 +33,11 @@ use crate::journal::{Journal, JournalError};
 use crate::nova::Nova;
 
 /// The pause between scheduled reports, as a multiple of the previous report's duration. It is clamped to between
-/// `PAUSE_MIN` and `PERIOD`.
+/// `PAUSE_MIN` and `PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 /// The longest pause between scheduled reports.
-const PERIOD: Duration = Duration::from_secs(300);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// How long after a change of a fence device the next report starts. The delay lets one report cover several changes.
 const DEVICE_CHANGE_DELAY: Duration = Duration::from_secs(10);
@@ -85,9 +85,12 @@ pub(super) struct Schedule {
     is_outdated: bool,
     /// The report that is being computed, if any.
     running: Option<Running>,
+    /// The hashes of the published rows. They are None until the term's first report has been published, while the
+    /// report thread has them, and after publishing has failed.
     digests: Option<Digests>,
-    /// The blockers that the latest successful report found. If the latest attempt failed, `error` holds the reason.
+    /// The conditions that would block a failover, according to the latest successful report.
     pub(super) blockers: Vec<Blocker>,
+    /// Why the latest report failed, if it did.
     pub(super) error: Option<String>,
     /// The number of open incidents after the previous step.
     open_incidents: usize,
@@ -146,12 +149,12 @@ pub struct Job {
 impl Schedule {
     /// Makes the next report due within [`DEVICE_CHANGE_DELAY`], because a fence device has changed.
     ///
-    /// `digests` is None before the term's first report has been published, so that report keeps its time. It is also
-    /// None while a report is running. That report does not see the change, so `is_outdated` makes this method run
-    /// again once it has finished.
+    /// A running report does not see the change, so this method is called again once that report has finished. The
+    /// term's first report is never moved forward.
     pub(super) fn note_device_change(&mut self) {
         self.is_outdated = self.running.is_some();
-        if self.digests.is_some() {
+        let is_between_reports = self.digests.is_some();
+        if is_between_reports {
             self.due = self.due.min(Some(clock::now() + DEVICE_CHANGE_DELAY));
         }
     }
@@ -168,7 +171,7 @@ impl Schedule {
         facts: &Facts,
     ) {
         self.collect_finished_report(facts.decider.has_nova);
-        self.note_recovery(state);
+        self.reschedule_after_recovery(state);
 
         let mut commands = facts.commands.iter();
         if commands.any(|command| command.order == Order::RefreshCoverage) {
@@ -177,30 +180,19 @@ impl Schedule {
         // Delay the first report until the startup period has ended, because the first device checks run during that
         // period.
         let due = *self.due.get_or_insert(clock::now() + setup.policy.startup);
-        let is_due = clock::now() >= due && !state.stored().incidents.values().any(needs_nova);
+        let is_due = clock::now() >= due && !is_any_failover_running(state);
         let is_wanted = self.is_requested || is_due;
         if self.running.is_some() || !is_wanted {
             return;
         }
 
         self.is_requested = false;
-        self.due = Some(clock::now() + PERIOD);
-        let mut start = || -> Result<_, Error> {
-            let is_written = false;
-            let job = Job {
-                policy: setup.policy.clone(),
-                topology: setup.topology.clone(),
-                state: state.clone(),
-                facts: facts.clone(),
-                nova: setup.files.nova.clone(),
-                is_watched: !setup.files.channels.is_empty() || is_scraped(),
-                database: Database::new(connection, is_written)?,
-                journal: journal.sibling(connection)?,
-                token,
-            };
-            spawn(job, self.digests.take())
+        self.due = Some(clock::now() + PAUSE_MAX);
+        let started = match Job::copy_input(connection, journal, token, setup, state, facts) {
+            Ok(job) => spawn(job, self.digests.take()),
+            Err(error) => Err(error),
         };
-        match start() {
+        match started {
             Ok(running) => self.running = Some(running),
             Err(error) => {
                 tracing::warn!("failed to start a coverage report: {}", Chain(&*error));
@@ -216,7 +208,7 @@ impl Schedule {
         };
         let finished = running.thread.join().unwrap_or_default();
 
-        let pause = (finished.took * PAUSE_FACTOR).clamp(PAUSE_MIN, PERIOD);
+        let pause = (finished.took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         self.digests = finished.digests;
         self.due = Some(clock::now() + pause);
         if self.is_outdated {
@@ -231,7 +223,7 @@ impl Schedule {
     }
 
     /// Makes a report due at once if an incident has ended, or if the last report failed and Nova is available again.
-    fn note_recovery(&mut self, state: &State) {
+    fn reschedule_after_recovery(&mut self, state: &State) {
         let open_incidents = state.stored().incidents.len();
         let is_nova_usable = state.nova_error().is_none();
 
@@ -253,41 +245,70 @@ impl Drop for Schedule {
 }
 
 impl Job {
+    /// Copies what a report needs from the leader, and creates the report's own database handles.
+    fn copy_input(
+        connection: &Secret,
+        journal: &Journal,
+        token: u64,
+        setup: &Setup,
+        state: &State,
+        facts: &Facts,
+    ) -> Result<Job, Error> {
+        let is_written = false;
+        Ok(Job {
+            policy: setup.policy.clone(),
+            topology: setup.topology.clone(),
+            state: state.clone(),
+            facts: facts.clone(),
+            nova: setup.files.nova.clone(),
+            is_watched: !setup.files.channels.is_empty() || is_scraped(),
+            database: Database::new(connection, is_written)?,
+            journal: journal.sibling(connection)?,
+            token,
+        })
+    }
+
     /// Computes and publishes one report. It first publishes the host rows that have changed according to `digests`,
     /// and then the summary or the error.
     pub async fn run(self, digests: &mut Option<Digests>) -> Result<Coverage, Error> {
         let attempted_at = self.facts.decider.read_at;
-        let result = match tokio::time::timeout(DURATION_MAX, self.read_input()).await {
-            Ok(input) => input.map(|input| coverage::assess(&input)),
-            Err(_) => Err("timed out reading Nova and the database".into()),
-        };
-        let (summary, error) = match &result {
+        let result = self.compute().await;
+        let latest = match &result {
             Ok(coverage) => {
                 // If publishing fails, `digests` stays None, because it is then unknown which rows were written.
-                *digests = Some(self.publish(&coverage.hosts, digests.take()).await?);
-                (Some(coverage.summary.clone()), None)
+                let old_digests = digests.take();
+                *digests = Some(self.publish_rows(&coverage.hosts, old_digests).await?);
+                Latest {
+                    attempted_at,
+                    error: None,
+                    summary: Some(coverage.summary.clone()),
+                }
             }
             Err(error) => {
                 // Keep the summary of the last successful report, and publish the error with it.
                 let earlier: Option<(_, Latest)> =
                     self.journal.published_one(LATEST_KIND, LATEST_NAME).await?;
-                let summary = earlier.and_then(|(_, latest)| latest.summary);
-                (summary, Some(Chain(&**error).to_string()))
+                Latest {
+                    attempted_at,
+                    error: Some(Chain(&**error).to_string()),
+                    summary: earlier.and_then(|(_, latest)| latest.summary),
+                }
             }
         };
-        let latest = Latest {
-            attempted_at,
-            error,
-            summary,
-        };
         let documents = [(LATEST_NAME.to_owned(), latest)];
-        let journal = &self.journal;
-        journal
+        self.journal
             .publish(self.token, LATEST_KIND, &documents, &[])
             .await?;
-        journal.close().await;
+        self.journal.close().await;
         self.database.close().await;
         result
+    }
+
+    async fn compute(&self) -> Result<Coverage, Error> {
+        match tokio::time::timeout(DURATION_MAX, self.read_input()).await {
+            Ok(input) => Ok(coverage::assess(&input?)),
+            Err(_) => Err("timed out reading Nova and the database".into()),
+        }
     }
 
     /// Reads the report's input. Nova is queried before the agents' guest lists. Otherwise, a newly created instance
@@ -314,7 +335,7 @@ impl Job {
     }
 
     /// Writes the rows that differ from `old`, deletes those of hosts that are gone, and returns the new digests.
-    async fn publish(
+    async fn publish_rows(
         &self,
         rows: &[HostRow],
         old: Option<Digests>,
@@ -323,15 +344,7 @@ impl Job {
         let token = self.token;
         let mut old = match old {
             Some(old) => old,
-            None => {
-                // The contents of the published rows are unknown, so every row is written again. Their names are still
-                // needed to delete the rows of hosts that are gone.
-                let published_rows = journal.published::<IgnoredAny>(HOST_KIND).await?;
-                published_rows
-                    .into_iter()
-                    .map(|(name, ..)| (name, None))
-                    .collect()
-            }
+            None => self.list_published_rows().await?,
         };
         let mut new = Digests::new();
         let mut batch = Vec::new();
@@ -339,7 +352,8 @@ impl Job {
         for row in rows {
             let digest = Some(hash_row(row));
             new.insert(row.host.clone(), digest);
-            if old.remove(&row.host) != Some(digest) {
+            let has_changed = old.remove(&row.host) != Some(digest);
+            if has_changed {
                 batch.push((row.host.clone(), row));
                 items += 1 + row.instances.len();
             }
@@ -350,11 +364,19 @@ impl Job {
                 tokio::time::sleep(BATCH_PAUSE).await;
             }
         }
+        // The hosts that remain in `old` are not in this report.
         let removed: Vec<String> = old.into_keys().collect();
         if !batch.is_empty() || !removed.is_empty() {
             journal.publish(token, HOST_KIND, &batch, &removed).await?;
         }
         Ok(new)
+    }
+
+    /// Lists the published rows without their hashes. Every row is then written again, and the rows of hosts that are
+    /// gone can still be deleted.
+    async fn list_published_rows(&self) -> Result<Digests, JournalError> {
+        let rows = self.journal.published::<IgnoredAny>(HOST_KIND).await?;
+        Ok(rows.into_iter().map(|(name, ..)| (name, None)).collect())
     }
 }
 
@@ -385,11 +407,14 @@ impl Figures {
     }
 }
 
-/// Whether the incident's failover is in progress. Scheduled reports wait meanwhile, because listing the whole cloud
-/// could slow the failover down.
-fn needs_nova(incident: &Incident) -> bool {
+/// Whether any failover is in progress. Scheduled reports wait meanwhile, because listing the whole cloud could slow
+/// the failover down.
+fn is_any_failover_running(state: &State) -> bool {
     let phases = [Phase::Fencing, Phase::Fenced, Phase::Evacuating];
-    phases.contains(&incident.phase) && incident.needs.is_empty()
+    state.stored().incidents.values().any(|incident| {
+        let waits_for_operator = !incident.needs.is_empty();
+        phases.contains(&incident.phase) && !waits_for_operator
+    })
 }
 
 /// Starts a report on a new thread.
@@ -422,7 +447,10 @@ fn report_thread(
     if let Some(error) = &error {
         tracing::warn!("the coverage report failed: {error}");
     }
-    let figures = result.ok().flatten().as_ref().map(Figures::from_coverage);
+    let figures = match result {
+        Ok(Some(coverage)) => Some(Figures::from_coverage(&coverage)),
+        Ok(None) | Err(_) => None,
+    };
     Finished {
         digests,
         figures,

@@ -6,6 +6,10 @@
 //! Several deciders may run. The one that holds the lease, a row in the database, is the leader, and the others are
 //! standbys. A term is one period of leadership. The evidence is what the database holds about each host. The startup
 //! period is the time for which the evidence must have been read without interruption; see [`Continuity`].
+//!
+//! The decisions are made by the core, a pure function. A step is one call of it: it takes the facts, and returns a
+//! report for the journal and a list of actions. The executor runs those actions in the background, and their replies
+//! are facts for a later step. An effect is an action that changes a host or the cloud.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +30,7 @@ use super::health::DeciderHealth;
 use super::leadership::Leadership;
 use super::outbox::Notifier;
 use super::setup::Setup;
+use super::term::Term;
 use super::{guard, telemetry};
 use crate::evidence::{Evidence, lacks_readings};
 use crate::journal::{Journal, JournalError};
@@ -56,11 +61,13 @@ pub(super) struct Driver {
     database: Database,
     /// The executor's connection. It is separate from `database`, so that an action cannot delay the reading of
     /// evidence.
-    survey_database: Arc<Database>,
+    executor_database: Arc<Database>,
     evidence: Evidence,
     continuity: Continuity,
     /// Whether the latest read succeeded. A decider that cannot read does not take or renew the lease.
     can_read: bool,
+    /// Whether the latest pass ended with an error.
+    is_failing: bool,
     leadership: Leadership,
     executor: Arc<Executor>,
     notifier: Notifier,
@@ -70,6 +77,13 @@ pub(super) struct Driver {
     /// When each host was last powered off, as this machine's uptime. The core needs this for its limit on power-offs
     /// per hour. The map persists across leadership terms and does not depend on the database.
     powered_off: BTreeMap<String, Duration>,
+}
+
+/// What the leader does with the lease after a step.
+enum AfterStep {
+    KeepLease,
+    /// The core has asked this leader to give the lease to a standby.
+    HandOver,
 }
 
 impl Driver {
@@ -82,9 +96,9 @@ impl Driver {
         let connection = &settings.database.connection;
         let setup = setups.get();
         // The executor writes maintenance windows, whereas the evidence is only read.
-        let is_survey_database_written = true;
+        let is_executor_database_written = true;
         let is_evidence_database_written = false;
-        let survey_database = Arc::new(Database::new(connection, is_survey_database_written)?);
+        let executor_database = Arc::new(Database::new(connection, is_executor_database_written)?);
         // A placeholder for the two times that the first successful read of the evidence sets.
         let never = UtcTime::from_unix_micros(0);
         telemetry::show_modes(&setup.policy);
@@ -99,8 +113,9 @@ impl Driver {
             evidence: Evidence::new(setup.topology.clone()),
             continuity: Continuity::default(),
             can_read: false,
+            is_failing: false,
             leadership: Leadership::new(Journal::new(connection)?),
-            executor: Arc::new(Executor::new(setup, vec![], Arc::clone(&survey_database))),
+            executor: Arc::new(Executor::new(setup, vec![], Arc::clone(&executor_database))),
             notifier: Notifier::new(settings)?,
             facts: Facts {
                 decider: Decider {
@@ -121,18 +136,20 @@ impl Driver {
             powered_off: BTreeMap::new(),
             setups,
             health,
-            survey_database,
+            executor_database,
         })
     }
 
     /// Runs until `stop` is signalled. A pass is never interrupted, so every journalled action is also attempted.
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
-        let mut is_failing = false;
         loop {
             let began = clock::now();
             let result = self.run_pass().await;
             telemetry::PASSES.observe(&[], clock::now().saturating_duration_since(began));
-            is_failing = self.report_pass_result(result, is_failing);
+            match result {
+                Ok(()) => self.handle_successful_pass(),
+                Err(error) => self.handle_failed_pass(&error),
+            }
             let period = self.pass_period(clock::now() - began);
             tokio::select! {
                 biased;
@@ -180,50 +197,59 @@ impl Driver {
         }
     }
 
-    /// Logs the result of a pass and updates the health status. Returns whether the pass failed.
-    fn report_pass_result(&mut self, result: Result<(), JournalError>, was_failing: bool) -> bool {
-        let Err(error) = result else {
-            if was_failing {
-                tracing::info!("the decider can use the database again");
-            }
-            let blockers = self.leadership.blockers();
-            let cloud_blocker = blockers.iter().find(|blocker| blocker.is_of_cloud);
-            let problem = cloud_blocker.map(|blocker| blocker.message.clone());
-            self.health.pass_ended(problem);
-            return false;
-        };
+    /// Updates the health status. The decider is still not ready if a problem with the cloud would block a failover.
+    fn handle_successful_pass(&mut self) {
+        if self.is_failing {
+            tracing::info!("the decider can use the database again");
+        }
+        self.is_failing = false;
+
+        let blockers = self.leadership.blockers();
+        let cloud_blocker = blockers.iter().find(|blocker| blocker.is_of_cloud);
+        let problem = cloud_blocker.map(|blocker| blocker.message.clone());
+        self.health.pass_ended(problem);
+    }
+
+    /// Ends the term if the lease was lost, logs the error and updates the health status.
+    fn handle_failed_pass(&mut self, error: &JournalError) {
+        self.is_failing = true;
         if matches!(error, JournalError::Deposed) {
             self.leadership.end_term(&error.to_string());
         }
-        let problem = format!("the decider's pass failed: {}", Chain(&error));
+        let problem = format!("the decider's pass failed: {}", Chain(error));
         // Limit the rate of this warning. The empty subject makes all failed passes share one limit, and `suppressed`
         // is the number of warnings that were skipped since the last one.
         if let Some(suppressed) = now_and_then("decider pass", "", clock::now()) {
             tracing::warn!(suppressed, "{problem}; retrying");
         }
         self.health.pass_ended(Some(problem));
-        true
     }
 
     /// Runs one pass of the loop: lease, commands, evidence, decision step and pruning.
     async fn run_pass(&mut self) -> Result<(), JournalError> {
-        self.leadership.check_expiry();
-        let setup = self.configure();
+        self.leadership.forget_finished_effects();
+        self.leadership.end_term_if_expired();
+        let setup = self.apply_reloaded_setup();
         self.check_stop_file(&setup).await;
+
         // A lease or command error must not interrupt the reading of evidence, so it is returned only after the read.
-        let prepared = self.maintain_lease_and_collect_input(&setup).await;
-        self.notifier.follow(&self.leadership, &setup).await;
-        let now = self.read_evidence().await?;
-        prepared?;
+        let lease_result = self.maintain_lease_and_collect_input(&setup).await;
+        self.notifier.start_or_stop(&self.leadership, &setup).await;
+        let step_time = self.read_evidence().await?;
+        lease_result?;
+
         // The lease may have expired during a slow read.
-        self.leadership.check_expiry();
-        self.decide(&setup, now).await?;
+        self.leadership.forget_finished_effects();
+        self.leadership.end_term_if_expired();
+        if let Some(now) = step_time {
+            self.decide(&setup, now).await?;
+        }
         self.leadership.prune(&setup).await;
         Ok(())
     }
 
     /// Applies the new configuration if it has been reloaded, and returns the current configuration.
-    fn configure(&mut self) -> Arc<Setup> {
+    fn apply_reloaded_setup(&mut self) -> Arc<Setup> {
         let setup = self.setups.get();
         if !Arc::ptr_eq(&setup, &self.executor.setup) {
             self.evidence.configure(&setup.topology);
@@ -241,17 +267,19 @@ impl Driver {
     /// fence devices.
     fn rebuild_executor(&mut self, setup: Arc<Setup>) {
         let agents = self.facts.hosts.keys().cloned().collect();
-        let executor = Executor::new(setup, agents, Arc::clone(&self.survey_database));
+        let executor = Executor::new(setup, agents, Arc::clone(&self.executor_database));
         let devices = executor.fencer.as_ref().map(|fencer| fencer.devices());
         self.facts.devices = devices.unwrap_or_default();
         self.executor = Arc::new(executor);
     }
 
+    /// Checks for the stop file, with which an operator suspends all actions, and logs when it appears or disappears.
     async fn check_stop_file(&mut self, setup: &Setup) {
         let reason = guard::stop_reason(setup.stop_file.clone()).await;
-        match (&reason, self.facts.decider.is_stopped) {
-            (Some(reason), false) => tracing::warn!("all actions are suspended: {reason}"),
-            (None, true) => tracing::info!("the stop file is gone; actions resume"),
+        let was_stopped = self.facts.decider.is_stopped;
+        match &reason {
+            Some(reason) if !was_stopped => tracing::warn!("all actions are suspended: {reason}"),
+            None if was_stopped => tracing::info!("the stop file is gone; actions resume"),
             _ => {}
         }
         self.facts.decider.is_stopped = reason.is_some();
@@ -278,9 +306,10 @@ impl Driver {
     /// Reads the latest evidence. Returns the current time for the decision step, or None if the step must wait for the
     /// next pass.
     async fn read_evidence(&mut self) -> Result<Option<UtcTime>, StoreError> {
-        // `take` returns whether the previous read succeeded, and sets `can_read` to false. The flag is set again
-        // below, so it stays false if this read fails.
-        let could_read = std::mem::take(&mut self.can_read);
+        let previous_read_succeeded = self.can_read;
+        // The flag stays false if the read below fails.
+        self.can_read = false;
+
         let wanted = self.hosts_to_reread();
         let began = clock::now();
         let uptime_before = clock::uptime();
@@ -298,6 +327,7 @@ impl Driver {
             },
         });
         self.can_read = true;
+
         self.facts.decider.read_at = pass.began_at;
         self.facts.decider.continuous_since = since;
         telemetry::evidence_read(began, pass.hosts_read);
@@ -317,7 +347,7 @@ impl Driver {
         }
         // The step is skipped in two cases. If the previous read failed, this pass has neither taken nor renewed the
         // lease. If the clock has jumped, the step would compare times from before and after the jump.
-        let may_decide = could_read && !has_jumped;
+        let may_decide = previous_read_succeeded && !has_jumped;
         Ok(may_decide.then_some(pass.ended_at))
     }
 
@@ -325,20 +355,13 @@ impl Driver {
     fn hosts_to_reread(&self) -> BTreeSet<String> {
         let mut wanted = BTreeSet::new();
         if let Some(term) = &self.leadership.term {
-            let incidents = term.state.as_ref().map(|state| &state.stored().incidents);
-            // A host that lacks readings and has no incident need not be reread in every pass. The evidence reader's
-            // backlog reads such hosts in rotation.
-            let can_wait = |name: &String| {
-                self.facts.hosts.get(name).is_some_and(lacks_readings)
-                    && incidents.is_some_and(|incidents| !incidents.contains_key(name))
-            };
-            wanted.extend(
-                term.relied_on
-                    .iter()
-                    .filter(|name| !can_wait(name))
-                    .cloned(),
-            );
+            for name in &term.relied_on {
+                if !self.can_defer_read(term, name) {
+                    wanted.insert(name.clone());
+                }
+            }
         }
+        // An operator may spell the host's name differently from its agent.
         for command in &self.facts.commands {
             if let Order::Explain { host } | Order::ConfirmIdentity { host } = &command.order {
                 let names: HostNames<'_> = self.facts.hosts.keys().map(String::as_str).collect();
@@ -350,61 +373,78 @@ impl Driver {
         wanted
     }
 
-    /// If this decider is the leader, runs one decision step and commits its report. The actions start only after the
-    /// commit.
-    async fn decide(&mut self, setup: &Setup, now: Option<UtcTime>) -> Result<(), JournalError> {
-        let leadership = &mut self.leadership;
-        let Some(term) = &mut leadership.term else {
-            return Ok(());
+    /// Whether a host need not be reread in every pass, because it only lacks readings and has no incident. The
+    /// evidence reader reads such hosts in rotation.
+    fn can_defer_read(&self, term: &Term, name: &str) -> bool {
+        let Some(state) = &term.state else {
+            return false;
         };
-        let Some(now) = now else {
-            return Ok(());
+        self.facts.hosts.get(name).is_some_and(lacks_readings)
+            && !state.stored().incidents.contains_key(name)
+    }
+
+    /// Runs one decision step. Ends the term afterwards if a commit has failed, or if the core asks for a hand-over.
+    async fn decide(&mut self, setup: &Setup, now: UtcTime) -> Result<(), JournalError> {
+        match self.step_and_act(setup, now).await {
+            Ok(AfterStep::KeepLease) => Ok(()),
+            Ok(AfterStep::HandOver) => self.leadership.hand_over().await,
+            Err(error) => {
+                self.leadership.end_term("a journal commit failed");
+                Err(error)
+            }
+        }
+    }
+
+    /// Runs and commits one step, starts its actions, and then publishes what operators see. A standby does nothing.
+    async fn step_and_act(
+        &mut self,
+        setup: &Setup,
+        now: UtcTime,
+    ) -> Result<AfterStep, JournalError> {
+        let Some(term) = &mut self.leadership.term else {
+            return Ok(AfterStep::KeepLease);
         };
+        let journal = &self.leadership.journal;
+
+        // Tell the core which hosts still count towards its limit on power-offs.
         let uptime = clock::uptime();
         self.powered_off
             .retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
         self.facts.decider.powered_off = self.powered_off.keys().cloned().collect();
-        let step = term.step(&leadership.journal, &setup.policy, &mut self.facts, now);
-        let (requests, powered_off) = match step.await {
-            Ok(result) => result,
-            Err(error) => {
-                leadership.end_term("a journal commit failed");
-                return Err(error);
-            }
-        };
-        self.powered_off
-            .extend(powered_off.into_iter().map(|host| (host, uptime)));
-        // The core asks for a hand-over when this leader should give the lease to a standby. That is done last, because
-        // it ends the term.
-        let hands_over = requests
+
+        let step = term
+            .run_and_commit_step(journal, &setup.policy, &mut self.facts, now)
+            .await?;
+        for host in step.powered_off {
+            self.powered_off.insert(host, uptime);
+        }
+        let is_hand_over_requested = step
+            .actions
             .iter()
             .any(|request| request.action == Action::HandOver);
-        for request in requests {
-            term.spawn(request, &self.executor, &mut leadership.effects);
+        for request in step.actions {
+            term.start_action(request, &self.executor, &mut self.leadership.effects);
         }
-        term.publish_previews(&leadership.journal).await;
+
+        term.publish_previews(journal).await;
         if let Some(state) = &term.state {
             term.coverage.poll(
                 &self.connection,
-                &leadership.journal,
+                journal,
                 term.token,
                 setup,
                 state,
                 &self.facts,
             );
         }
-        // If the commit fails, the next term detects the blockers again, so no journal entry is lost.
-        if let Err(error) = term
-            .follow_blockers(&leadership.journal, &setup.policy, &self.facts)
-            .await
-        {
-            leadership.end_term("a journal commit failed");
-            return Err(error);
-        }
-        if hands_over {
-            leadership.hand_over().await
+        // If this commit fails, the next term detects the blockers again, so no journal entry is lost.
+        term.update_blockers(journal, &setup.policy, &self.facts)
+            .await?;
+
+        if is_hand_over_requested {
+            Ok(AfterStep::HandOver)
         } else {
-            Ok(())
+            Ok(AfterStep::KeepLease)
         }
     }
 }

@@ -1,4 +1,11 @@
 //! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
+//!
+//! The core is the pure function that makes the decider's decisions. [`Executor::run`] maps each of its actions to one
+//! client call, and returns the result as an [`Outcome`]. An action that changes a host or the cloud is an effect, and
+//! starts only while the lease is valid and no operator has created the stop file.
+//!
+//! An instance is Nova's record of a virtual machine, and a guest is its libvirt domain as a host's agent reports it. A
+//! fence level is one way to fence a host, such as its BMC or the blocklist of a Ceph cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +33,7 @@ pub(super) struct Executor {
     pub(super) fencer: Option<Fencer>,
     /// The host names that the agents report.
     agents: Vec<String>,
-    /// The connection for surveys. It is separate from the evidence reader's connection, so that a survey cannot delay
-    /// the reading of evidence.
+    /// The actions' own connection, so that they cannot delay the main loop's reading of evidence.
     database: Arc<Database>,
 }
 
@@ -50,6 +56,7 @@ impl Executor {
             permit.check(&self.setup.stop_file).await?;
         }
         let host = request.host.as_str();
+        // The outcome of an action that returns no data.
         let done = |()| Outcome::Done;
         match &request.action {
             Action::ListServices => {
@@ -261,23 +268,27 @@ impl Executor {
             .flat_map(|migration| &migration.destination)
             .collect();
         let mut polled_at = self.read_poll_times(destinations).await?;
-        let mut guests = self
-            .query(evidence::guests(&self.database, host, &ids))
-            .await?;
+        let mut guests = self.read_guests(host, &ids).await?;
+
+        // The poll times of hosts that run a second copy of a guest are needed too.
         let duplicates = find_duplicates(&guests);
         if !duplicates.is_empty() {
             let duplicate_hosts = duplicates.values().flatten().collect();
             polled_at.extend(self.read_poll_times(duplicate_hosts).await?);
             // Read the guests again, so that they are also at least as recent as these poll times.
-            guests = self
-                .query(evidence::guests(&self.database, host, &ids))
-                .await?;
+            guests = self.read_guests(host, &ids).await?;
         }
         Ok(Survey {
             nova,
             guests,
             polled_at,
         })
+    }
+
+    /// Reads the guests of `host`, and any other host's guests that belong to `instances`.
+    async fn read_guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, Failure> {
+        self.query(evidence::guests(&self.database, host, instances))
+            .await
     }
 
     /// Starts or ends the maintenance window of a drained host.
@@ -330,13 +341,14 @@ impl Executor {
         &self,
         query: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, Failure> {
-        // The outer result is the timeout's, and the inner result is the query's.
-        let result = match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
-            Ok(result) => result.map_err(|error| Chain(&error).to_string()),
-            Err(_) => Err("the database did not answer in time".to_owned()),
+        let failure = |message: String| Failure {
+            kind: FailureKind::Unknown,
+            message,
         };
-        let kind = FailureKind::Unknown;
-        result.map_err(|message| Failure { kind, message })
+        match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
+            Ok(result) => result.map_err(|error| failure(Chain(&error).to_string())),
+            Err(_) => Err(failure("the database did not answer in time".to_owned())),
+        }
     }
 
     fn nova(&self) -> Result<&Nova, Failure> {

@@ -44,11 +44,12 @@ const PRUNE_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) struct Leadership {
     pub(super) journal: Arc<Journal>,
+    /// The current period of leadership; None on a standby.
     pub(super) term: Option<Term>,
     /// The effects in flight, including effects that were started in earlier terms.
     pub(super) effects: JoinSet<()>,
     /// The lease token of an ended term, until the token has been released in the database.
-    unreleased: Option<u64>,
+    unreleased_token: Option<u64>,
     /// The status that was last announced, and when the next announcement is due.
     announced: Option<(DeciderStatus, Instant)>,
     /// When to renew the lease or to try to acquire it.
@@ -62,7 +63,7 @@ impl Leadership {
             journal: Arc::new(journal),
             term: None,
             effects: JoinSet::new(),
-            unreleased: None,
+            unreleased_token: None,
             announced: None,
             lease_due: clock::now(),
             prune_due: clock::now(),
@@ -76,8 +77,8 @@ impl Leadership {
         setup: &Setup,
         decider: &mut Decider,
     ) -> Result<(), JournalError> {
-        self.release().await?;
-        self.announce(setup, decider).await?;
+        self.release_ended_lease().await?;
+        self.announce_if_due(setup, decider).await?;
         if clock::now() < self.lease_due {
             return Ok(());
         }
@@ -121,10 +122,13 @@ impl Leadership {
         }
     }
 
-    /// Ends the term if its lease could not be renewed in time.
-    pub(super) fn check_expiry(&mut self) {
-        // Remove the finished tasks, so that the set holds only the effects in flight.
+    /// Removes the finished tasks from `effects`, so that it holds only the effects in flight.
+    pub(super) fn forget_finished_effects(&mut self) {
         while self.effects.try_join_next().is_some() {}
+    }
+
+    /// Ends the term if its lease could not be renewed in time.
+    pub(super) fn end_term_if_expired(&mut self) {
         if self
             .term
             .as_ref()
@@ -139,7 +143,7 @@ impl Leadership {
         if let Some(term) = self.term.take() {
             tracing::info!(token = term.token, "no longer the leader: {reason}");
             telemetry::show_standby();
-            self.unreleased = Some(term.token);
+            self.unreleased_token = Some(term.token);
             self.lease_due = clock::now() + ACQUIRE_PERIOD;
         }
     }
@@ -149,14 +153,14 @@ impl Leadership {
         self.wait_for_effects().await;
         self.end_term("handing the lease over to a standby");
         self.lease_due = clock::now() + HAND_OVER_PAUSE;
-        self.release().await
+        self.release_ended_lease().await
     }
 
     /// Releases the lease and deregisters this decider.
     pub(super) async fn shut_down(&mut self) -> Result<(), JournalError> {
         self.wait_for_effects().await;
         self.end_term("shutting down");
-        let released = self.release().await;
+        let released = self.release_ended_lease().await;
         self.effects.shutdown().await;
         released?;
         if self.announced.is_some() {
@@ -189,9 +193,9 @@ impl Leadership {
     /// Loads the stored state under a newly acquired lease, and creates the term.
     async fn begin_term(&mut self, token: u64) -> Result<Term, JournalError> {
         // If loading fails, the token must still be released.
-        self.unreleased = Some(token);
+        self.unreleased_token = Some(token);
         let stored = self.journal.load(token).await?;
-        self.unreleased = None;
+        self.unreleased_token = None;
         let open_incidents = stored.incidents.len();
         tracing::info!(token, open_incidents, "acquired the lease; now the leader");
         telemetry::LEADER.set(&[], true);
@@ -199,7 +203,11 @@ impl Leadership {
     }
 
     /// Publishes this decider's status if the status has changed or [`RENEW_PERIOD`] has passed.
-    async fn announce(&mut self, setup: &Setup, decider: &Decider) -> Result<(), JournalError> {
+    async fn announce_if_due(
+        &mut self,
+        setup: &Setup,
+        decider: &Decider,
+    ) -> Result<(), JournalError> {
         let status = DeciderStatus {
             mode: setup.policy.mode,
             cluster_modes: setup.policy.cluster_modes.clone(),
@@ -223,13 +231,13 @@ impl Leadership {
     }
 
     /// Releases the lease of the term that ended last, unless that has been done already.
-    async fn release(&mut self) -> Result<(), JournalError> {
-        if let Some(token) = self.unreleased {
+    async fn release_ended_lease(&mut self) -> Result<(), JournalError> {
+        if let Some(token) = self.unreleased_token {
             // If no effect is in flight, the next leader does not have to wait for any of this decider's requests.
             let is_idle = self.effects.is_empty();
             match self.journal.release(token, is_idle).await {
                 // A lease that has expired or passed to another decider needs no release.
-                Ok(()) | Err(JournalError::Deposed) => self.unreleased = None,
+                Ok(()) | Err(JournalError::Deposed) => self.unreleased_token = None,
                 Err(error) => return Err(error),
             }
         }

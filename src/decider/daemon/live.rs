@@ -1,6 +1,9 @@
 //! Publishes the leader's previews of pending fences. The dashboard uses them to show countdowns and the state of the
 //! safety gates.
 //!
+//! A preview describes a fence that has not happened yet: the time that remains, the safety checks (gates) that it
+//! must pass, and the instances that would be evacuated.
+//!
 //! The journal records only changes, so it cannot show the remaining time of a grace period. All previews share one
 //! document, which is deleted when there are no previews.
 
@@ -41,10 +44,19 @@ pub struct LivePreview {
 /// Publishes the previews during one leadership term.
 #[derive(Debug, Default)]
 pub struct PreviewPublisher {
+    /// When the latest write was attempted.
     attempted_at: Option<Instant>,
-    /// The [`outline`] hash of the previews in the database, and when previews with that hash were first written. It is
-    /// None until a write succeeds, because the database may still hold a former leader's previews.
-    published: Option<(u64, Instant)>,
+    /// What the database holds. It is None until a write succeeds, because the database may still hold a former
+    /// leader's previews.
+    published: Option<Published>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Published {
+    /// The [`outline`] hash of the previews.
+    outline: u64,
+    /// When previews with this hash were first written.
+    since: Instant,
 }
 
 impl PreviewPublisher {
@@ -65,27 +77,28 @@ impl PreviewPublisher {
         }
         let result = journal.publish(token, KIND, &changed, &removed).await;
 
-        let since = self.unchanged_since(outline).unwrap_or(now);
         self.attempted_at = Some(now);
-        // After a failure, it is unknown what the database holds.
-        self.published = if result.is_ok() {
-            Some((outline, since))
-        } else {
-            None
-        };
-        if let Err(error) = result
-            // The warning is rate-limited. The empty subject makes all failures share one limit.
-            && let Some(suppressed) = now_and_then("decider previews", "", now)
-        {
-            let error = Chain(&error);
-            tracing::warn!(suppressed, "failed to publish pending fences: {error}");
+        match result {
+            Ok(()) => {
+                let since = self.unchanged_since(outline).unwrap_or(now);
+                self.published = Some(Published { outline, since });
+            }
+            Err(error) => {
+                // It is now unknown what the database holds.
+                self.published = None;
+                // The warning is rate-limited. The empty subject makes all failures share one limit.
+                if let Some(suppressed) = now_and_then("decider previews", "", now) {
+                    let error = Chain(&error);
+                    tracing::warn!(suppressed, "failed to publish pending fences: {error}");
+                }
+            }
         }
     }
 
     /// Returns when previews with this `outline` hash were first published, or None if the database may hold others.
     fn unchanged_since(&self, outline: u64) -> Option<Instant> {
-        let (published, since) = self.published?;
-        (published == outline).then_some(since)
+        let published = self.published?;
+        (published.outline == outline).then_some(published.since)
     }
 
     fn is_due(&self, previews: &[Preview], outline: u64, now: Instant) -> bool {
@@ -125,7 +138,7 @@ pub fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
 /// Cuts each preview's list of instances down to an equal share of [`INSTANCES_MAX`].
 fn truncate_previews(previews: Vec<Preview>) -> Vec<LivePreview> {
     let share = INSTANCES_MAX / previews.len().max(1);
-    let bound = |mut preview: Preview| {
+    let truncate = |mut preview: Preview| {
         let omitted = preview.instances.len().saturating_sub(share);
         // Excluded instances sort first, so that they are the last to be cut off.
         preview
@@ -134,7 +147,7 @@ fn truncate_previews(previews: Vec<Preview>) -> Vec<LivePreview> {
         preview.instances.truncate(share);
         LivePreview { preview, omitted }
     };
-    previews.into_iter().map(bound).collect()
+    previews.into_iter().map(truncate).collect()
 }
 
 #[cfg(test)]
@@ -180,7 +193,10 @@ mod tests {
             let at = |seconds| start + Duration::from_secs(age + seconds);
             let publisher = PreviewPublisher {
                 attempted_at: Some(at(0)),
-                published: Some((outline(old), start)),
+                published: Some(Published {
+                    outline: outline(old),
+                    since: start,
+                }),
             };
             (0..1000).find(|seconds| publisher.is_due(new, outline(new), at(*seconds)))
         };

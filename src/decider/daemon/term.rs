@@ -1,8 +1,16 @@
 //! Holds the core's state and its outstanding requests for the duration of one lease.
+//!
+//! A term lasts from the moment that this decider acquires the leader's lease until it loses or releases it. The core
+//! is the pure function that makes the decisions, and a step is one call of it. Each step goes through this cycle:
+//!
+//! 1. [`Term::collect_replies`] gathers the results of the actions that earlier steps requested.
+//! 2. [`Term::run_and_commit_step`] passes them to the core, and stores the core's report in the journal.
+//! 3. [`Term::start_action`] starts each new action as a task, which sends its reply when it ends.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ha_decider_core::coverage::Blocker;
 use ha_decider_core::{
     Decision, EventKind, Facts, Phase, Policy, Preview, Reply, Report, Request, State, Stored,
     Verdict,
@@ -35,7 +43,9 @@ pub(super) struct Term {
     pub(super) is_time_critical: bool,
     /// The core's state; None after a step that could not be committed.
     pub(super) state: Option<State>,
+    /// The background report on which instances a failover would protect.
     pub(super) coverage: Schedule,
+    /// The conditions that would currently block a failover.
     pub(super) blockers: Blockers,
     /// The running actions that only read. Unlike effects, they are cancelled when the term ends.
     reads: JoinSet<()>,
@@ -43,10 +53,19 @@ pub(super) struct Term {
     /// length.
     sender: UnboundedSender<Reply>,
     receiver: UnboundedReceiver<Reply>,
+    /// The replies that have been received for the next step.
     replies: Vec<Reply>,
     /// The latest step's previews of pending fences, which wait here until they are published for the dashboard.
     previews: Vec<Preview>,
     publisher: PreviewPublisher,
+}
+
+/// The result of a step whose report is in the journal.
+pub(super) struct CommittedStep {
+    /// The actions, which may now be started.
+    pub(super) actions: Vec<Request>,
+    /// The hosts that these actions fence while they may still be running.
+    pub(super) powered_off: BTreeSet<String>,
 }
 
 impl Term {
@@ -80,7 +99,9 @@ impl Term {
 
     /// Waits for a reply, and keeps it for the next step. Cancel-safe.
     pub(super) async fn await_reply(&mut self) {
-        self.replies.extend(self.receiver.recv().await);
+        if let Some(reply) = self.receiver.recv().await {
+            self.replies.push(reply);
+        }
     }
 
     /// Collects the replies for the next step. This runs before the evidence is read, so the evidence is newer than any
@@ -93,15 +114,14 @@ impl Term {
         while self.reads.try_join_next().is_some() {}
     }
 
-    /// Runs one decision step and commits its report. Returns the actions, which may now be started, and
-    /// [`Report::powered_off`]. After an error, the caller must end the term.
-    pub(super) async fn step(
+    /// Runs one decision step and commits its report. After an error, the caller must end the term.
+    pub(super) async fn run_and_commit_step(
         &mut self,
         journal: &Journal,
         policy: &Policy,
         facts: &mut Facts,
         now: UtcTime,
-    ) -> Result<(Vec<Request>, BTreeSet<String>), JournalError> {
+    ) -> Result<CommittedStep, JournalError> {
         facts.replies = std::mem::take(&mut self.replies);
         loop {
             let old = self.state.take().ok_or(JournalError::Deposed)?;
@@ -118,42 +138,36 @@ impl Term {
                 actions,
                 report,
             } = ha_decider_core::step(policy, old, facts, now);
-            match self.commit(journal, &report).await {
-                Ok(()) => {
-                    report.events.iter().for_each(telemetry::log_event);
-                    telemetry::show_leader(policy, facts, &report, state.stored());
-                    self.hosts_in_shared_outage = report
-                        .verdicts
-                        .iter()
-                        .filter(|(_, verdict)| *verdict == Verdict::SharedStorageOutage)
-                        .count();
-                    self.state = Some(state);
-                    self.relied_on = report.relied_on;
-                    self.previews = report.previews;
-                    self.is_time_critical = report.is_time_critical;
-                    if report
-                        .events
-                        .iter()
-                        .any(|event| event.kind == EventKind::Device)
-                    {
-                        self.coverage.note_device_change();
-                    }
-                    return Ok((actions, report.powered_off));
-                }
-                Err(JournalError::CommandWithdrawn(id))
-                    if facts.commands.iter().any(|command| command.id == id) =>
-                {
-                    facts.commands.retain(|command| command.id != id);
-                    self.state = backup;
-                }
-                Err(error) => return Err(error),
+
+            if let Err(error) = self.commit_unless_empty(journal, &report).await {
+                let Some(id) = withdrawn_command(&error, facts) else {
+                    return Err(error);
+                };
+                facts.commands.retain(|command| command.id != id);
+                self.state = backup;
+                continue;
             }
+
+            report.events.iter().for_each(telemetry::log_event);
+            telemetry::show_leader(policy, facts, &report, state.stored());
+            if has_device_event(&report) {
+                self.coverage.note_device_change();
+            }
+            self.state = Some(state);
+            self.hosts_in_shared_outage = count_hosts_in_shared_outage(&report);
+            self.relied_on = report.relied_on;
+            self.previews = report.previews;
+            self.is_time_critical = report.is_time_critical;
+            return Ok(CommittedStep {
+                actions,
+                powered_off: report.powered_off,
+            });
         }
     }
 
     /// Starts an action as a task. An action with side effects is added to `effects`, because it must not be cancelled
     /// when the term ends.
-    pub(super) fn spawn(
+    pub(super) fn start_action(
         &mut self,
         request: Request,
         executor: &Arc<Executor>,
@@ -184,25 +198,13 @@ impl Term {
     }
 
     /// Collects the conditions that would block a failover, and journals the changes.
-    pub(super) async fn follow_blockers(
+    pub(super) async fn update_blockers(
         &mut self,
         journal: &Journal,
         policy: &Policy,
         facts: &Facts,
     ) -> Result<(), JournalError> {
-        let mut current = Vec::new();
-        if policy.may_act() {
-            // While Nova is unavailable, a failed coverage report is not a separate blocker.
-            if let Some(error) = self.state.as_ref().and_then(State::nova_error) {
-                current.push(blockers::openstack_unavailable(error));
-            } else if let Some(error) = &self.coverage.error {
-                current.push(blockers::cloud_unlisted(error));
-            }
-            if facts.decider.is_stopped {
-                current.push(blockers::stop_file());
-            }
-            current.extend(self.coverage.blockers.iter().cloned());
-        }
+        let current = self.current_blockers(policy, facts);
         telemetry::show_blockers(&current);
         let report = Report {
             events: self
@@ -210,12 +212,35 @@ impl Term {
                 .update(current, clock::now(), facts.decider.read_at),
             ..Report::default()
         };
-        self.commit(journal, &report).await?;
+        self.commit_unless_empty(journal, &report).await?;
         report.events.iter().for_each(telemetry::log_event);
         Ok(())
     }
 
-    async fn commit(&self, journal: &Journal, report: &Report) -> Result<(), JournalError> {
+    fn current_blockers(&self, policy: &Policy, facts: &Facts) -> Vec<Blocker> {
+        // A decider that only observes has no failover that could be blocked.
+        if !policy.may_act() {
+            return Vec::new();
+        }
+        let mut current = Vec::new();
+        // While Nova is unavailable, a failed coverage report is not a separate blocker.
+        if let Some(error) = self.state.as_ref().and_then(State::nova_error) {
+            current.push(blockers::openstack_unavailable(error));
+        } else if let Some(error) = &self.coverage.error {
+            current.push(blockers::cloud_unlisted(error));
+        }
+        if facts.decider.is_stopped {
+            current.push(blockers::stop_file());
+        }
+        current.extend(self.coverage.blockers.iter().cloned());
+        current
+    }
+
+    async fn commit_unless_empty(
+        &self,
+        journal: &Journal,
+        report: &Report,
+    ) -> Result<(), JournalError> {
         if report.events.is_empty() && report.writes.is_empty() && report.answers.is_empty() {
             return Ok(());
         }
@@ -227,4 +252,29 @@ impl Drop for Term {
     fn drop(&mut self) {
         self.permit.revoke();
     }
+}
+
+/// If a commit failed because one of the step's commands was withdrawn, returns that command's ID.
+fn withdrawn_command(error: &JournalError, facts: &Facts) -> Option<u64> {
+    let JournalError::CommandWithdrawn(id) = error else {
+        return None;
+    };
+    let is_of_this_step = facts.commands.iter().any(|command| command.id == *id);
+    is_of_this_step.then_some(*id)
+}
+
+/// Whether the report journals a change of a fence device.
+fn has_device_event(report: &Report) -> bool {
+    report
+        .events
+        .iter()
+        .any(|event| event.kind == EventKind::Device)
+}
+
+fn count_hosts_in_shared_outage(report: &Report) -> usize {
+    report
+        .verdicts
+        .iter()
+        .filter(|(_, verdict)| *verdict == Verdict::SharedStorageOutage)
+        .count()
 }

@@ -2,6 +2,9 @@
 //!
 //! The table `ha_change` gets a row whenever a reading changes its state. Each pass of the decider's loop reads the new
 //! rows, and then rereads only the hosts that they name.
+//!
+//! A host's `observer` column is the name of its agent. A [`Hint`] names a host to reread, and the [`Cursor`] remembers
+//! which rows have already been turned into hints.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -41,6 +44,16 @@ pub(super) struct Hint {
     pub(super) is_urgent: bool,
 }
 
+impl Hint {
+    /// Converts the columns of a query, in which 1 means urgent and 0 means not urgent.
+    fn from_columns(host: String, urgency: i64) -> Self {
+        Hint {
+            host,
+            is_urgent: urgency != 0,
+        }
+    }
+}
+
 /// A position in `ha_change`.
 #[derive(Debug)]
 pub(super) struct Cursor {
@@ -65,16 +78,18 @@ impl Cursor {
     /// results of [`CHANGES`], and `newest` is the highest ID in the table.
     fn advance(&mut self, rows: Vec<(i64, String, i64)>, newest: i64, now: UtcTime) -> Vec<Hint> {
         let mut hints = Vec::new();
-        for (id, host, is_urgent) in rows {
-            if self.seen.insert(id) {
-                hints.push(Hint {
-                    host,
-                    is_urgent: is_urgent != 0,
-                });
+        for (id, host, urgency) in rows {
+            let is_new = self.seen.insert(id);
+            if is_new {
+                hints.push(Hint::from_columns(host, urgency));
             }
         }
+        self.raise_floor(newest, now);
+        hints
+    }
 
-        // Raise the floor past the IDs that are too old for a row to still appear among them.
+    /// Raises the floor to the highest ID of [`REORDER_SECONDS`] ago, and forgets the seen IDs up to it.
+    fn raise_floor(&mut self, newest: i64, now: UtcTime) {
         self.recent.push_back((now, newest));
         while let Some(&(at, id)) = self.recent.front()
             && now.seconds_since(at).abs() > REORDER_SECONDS
@@ -83,7 +98,6 @@ impl Cursor {
             self.recent.pop_front();
         }
         self.seen = self.seen.split_off(&self.floor.saturating_add(1));
-        hints
     }
 }
 
@@ -102,7 +116,8 @@ pub(super) async fn read(
     };
     let values = values![cursor.floor, CHANGES_MAX];
     let rows: Vec<(i64, String, i64)> = session.fetch_all(operation, CHANGES, values).await?;
-    if i64::try_from(rows.len()) == Ok(CHANGES_MAX) {
+    let has_reached_limit = i64::try_from(rows.len()) == Ok(CHANGES_MAX);
+    if has_reached_limit {
         return Ok((Cursor::at(newest), None));
     }
     let hints = cursor.advance(rows, newest, now);
@@ -120,37 +135,56 @@ pub(super) async fn overdue_or_excused(
     now: UtcTime,
     is_urgent_only: bool,
 ) -> Result<Vec<Hint>, StoreError> {
+    let now = now.unix_micros();
+    let mut rows: Vec<(String, i64)> = if is_urgent_only {
+        list_silent_or_conflicting(session, now).await?
+    } else {
+        search.prepare(session, now).await?;
+        search.fetch(session, overdue_query(), values![now]).await?
+    };
+    rows.extend(list_in_maintenance(session, now).await?);
+
+    let hints = rows
+        .into_iter()
+        .map(|(host, urgency)| Hint::from_columns(host, urgency));
+    Ok(hints.collect())
+}
+
+/// Builds the query for the hosts that are overdue, dated in the future, or in an identity conflict. Its parameter is
+/// the current time. The columns are the host, and 1 if it is urgent.
+fn overdue_query() -> String {
     // The first filter uses the shortest possible timeout. It excludes nearly all hosts before the joins are evaluated.
-    let text = format!(
+    format!(
         "SELECT agent.observer, CASE WHEN liveness.silent_until >= clock.now OR {shared} THEN 1 ELSE 0 END \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
          WHERE (agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
          AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared})",
         shared = is_shared()
-    );
-    let now = now.unix_micros();
-    let mut rows: Vec<(String, i64)> = if is_urgent_only {
-        let text = "SELECT observer, 1 FROM ha_liveness WHERE silent_until >= ? \
-             UNION SELECT observer, 1 FROM ha_observer WHERE rival_at >= ?";
-        let values = values![now, now - CONFLICT_MICROS];
-        session
-            .fetch_all("failed to list silent hosts", text, values)
-            .await?
-    } else {
-        search.prepare(session, now).await?;
-        search.fetch(session, text, values![now]).await?
-    };
+    )
+}
+
+/// Lists the hosts whose silence a collector has confirmed, or whose name a second agent has recently used. All of them
+/// are urgent.
+async fn list_silent_or_conflicting(
+    session: &mut DbSession,
+    now: i64,
+) -> Result<Vec<(String, i64)>, StoreError> {
+    let text = "SELECT observer, 1 FROM ha_liveness WHERE silent_until >= ? \
+         UNION SELECT observer, 1 FROM ha_observer WHERE rival_at >= ?";
+    let values = values![now, now - CONFLICT_MICROS];
+    session
+        .fetch_all("failed to list silent hosts", text, values)
+        .await
+}
+
+/// Lists the hosts in maintenance. All of them are urgent.
+async fn list_in_maintenance(
+    session: &mut DbSession,
+    now: i64,
+) -> Result<Vec<(String, i64)>, StoreError> {
     let text = "SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?";
     let operation = "failed to list hosts in maintenance";
-    let in_maintenance: Vec<(String, i64)> =
-        session.fetch_all(operation, text, values![now]).await?;
-    rows.extend(in_maintenance);
-
-    let hints = rows.into_iter().map(|(host, is_urgent)| Hint {
-        host,
-        is_urgent: is_urgent != 0,
-    });
-    Ok(hints.collect())
+    session.fetch_all(operation, text, values![now]).await
 }
 
 #[cfg(test)]

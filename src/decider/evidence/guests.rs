@@ -3,6 +3,9 @@
 //! A guest is a libvirt domain. In the queries, `volume` is the value of an `instance.state` reading: 1 to 4 are active
 //! states, 5 is shutoff and 6 is crashed. A row of `ha_change` records a change from `before_volume`, last seen at
 //! `before_until`, to `volume`. An `epoch` identifies one run of an agent, from its start until it stops.
+//!
+//! The column `observer` is the host whose agent sent a reading, and `(*)` stands for a list of names. A poll is one
+//! report of all guests of a host. It is complete if none of its readings is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,12 +70,14 @@ const INTERRUPTED_EARLIER: &str = "SELECT DISTINCT halt.resource_id FROM ha_chan
      AND run.meter = 'instance.state' AND run.since >= launch.since AND run.volume NOT IN (5, 6))";
 
 /// Selects when each guest was last seen active before a recorded stop.
-const RUNS: &str = "SELECT observer, resource_id, max(before_until) FROM ha_change WHERE meter = 'instance.state' \
-     AND volume IN (5, 6) AND before_volume IN (1, 2, 3, 4) AND observer IN (*) GROUP BY observer, resource_id";
+const LAST_SEEN_ACTIVE: &str = "SELECT observer, resource_id, max(before_until) FROM ha_change \
+     WHERE meter = 'instance.state' AND volume IN (5, 6) AND before_volume IN (1, 2, 3, 4) AND observer IN (*) \
+     GROUP BY observer, resource_id";
 
 /// The state reasons that libvirt reports when a QEMU process dies and when a guest kernel panics.
 pub(super) const CRASH_REASONS: [&str; 2] = ["crashed", "panicked"];
 
+/// The metadata of an `instance.state` reading. `or_default` ignores a value of an unexpected type.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Metadata {
@@ -134,11 +139,25 @@ async fn read_guest_list(session: &mut DbSession, host: &str) -> Result<GuestLis
     // Read the poll's status first, so that the guest rows are at least as recent as that poll.
     let polls = read_polls(session, &[host.to_owned()], CURRENT).await?;
     let guests = read_guests(session, host, &[]).await?;
+    let interrupted = read_interrupted(session, host).await?;
+    Ok(GuestList {
+        guests,
+        is_complete: !polls.is_empty(),
+        interrupted: interrupted
+            .iter()
+            .map(|id| id.to_ascii_lowercase())
+            .collect(),
+    })
+}
+
+/// Returns the IDs of the host's guests that a shutdown or power loss has interrupted. An ID may appear twice.
+async fn read_interrupted(session: &mut DbSession, host: &str) -> Result<Vec<String>, StoreError> {
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
     let operation = "failed to read which guests have stopped";
-    let mut stopped: Vec<String> = session
+    let mut interrupted: Vec<String> = session
         .fetch_all(operation, INTERRUPTED, values![host, slack])
         .await?;
+
     let now = UtcTime::from_unix_micros(session.now().await?);
     let oldest = now.before(INTERRUPTION_AGE_MAX.as_secs_f64());
     let earlier: Vec<String> = session
@@ -148,14 +167,11 @@ async fn read_guest_list(session: &mut DbSession, host: &str) -> Result<GuestLis
             values![host, oldest.unix_micros(), slack],
         )
         .await?;
-    stopped.extend(earlier);
-    Ok(GuestList {
-        guests,
-        is_complete: !polls.is_empty(),
-        interrupted: stopped.iter().map(|id| id.to_ascii_lowercase()).collect(),
-    })
+    interrupted.extend(earlier);
+    Ok(interrupted)
 }
 
+/// Returns when each host's latest complete poll arrived. `condition` is [`CURRENT`] or [`CURRENT_OR_LAST`].
 async fn read_polls(
     session: &mut DbSession,
     hosts: &[String],
@@ -204,7 +220,7 @@ pub(super) async fn fetch_guests(
     Ok(rows.into_iter().map(|GuestRow(guest)| guest).collect())
 }
 
-/// Fills in [`Guest::ran_until`].
+/// Records for each inactive guest when it was last seen active, in [`Guest::ran_until`].
 async fn fill_in_ran_until(
     session: &mut DbSession,
     operation: &'static str,
@@ -214,7 +230,7 @@ async fn fill_in_ran_until(
     let hosts: BTreeSet<String> = stopped.map(|guest| guest.host.clone()).collect();
     let hosts: Vec<String> = hosts.into_iter().collect();
     let rows: Vec<(String, String, i64)> =
-        fetch_for_names(session, operation, RUNS, &hosts).await?;
+        fetch_for_names(session, operation, LAST_SEEN_ACTIVE, &hosts).await?;
     let mut runs = BTreeMap::new();
     for (host, instance, until) in rows {
         let until = UtcTime::from_unix_micros(until);

@@ -4,6 +4,10 @@
 //! pings this host from another one. A reading's `reason` is None if the reading is valid, and otherwise names why it
 //! is not, such as `silent` or `stale`.
 //!
+//! A host is silent if a collector that was able to receive its readings got none. An excuse is a reason why that
+//! silence is expected, such as maintenance. A gateway is a target that the host probes to test its path to the
+//! storage. A reading is fit for fencing if a fence may be based on it.
+//!
 //! Pure: no I/O and no clock.
 
 use std::iter;
@@ -23,6 +27,13 @@ const STOP: f64 = 1.0;
 const REBOOT: f64 = 2.0;
 const POWEROFF: f64 = 3.0;
 
+/// The values of the connectivity meters, both for the storage and for pings.
+const REACHABLE: f64 = 1.0;
+const UNREACHABLE: f64 = 0.0;
+
+/// The value of a gateway's status reading while the gateway is up.
+const GATEWAY_UP: f64 = 0.0;
+
 /// The host tag that names a host's Nova cell.
 const CELL_TAG: &str = "cell";
 
@@ -35,6 +46,15 @@ pub struct Topology {
     domain_tags: Vec<String>,
     role_tags: Vec<String>,
     storage_networks: Vec<Subnet>,
+}
+
+/// What an observer's ping shows about the host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ping {
+    Answered,
+    Unanswered,
+    /// The reading is no evidence either way.
+    Unusable,
 }
 
 impl From<&DeciderSettings> for Topology {
@@ -72,6 +92,11 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
     let cluster = heartbeat_reading.and_then(|reading| reading.cluster.clone());
     let is_observer = heartbeat_reading
         .is_some_and(|reading| reading.metadata.role.as_deref() == Some("observer"));
+    // An agent with the role `observer` still counts as a compute host if it reports on its storage.
+    let is_compute = !is_observer
+        || rows
+            .current_run_reading(&meters::STORAGE_CONNECTIVITY)
+            .is_some();
     let machine = rows.machine_metadata();
     let poll = rows
         .latest_reading(&meters::INSTANCE_ROUND)
@@ -79,10 +104,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
     Host {
         read_at: rows.read_at,
         cluster: cluster.unwrap_or_default(),
-        is_compute: !is_observer
-            || rows
-                .current_run_reading(&meters::STORAGE_CONNECTIVITY)
-                .is_some(),
+        is_compute,
         domains: topology.domain_tags.iter().filter_map(domain).collect(),
         roles: topology
             .role_tags
@@ -129,11 +151,11 @@ impl HostRows {
     /// If the host is late, returns when it was last seen. A host is late if its next reading is overdue, but not yet
     /// by enough to count as silent.
     ///
-    /// It was last seen when its latest reading arrived, or when an observer last reported that it answers pings (the
-    /// value 1), whichever is newer.
+    /// It was last seen when its latest reading arrived, or when an observer last reported that it answers pings,
+    /// whichever is newer.
     pub(super) fn late_since(&self) -> Option<UtcTime> {
         let age = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
-        let replies = self.probes.iter().filter(|probe| probe.value == 1.0);
+        let replies = self.probes.iter().filter(|probe| probe.value == REACHABLE);
         let last_seen = replies
             .map(|probe| self.read_at.before(probe.age_seconds))
             .fold(self.agent.received_at, Ord::max);
@@ -260,13 +282,12 @@ impl HostRows {
         stores
     }
 
-    /// Returns whether the host reaches its storage. The reading's value is 1 if it does and 0 if it does not, and
-    /// `rounds` counts the consecutive readings with that value.
+    /// Returns whether the host reaches its storage. `rounds` counts the consecutive readings that report a loss.
     fn storage(&self) -> Storage {
         let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
         match reading.filter(|reading| reading.reason.is_none()) {
-            Some(up) if up.value == 1.0 => Storage::Reachable { since: up.since },
-            Some(lost) if lost.value == 0.0 => Storage::Lost {
+            Some(up) if up.value == REACHABLE => Storage::Reachable { since: up.since },
+            Some(lost) if lost.value == UNREACHABLE => Storage::Lost {
                 since: lost.since,
                 rounds: u32::try_from(lost.rounds.max(0)).unwrap_or(u32::MAX),
                 is_doubtful: !lost.is_fit_for_fencing,
@@ -277,7 +298,8 @@ impl HostRows {
 
     fn lost_storage(&self) -> Vec<String> {
         let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
-        let lost = reading.filter(|reading| reading.reason.is_none() && reading.value == 0.0);
+        let lost =
+            reading.filter(|reading| reading.reason.is_none() && reading.value == UNREACHABLE);
         lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
     }
 
@@ -296,16 +318,16 @@ impl HostRows {
         let ignores_pings = self.ignores_pings();
         let mut probes = Vec::with_capacity(self.probes.len());
         for probe in &self.probes {
-            let is_answered = true;
             let answers_on_storage = matches!(self.storage(), Storage::Lost { .. })
-                && self.has_storage_probe_result(&probe.observer, is_answered, topology);
-            let result = match probe_answered(probe) {
-                Some(true) => ProbeResult::Answers,
-                Some(false) if !ignores_pings => ProbeResult::Down {
+                && self.has_storage_ping(&probe.observer, Ping::Answered, topology);
+            let result = match classify_ping(probe) {
+                Ping::Answered => ProbeResult::Answers,
+                Ping::Unanswered if ignores_pings => ProbeResult::Unknown,
+                Ping::Unanswered => ProbeResult::Down {
                     since: probe.since,
                     on_storage: self.is_down_on_storage(&probe.observer, topology),
                 },
-                _ => ProbeResult::Unknown,
+                Ping::Unusable => ProbeResult::Unknown,
             };
             probes.push(Probe {
                 observer: probe.observer.clone(),
@@ -338,31 +360,23 @@ impl HostRows {
         let valid_probes = || {
             self.probes
                 .iter()
-                .filter(|probe| probe_answered(probe).is_some())
+                .filter(|probe| classify_ping(probe) != Ping::Unusable)
         };
-        let all_fail = valid_probes().all(|probe| probe_answered(probe) == Some(false));
+        let all_fail = valid_probes().all(|probe| classify_ping(probe) == Ping::Unanswered);
         let latest_change = valid_probes().map(|probe| probe.since).max();
         all_fail && latest_change.is_some_and(kept_reporting_after)
     }
 
     /// Whether the observer has probed one of the host's storage network addresses and received no answer.
     pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
-        let is_answered = false;
-        self.has_storage_probe_result(observer, is_answered, topology)
+        self.has_storage_ping(observer, Ping::Unanswered, topology)
     }
 
-    /// Whether the observer has probed one of the host's storage network addresses with the result `is_answered`.
-    fn has_storage_probe_result(
-        &self,
-        observer: &str,
-        is_answered: bool,
-        topology: &Topology,
-    ) -> bool {
+    /// Whether the observer has pinged one of the host's storage network addresses with this result.
+    fn has_storage_ping(&self, observer: &str, result: Ping, topology: &Topology) -> bool {
         self.networks
             .iter()
-            .filter(|probe| {
-                probe.observer == observer && probe_answered(probe) == Some(is_answered)
-            })
+            .filter(|probe| probe.observer == observer && classify_ping(probe) == result)
             .filter_map(|probe| parse_ip(probe.metadata.address.as_ref()))
             .any(|address| self.is_storage_address(address, topology))
     }
@@ -384,19 +398,24 @@ impl HostRows {
         let addresses = info.flat_map(|info| &info.metadata.addresses);
         let subnets = addresses.filter_map(|text| Subnet::from_cidr(text));
         subnets.filter(|subnet| {
-            self.gateways().any(|status| {
-                let metadata = &status.metadata;
-                let named = metadata.gateway.as_deref().and_then(storage_probe::address);
-                let address = named.or(parse_ip(metadata.address.as_ref()));
-                address.is_some_and(|address| subnet.contains(address))
-            })
+            self.gateways()
+                .filter_map(gateway_ip)
+                .any(|address| subnet.contains(address))
         })
     }
 }
 
-/// Converts a gateway's status reading, in which the value 0 means that the gateway is up.
+/// Returns the IP address in a gateway's name, or else the address that its status reading reports.
+fn gateway_ip(status: &Reading) -> Option<IpAddr> {
+    let metadata = &status.metadata;
+    let named = metadata.gateway.as_deref().and_then(storage_probe::address);
+    named.or(parse_ip(metadata.address.as_ref()))
+}
+
+/// Converts a gateway's status reading. A gateway whose reading is not valid is neither up nor lost.
 fn gateway_from_status(status: &Reading) -> Option<Gateway> {
-    let is_up = status.reason.is_none() && status.value == 0.0;
+    let is_valid = status.reason.is_none();
+    let is_up = is_valid && status.value == GATEWAY_UP;
     let address = status.metadata.gateway.clone()?;
     let source = if storage_probe::is_ping(&address) {
         None
@@ -406,29 +425,29 @@ fn gateway_from_status(status: &Reading) -> Option<Gateway> {
     Some(Gateway {
         address,
         up_since: is_up.then_some(status.since),
-        is_lost: status.reason.is_none() && !is_up,
+        is_lost: is_valid && !is_up,
         source,
     })
 }
 
-/// Returns `Some(true)` if a probe was answered, `Some(false)` if it was not, and None if its result cannot be used.
+/// Interprets an observer's reading about the host.
 ///
 /// If the observer's latest poll has failed (`probe_failed`), the previous result stays valid for a few seconds. An
 /// unanswered probe counts only if the reading is fit for fencing.
-fn probe_answered(probe: &Reading) -> Option<bool> {
+fn classify_ping(probe: &Reading) -> Ping {
     let is_valid = match probe.reason.as_deref() {
         None => true,
         Some("probe_failed") => probe.age_seconds < FAILED_PROBE_SECONDS as f64,
         Some(_) => false,
     };
     if !is_valid {
-        None
-    } else if probe.value == 1.0 {
-        Some(true)
-    } else if probe.value == 0.0 && probe.is_fit_for_fencing {
-        Some(false)
+        Ping::Unusable
+    } else if probe.value == REACHABLE {
+        Ping::Answered
+    } else if probe.value == UNREACHABLE && probe.is_fit_for_fencing {
+        Ping::Unanswered
     } else {
-        None
+        Ping::Unusable
     }
 }
 

@@ -1,9 +1,8 @@
 //! Tracks the hosts that have just missed a heartbeat, and limits the reads that false alarms cause.
 //!
-//! A search finds such hosts. From then on, only a host's own rows decide how long it is late.
-//!
-//! Such a host is called late. It is reread in every pass of the decider's loop until it either reports again, which is
-//! a false alarm, or is no longer late for another reason, such as a confirmed silence.
+//! Such a host is called late. A periodic search of all agents finds it. It is then reread in every pass of the
+//! decider's loop until it either reports again, which is a false alarm, or is no longer late for another reason, such
+//! as a confirmed silence. After a false alarm, the search pauses for a while.
 //!
 //! Pure: no I/O and no clock.
 
@@ -24,20 +23,32 @@ const PAUSE_SECONDS: f64 = 10.0;
 
 #[derive(Debug, Default)]
 pub(super) struct LateHosts {
+    /// The hosts that are tracked.
     pub(super) names: BTreeSet<String>,
-    /// Since when the search pauses, and for how many seconds.
-    pause: Option<(UtcTime, f64)>,
+    /// The pause before the next search; None before the first search.
+    pause: Option<Pause>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Pause {
+    since: UtcTime,
+    seconds: f64,
 }
 
 impl LateHosts {
     pub(super) fn is_search_due(&self, now: UtcTime) -> bool {
+        // Use the absolute difference, so that a clock that jumps back cannot suspend the search for long.
         self.pause
-            .is_none_or(|(since, seconds)| now.seconds_since(since).abs() >= seconds)
+            .is_none_or(|pause| now.seconds_since(pause.since).abs() >= pause.seconds)
+    }
+
+    fn pause_search(&mut self, since: UtcTime, seconds: f64) {
+        self.pause = Some(Pause { since, seconds });
     }
 
     /// Tracks the hosts that a search has found. If that would exceed [`LATE_MAX`], none of them is added.
     pub(super) fn add(&mut self, late_hosts: Vec<String>, now: UtcTime) {
-        self.pause = Some((now, SEARCH_SECONDS));
+        self.pause_search(now, SEARCH_SECONDS);
         let mut names = self.names.clone();
         names.extend(late_hosts);
         if names.len() <= LATE_MAX {
@@ -45,13 +56,18 @@ impl LateHosts {
         }
     }
 
-    /// Drops the hosts that are no longer late, once they have been read.
+    /// Drops the hosts that are no longer late, and pauses the search if one was a false alarm. Call this after the
+    /// tracked hosts have been reread.
     pub(super) fn review(&mut self, hosts: &BTreeMap<String, Host>, now: UtcTime) {
         let is_false_alarm =
             |host: &Host| host.late_since.is_none() && host.heartbeat == Heartbeat::Alive;
-        let mut tracked = self.names.iter().filter_map(|name| hosts.get(name));
-        if tracked.any(is_false_alarm) {
-            self.pause = Some((now, PAUSE_SECONDS));
+        let has_false_alarm = self
+            .names
+            .iter()
+            .filter_map(|name| hosts.get(name))
+            .any(is_false_alarm);
+        if has_false_alarm {
+            self.pause_search(now, PAUSE_SECONDS);
         }
         self.names.retain(|name| {
             hosts

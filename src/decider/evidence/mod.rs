@@ -3,6 +3,10 @@
 //! A pass is one call of [`Evidence::read`]. To keep it cheap, it reads mainly the hosts that are unhealthy or have
 //! changed. In addition, a rolling refresh rereads all hosts, a share at a time.
 //!
+//! The evidence is what the database holds about a host: the readings of its own agent, and other hosts' probes of it.
+//! A hint names a host whose evidence may have changed. An urgent hint is followed at once, and the others wait in a
+//! backlog. After a slow pass, a cooldown suspends the backlog and the refresh, so that the database can recover.
+//!
 //! | module | job |
 //! |---|---|
 //! | `changes` | finds the hosts whose evidence may have changed |
@@ -74,10 +78,12 @@ const COOLDOWN_SECONDS_MAX: f64 = 10.0;
 #[derive(Debug)]
 pub struct Evidence {
     topology: Topology,
-    /// None if the next pass must read every host.
+    /// The position in the table of changes; None if the next pass must read every host.
     cursor: Option<Cursor>,
     overdue: OverdueSearch,
+    /// The hosts that must be reread, but not at once.
     backlog: Backlog,
+    /// The hosts that have just missed a heartbeat.
     late: LateHosts,
     /// Whether this decider is a standby. A standby makes no decisions, so it slows the rolling refresh down and does
     /// not search for late hosts.
@@ -170,47 +176,37 @@ impl Evidence {
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
         // Without a list of changes, this pass reads every host.
-        let is_full = changed.is_none();
-        if self
-            .cooldown
-            .is_some_and(|cooldown| !cooldown.includes(began_at))
-        {
-            self.cooldown = None;
-        }
-        let is_cooling_down = self.cooldown.is_some();
+        let is_full_read = changed.is_none();
+        self.end_cooldown_if_over(began_at);
 
+        // Choose the hosts.
         if let Some(hints) = changed {
             let selected = self.select_hosts(session, hosts, hints, began_at).await?;
             wanted.extend(selected);
+            self.search_late_hosts_if_due(session, began_at).await?;
         } else {
             self.backlog = Backlog::default();
             wanted = list_host_names(session, hosts).await?;
             self.refreshed_at = began_at;
         }
-        let may_search = !is_full && !is_cooling_down && !self.is_standby;
-        if may_search && self.late.is_search_due(began_at) {
-            let late_hosts = self.overdue.late(session, began_at.unix_micros()).await?;
-            self.late.add(late_hosts, began_at);
-        }
         wanted.extend(self.late.names.iter().cloned());
 
+        // Read them.
         let names: Vec<String> = wanted.into_iter().collect();
+        let has_added_or_removed = self.reread_hosts(session, hosts, &names).await?;
         // A full read always counts as a change, because the previous pass may have changed the host list and then
         // failed.
-        let is_list_changed = self.reread_hosts(session, hosts, &names).await? || is_full;
+        let is_list_changed = has_added_or_removed || is_full_read;
         if is_list_changed {
             self.similar_names = find_similar_names(hosts);
         }
         self.mark_conflicts(hosts);
         self.late.review(hosts, began_at);
+
         let ended_at = UtcTime::from_unix_micros(session.now().await?);
         self.cursor = Some(cursor);
-        let took = ended_at.seconds_since(began_at);
-        if took > SLOW_SECONDS && !is_cooling_down && !is_full {
-            self.cooldown = Some(Cooldown {
-                since: ended_at,
-                seconds: COOLDOWN_SECONDS_MAX.min(took * COOLDOWN_FACTOR),
-            });
+        if !is_full_read {
+            self.start_cooldown_if_slow(began_at, ended_at);
         }
         Ok(Pass {
             began_at,
@@ -218,6 +214,41 @@ impl Evidence {
             hosts_read: names.len(),
             is_list_changed,
         })
+    }
+
+    fn end_cooldown_if_over(&mut self, now: UtcTime) {
+        if let Some(cooldown) = self.cooldown
+            && !cooldown.includes(now)
+        {
+            self.cooldown = None;
+        }
+    }
+
+    /// Starts a cooldown after a slow pass. A running cooldown is not extended.
+    fn start_cooldown_if_slow(&mut self, began_at: UtcTime, ended_at: UtcTime) {
+        let took = ended_at.seconds_since(began_at);
+        if took > SLOW_SECONDS && self.cooldown.is_none() {
+            self.cooldown = Some(Cooldown {
+                since: ended_at,
+                seconds: COOLDOWN_SECONDS_MAX.min(took * COOLDOWN_FACTOR),
+            });
+        }
+    }
+
+    /// Starts tracking the hosts that have just missed a heartbeat.
+    async fn search_late_hosts_if_due(
+        &mut self,
+        session: &mut DbSession,
+        now: UtcTime,
+    ) -> Result<(), StoreError> {
+        if self.is_standby || self.cooldown.is_some() {
+            return Ok(());
+        }
+        if self.late.is_search_due(now) {
+            let late_hosts = self.overdue.late(session, now.unix_micros()).await?;
+            self.late.add(late_hosts, now);
+        }
+        Ok(())
     }
 
     /// Returns the hosts that an incremental pass reads, given the `hints` from `ha_change`. Hosts that are not urgent
@@ -233,22 +264,7 @@ impl Evidence {
         hints.extend(
             changes::overdue_or_excused(session, &mut self.overdue, now, is_cooling_down).await?,
         );
-        for (name, host) in hosts {
-            if !is_healthy(host) {
-                hints.push(Hint {
-                    host: name.clone(),
-                    is_urgent: !lacks_readings(host),
-                });
-            }
-            // A store is marked as unavailable while the agent cannot poll its instances. When polling works again, no
-            // row is added to `ha_change`, so such a host must be reread to notice that.
-            if has_unavailable_store(host) {
-                hints.push(Hint {
-                    host: name.clone(),
-                    is_urgent: false,
-                });
-            }
-        }
+        add_hints_from_known_state(hosts, &mut hints);
 
         let mut selected = Vec::new();
         for hint in hints {
@@ -306,16 +322,17 @@ impl Evidence {
         for chunk in names.chunks(NAMES_MAX) {
             let mut rows_by_host = rows::read(session, chunk).await?;
             for name in chunk {
-                is_list_changed |= match rows_by_host.remove(name) {
-                    Some(rows) => {
-                        let mut host = host::build(&rows, &self.topology);
-                        if self.late.names.contains(name) {
-                            host.late_since = rows.late_since();
-                        }
-                        hosts.insert(name.clone(), host).is_none()
-                    }
-                    None => hosts.remove(name).is_some(),
+                let Some(rows) = rows_by_host.remove(name) else {
+                    let was_known = hosts.remove(name).is_some();
+                    is_list_changed |= was_known;
+                    continue;
                 };
+                let mut host = host::build(&rows, &self.topology);
+                if self.late.names.contains(name) {
+                    host.late_since = rows.late_since();
+                }
+                let is_new = hosts.insert(name.clone(), host).is_none();
+                is_list_changed |= is_new;
             }
         }
         Ok(is_list_changed)
@@ -334,6 +351,26 @@ impl Evidence {
                 let reason = "identity_conflict".to_owned();
                 host.heartbeat = Heartbeat::Unusable { reason };
             }
+        }
+    }
+}
+
+/// Adds a hint for each host whose last known state is a reason to read it again.
+fn add_hints_from_known_state(hosts: &BTreeMap<String, Host>, hints: &mut Vec<Hint>) {
+    for (name, host) in hosts {
+        if !is_healthy(host) {
+            hints.push(Hint {
+                host: name.clone(),
+                is_urgent: !lacks_readings(host),
+            });
+        }
+        // A store is marked as unavailable while the agent cannot poll its instances. When polling works again, no row
+        // is added to `ha_change`, so such a host must be reread to notice that.
+        if has_unavailable_store(host) {
+            hints.push(Hint {
+                host: name.clone(),
+                is_urgent: false,
+            });
         }
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct FleetAmendment(Option<BTreeMap<u64, UtcTime>>);
 #[derive(Debug, Default)]
 pub(super) struct Committed {
     fleet: Option<FleetRecord>,
-    /// The incidents by ID.
+    /// The open incidents in the phase `evacuating`, by ID.
     incidents: BTreeMap<u64, Incident>,
 }
 
@@ -83,13 +83,7 @@ impl Committed {
     /// record.
     fn apply_incident<'a>(&mut self, incident: &'a Incident, changes: &mut Changes<'a>) {
         if let Some(committed_record) = self.incidents.get_mut(&incident.id) {
-            let mut guests = changed_keys(&committed_record.instances, &incident.instances);
-            guests.extend(changed_keys(&committed_record.ledger, &incident.ledger));
-            guests.extend(changed_keys(
-                &committed_record.departures,
-                &incident.departures,
-            ));
-            for guest in guests {
+            for guest in changed_guests(committed_record, incident) {
                 let amendment = GuestAmendment::from_incident(incident, &guest);
                 amendment.clone().apply(committed_record, &guest);
                 let key = (incident.id, guest);
@@ -100,6 +94,10 @@ impl Committed {
                 return;
             }
         }
+        self.write_whole_incident(incident, changes);
+    }
+
+    fn write_whole_incident<'a>(&mut self, incident: &'a Incident, changes: &mut Changes<'a>) {
         // The whole record replaces its amendments, including those that this commit has just made.
         changes.incidents.push(incident);
         changes
@@ -109,9 +107,9 @@ impl Committed {
             self.incidents.insert(incident.id, incident.clone());
             return;
         }
-        let has_left_the_phase = self.incidents.remove(&incident.id).is_some();
+        let was_evacuating = self.incidents.remove(&incident.id).is_some();
         // No amendments of the fleet record may remain after the last evacuation.
-        if has_left_the_phase && self.incidents.is_empty() {
+        if was_evacuating && self.incidents.is_empty() {
             self.write_whole_fleet(changes);
         }
     }
@@ -119,9 +117,8 @@ impl Committed {
     /// Records the change of the fleet record: as amendments if an incident is evacuating and only the record's
     /// `evacuations` have changed, and otherwise as a whole record.
     fn apply_fleet(&mut self, fleet: &FleetRecord, changes: &mut Changes<'_>) {
-        if !self.incidents.is_empty()
-            && let Some(committed_record) = &mut self.fleet
-        {
+        let is_any_incident_evacuating = !self.incidents.is_empty();
+        if is_any_incident_evacuating && let Some(committed_record) = &mut self.fleet {
             for guest in changed_keys(&committed_record.evacuations, &fleet.evacuations) {
                 let amendment = FleetAmendment(fleet.evacuations.get(&guest).cloned());
                 amendment.clone().apply(committed_record, &guest);
@@ -161,6 +158,14 @@ impl FleetAmendment {
     pub(super) fn apply(self, fleet: &mut FleetRecord, guest: &str) {
         set_or_remove(&mut fleet.evacuations, guest, self.0);
     }
+}
+
+/// The UUIDs of the guests about which the two versions of an incident differ.
+fn changed_guests(old: &Incident, new: &Incident) -> BTreeSet<String> {
+    let mut guests = changed_keys(&old.instances, &new.instances);
+    guests.extend(changed_keys(&old.ledger, &new.ledger));
+    guests.extend(changed_keys(&old.departures, &new.departures));
+    guests
 }
 
 /// The keys that were added or removed, or whose values differ.

@@ -1,10 +1,14 @@
 //! Loads the leader's state, and commits the result of a step.
+//!
+//! A step is one call of the decider's core. Its report has three parts, which are committed together: events for the
+//! journal, changed records, and answers to operators' commands. An event's basis is the assessment of its host from
+//! which it follows. `token` identifies the leader's lease, and `hold` fails if that lease has been lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use ha_db::error::StoreError;
-use ha_db::session::{DbSession, OnConflict, SqlTable, table};
+use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
 use ha_decider_core::{Event, EventKind, HostRecord, Report, Stored};
 
 use super::amendments::Committed;
@@ -32,15 +36,7 @@ impl Journal {
         let stored = transaction!(self, |session| {
             self.hold(session, token).await?;
             let mut stored = records::load(session).await?;
-            let text = "SELECT id, record FROM ha_incident WHERE closed_at IS NULL ORDER BY id";
-            let operation = "failed to load the open incidents";
-            for incident in fetch_incidents(session, operation, text, vec![]).await? {
-                if let Some(other) = stored.incidents.insert(incident.host.clone(), incident) {
-                    let subject = format!("incident {}: its host has another open one", other.id);
-                    let table = INCIDENTS.name;
-                    return Err(StoreError::Damaged { table, subject }.into());
-                }
-            }
+            add_open_incidents(session, &mut stored).await?;
             Ok(stored)
         })?;
         *self.committed.lock() = Some((token, Committed::new(&stored)));
@@ -78,8 +74,24 @@ impl Journal {
     }
 }
 
-/// Appends the events to the journal. An assessment basis that several events share is stored only once. It is
-/// not stored for events that only report the progress of instances, which does not follow from the host's assessment.
+/// Loads the open incidents into `stored`. Fails if a host has two of them.
+async fn add_open_incidents(
+    session: &mut DbSession,
+    stored: &mut Stored,
+) -> Result<(), JournalError> {
+    let text = "SELECT id, record FROM ha_incident WHERE closed_at IS NULL ORDER BY id";
+    let operation = "failed to load the open incidents";
+    for incident in fetch_incidents(session, operation, text, vec![]).await? {
+        if let Some(other) = stored.incidents.insert(incident.host.clone(), incident) {
+            let subject = format!("incident {}: its host has another open one", other.id);
+            let table = INCIDENTS.name;
+            return Err(StoreError::Damaged { table, subject }.into());
+        }
+    }
+    Ok(())
+}
+
+/// Appends the events to the journal. A basis that several events share is stored only once.
 ///
 /// Only the leader inserts rows, so it assigns the IDs itself. On Galera, auto-increment IDs would not match the
 /// insertion order.
@@ -93,30 +105,17 @@ async fn store_events(
     }
     let text = "SELECT coalesce((SELECT max(id) FROM ha_journal), 0), \
          coalesce((SELECT max(id) FROM ha_assessment), 0)";
-    let (last_entry, mut last_assessment): (i64, i64) =
+    let (last_entry, last_assessment): (i64, i64) =
         session.fetch_one(ENTRIES.operation, text, vec![]).await?;
+
+    let mut assessments = NewAssessments {
+        last_id: last_assessment,
+        ids_by_address: HashMap::new(),
+        rows: Vec::new(),
+    };
     let mut entries = Vec::new();
-    let mut assessments = Vec::new();
-    // Events share a basis through an `Arc`, so its address identifies it.
-    let mut ids_by_address = HashMap::new();
     for (id, event) in (last_entry + 1..).zip(events) {
-        let basis = match event.kind {
-            EventKind::Instance => None,
-            _ => event.basis.as_ref(),
-        };
-        let address = basis.map(|basis| Arc::as_ptr(basis).addr());
-        if let Some(basis) = basis
-            && !ids_by_address.contains_key(&address)
-        {
-            last_assessment += 1;
-            ids_by_address.insert(address, last_assessment);
-            assessments.push(vec![
-                ("id", last_assessment.into()),
-                ("recorded_at", event.at.unix_micros().into()),
-                ("host", name(&event.host).into()),
-                ("basis", encode(&**basis)?.into()),
-            ]);
-        }
+        let assessment = assessments.add_basis_of(event)?;
         entries.push(vec![
             ("id", id.into()),
             ("recorded_at", event.at.unix_micros().into()),
@@ -125,9 +124,46 @@ async fn store_events(
             ("incident", event.incident.map(number).into()),
             ("kind", event.kind.as_str().into()),
             ("message", (&event.message).into()),
-            ("assessment", ids_by_address.get(&address).copied().into()),
+            ("assessment", assessment.into()),
         ]);
     }
-    session.put(&ASSESSMENTS, assessments).await?;
+    session.put(&ASSESSMENTS, assessments.rows).await?;
     Ok(session.put(&ENTRIES, entries).await?)
+}
+
+/// The rows that one commit adds to `ha_assessment`.
+struct NewAssessments {
+    /// The highest ID in use.
+    last_id: i64,
+    /// The row ID of each basis. Events share a basis through an `Arc`, so its address identifies it.
+    ids_by_address: HashMap<usize, i64>,
+    rows: Vec<Vec<SqlColumn>>,
+}
+
+impl NewAssessments {
+    /// Adds a row for the event's basis, unless an earlier event has the same one. Returns the ID of that row, or None
+    /// if the event needs none.
+    fn add_basis_of(&mut self, event: &Event) -> Result<Option<i64>, JournalError> {
+        // The progress of an instance does not follow from the host's assessment.
+        if event.kind == EventKind::Instance {
+            return Ok(None);
+        }
+        let Some(basis) = &event.basis else {
+            return Ok(None);
+        };
+        let address = Arc::as_ptr(basis).addr();
+        if let Some(id) = self.ids_by_address.get(&address) {
+            return Ok(Some(*id));
+        }
+
+        self.last_id += 1;
+        self.ids_by_address.insert(address, self.last_id);
+        self.rows.push(vec![
+            ("id", self.last_id.into()),
+            ("recorded_at", event.at.unix_micros().into()),
+            ("host", name(&event.host).into()),
+            ("basis", encode(&**basis)?.into()),
+        ]);
+        Ok(Some(self.last_id))
+    }
 }

@@ -1,4 +1,7 @@
 //! The [`Journal`] handle: its connections and transactions.
+//!
+//! The journal is the set of database tables in which the decider keeps its lease, incidents and events. The methods
+//! that use these tables are in the neighbouring modules, and run their SQL through the two macros defined here.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -64,9 +67,11 @@ pub(super) use {query, transaction};
 /// The handle connects on first use and reconnects after a failure. Read-only methods use a read-only connection.
 /// Dropping a method's future closes its connection, which rolls back any uncommitted changes.
 pub struct Journal {
+    /// The random name under which this handle holds the lease.
     pub(super) holder: String,
     pub(super) reader: Mutex<ManagedConnection>,
     pub(super) writer: Mutex<ManagedConnection>,
+    /// Local measurements of the lease's age, which do not depend on the database's clock.
     pub(super) timers: Arc<parking_lot::Mutex<Timers>>,
     /// What this handle has loaded or committed, and the lease token under which it did so.
     pub(super) committed: parking_lot::Mutex<Option<(u64, Committed)>>,
@@ -130,7 +135,10 @@ pub(super) fn has_conflicted<T>(result: &Result<T, JournalError>) -> bool {
     matches!(result, Err(JournalError::Store(error)) if is_conflict(error))
 }
 
-/// Returns a session to its connection, rolling back after an error.
+/// Ends the use of a session, and passes `result` on.
+///
+/// After a success or a transient database error, the connection takes the session back. Any other database error
+/// closes the session. After one of the journal's own errors, the transaction is rolled back first.
 pub(super) async fn put_back<T>(
     connection: &mut ManagedConnection,
     mut session: DbSession,
@@ -142,7 +150,8 @@ pub(super) async fn put_back<T>(
             Ok(connection.put_back(session, Err(error)).await?)
         }
         Err(JournalError::Store(error)) => {
-            // The cause may be that the database has not been migrated yet.
+            // The cause may be that the database has not been migrated yet. In that case `unless_outdated` returns
+            // `Ok(None)`, and otherwise the error.
             let value = unless_outdated(&mut session, Err(error)).await;
             session.close().await;
             value?.ok_or(JournalError::NotMigrated)

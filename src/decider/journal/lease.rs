@@ -1,4 +1,9 @@
 //! Acquires, renews and releases the lease that makes one decider the leader.
+//!
+//! The lease is the only row of `ha_lease`. Its `token` increases with each acquisition, and its `revision` also with
+//! each renewal. A former leader may still have a request in flight, such as a power-off. The row therefore records how
+//! long one request of the holder can take (`longest_effect`), and when the requests of all earlier holders are certain
+//! to have ended (`settled_at`). The row's times are in microseconds, by the database's clock.
 
 use std::time::Duration;
 
@@ -40,7 +45,9 @@ impl Journal {
     ) -> Result<Option<Tenure>, JournalError> {
         let started = clock::uptime();
         let (row, now) = query!(self.writer, |session| Ok(read_lease_row(session).await?))?;
+        // `wait` is how long the requests of earlier holders may still be running.
         let Some(wait) = self.timers.lock().wait_if_free(&row, now) else {
+            // Another decider still holds the lease.
             return Ok(None);
         };
         let token = row.token.saturating_add(1);
@@ -68,8 +75,8 @@ impl Journal {
             return Ok(None);
         }
         let mut timers = self.timers.lock();
-        timers.took_over(now, wait);
-        timers.saw(row.revision.saturating_add(1), clock::now());
+        timers.record_takeover(now, wait);
+        timers.record_revision(row.revision.saturating_add(1), clock::now());
         Ok(Some(build_tenure(
             token.cast_unsigned(),
             settled_at,
@@ -138,6 +145,8 @@ impl Journal {
         if done.changed == 0 {
             return Err(JournalError::Deposed);
         }
+
+        // This decider holds the lease, so extend it.
         let (mut row, now) = read_lease_row(session).await?;
         row.renewed_at = now.database;
         row.expires_at = now.database.saturating_add(micros(LEASE_DURATION));
@@ -146,7 +155,9 @@ impl Journal {
             "UPDATE ha_lease SET renewed_at = ?, expires_at = ?, settled_at = ? WHERE id = 1";
         let values = values![row.renewed_at, row.expires_at, row.settled_at];
         session.run(operation, text, values).await?;
-        self.timers.lock().saw(row.revision, now.monotonic);
+        self.timers
+            .lock()
+            .record_revision(row.revision, now.monotonic);
         Ok(row)
     }
 }

@@ -43,8 +43,15 @@ pub(super) struct Clocks {
 pub(super) struct Timers {
     /// The latest revision of the lease row that this decider has seen.
     sighting: Option<Sighting>,
-    /// When this decider last took over the lease, and how long it had to wait afterwards.
-    takeover: Option<(Clocks, Duration)>,
+    takeover: Option<Takeover>,
+}
+
+/// This decider's latest acquisition of the lease.
+#[derive(Debug, Clone, Copy)]
+struct Takeover {
+    at: Clocks,
+    /// How long the requests of earlier holders could still be running at that time.
+    wait: Duration,
 }
 
 /// When this decider first saw a revision of the lease row.
@@ -60,27 +67,27 @@ impl Timers {
     /// Returns None while the lease is held. Otherwise, returns how long requests from previous holders may still be
     /// running.
     pub(super) fn wait_if_free(&mut self, row: &LeaseRow, now: Clocks) -> Option<Duration> {
-        let age = self.age(row, now);
+        let age = self.observe_age(row, now);
         // Converts a time in the row to a duration since the row was written, which can be compared with `age`.
         let after_renewal = |time: i64| duration(time.saturating_sub(row.renewed_at));
         if age < after_renewal(row.expires_at) {
             return None;
         }
 
-        let last_effect = row.expires_at.saturating_add(row.longest_effect);
+        let last_request_ends_at = row.expires_at.saturating_add(row.longest_effect);
         // Include `settled_at`, because the last holder may still have been waiting for the requests of the holder
         // before it.
-        let settled = after_renewal(last_effect.max(row.settled_at));
+        let settled = after_renewal(last_request_ends_at.max(row.settled_at));
         Some(settled.saturating_sub(age))
     }
 
     /// Records a takeover and the time that the new holder must wait.
-    pub(super) fn took_over(&mut self, now: Clocks, wait: Duration) {
-        self.takeover = Some((now, wait));
+    pub(super) fn record_takeover(&mut self, now: Clocks, wait: Duration) {
+        self.takeover = Some(Takeover { at: now, wait });
     }
 
     /// Records a revision that has just been written.
-    pub(super) fn saw(&mut self, revision: i64, at: Instant) {
+    pub(super) fn record_revision(&mut self, revision: i64, at: Instant) {
         let age = Duration::ZERO;
         self.sighting = Some(Sighting { revision, at, age });
     }
@@ -88,20 +95,20 @@ impl Timers {
     /// Returns the end of the wait after the takeover, by the database's clock. The result changes only if that clock
     /// jumps.
     pub(super) fn settled_at(&self, now: Clocks) -> i64 {
-        let Some((then, wait)) = self.takeover else {
+        let Some(Takeover { at, wait }) = self.takeover else {
             return now.database;
         };
-        let elapsed = now.monotonic.saturating_duration_since(then.monotonic);
-        // The time of the takeover according to the database's clock as it runs now. It differs from the recorded time,
-        // `then.database`, if that clock has jumped since.
-        let start = now.database.saturating_sub(micros(elapsed));
-        let has_jumped = start.abs_diff(then.database) > micros(DRIFT_MAX).unsigned_abs();
-        let start = if has_jumped { start } else { then.database };
-        start.saturating_add(micros(wait))
+        let elapsed = now.monotonic.saturating_duration_since(at.monotonic);
+        // The time of the takeover according to the database's clock as it runs now. It differs from the recorded time
+        // if that clock has jumped since.
+        let recomputed = now.database.saturating_sub(micros(elapsed));
+        let has_jumped = recomputed.abs_diff(at.database) > micros(DRIFT_MAX).unsigned_abs();
+        let taken_over_at = if has_jumped { recomputed } else { at.database };
+        taken_over_at.saturating_add(micros(wait))
     }
 
-    /// Returns a lower bound on the time since this revision of the lease row was written.
-    fn age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
+    /// Records this revision of the lease row if it is new, and returns a lower bound on the time since it was written.
+    fn observe_age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
         let new_sighting = |age| Sighting {
             revision: row.revision,
             at: now.monotonic,
@@ -188,7 +195,7 @@ mod tests {
     fn settled_at_is_adjusted_when_the_database_clock_jumps() {
         let start = ha_support::clock::now();
         let mut timers = Timers::default();
-        timers.took_over(clocks(start, 5000, 0), Duration::from_secs(60));
+        timers.record_takeover(clocks(start, 5000, 0), Duration::from_secs(60));
         for (database, elapsed, expected) in [(5021, 20, 5060), (120, 20, 160), (9020, 20, 9060)] {
             let settled_at = timers.settled_at(clocks(start, database, elapsed));
             assert_eq!(settled_at, expected * SECOND);

@@ -74,7 +74,7 @@ impl Relay {
         let host = host.ok_or_else(|| invalid(&Options::smtp_host, "required with mail_to"))?;
         let expected = "expected a host name or IP address; the port is smtp_port";
         let host = host_in(host).ok_or_else(|| invalid(&Options::smtp_host, expected))?;
-        let (security, port) = match settings.smtp_tls {
+        let (security, default_port) = match settings.smtp_tls {
             SmtpTls::StartTls => (Security::StartTls(MailTls::new(settings, &host)?), 587),
             SmtpTls::Implicit => (Security::Implicit(MailTls::new(settings, &host)?), 465),
             SmtpTls::None => (Security::None, 25),
@@ -83,7 +83,7 @@ impl Relay {
         let from = settings.mail_from.as_ref().unwrap_or(&default_from);
         Ok(Relay {
             host,
-            port: settings.smtp_port.unwrap_or(port),
+            port: settings.smtp_port.unwrap_or(default_port),
             security,
             login: build_credentials(settings, password)?,
             hello: hello_name(own_host),
@@ -142,54 +142,79 @@ impl Relay {
     /// Connects and logs in. A failure at this stage is never treated as permanent, because it is not specific to one
     /// notification and an operator can fix it.
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
-        let refused = |why: String| {
-            let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
-            SendError::transient(&message)
-        };
-        let failed = |error: smtp::Error| {
-            if mail_tls::is_plain_text(&error) {
-                refused(
-                    "the server does not begin with TLS; set smtp_tls = starttls, or use port 465"
-                        .to_owned(),
-                )
-            } else {
-                refused(Chain(&error).to_string())
-            }
-        };
-        let implicit = match &self.security {
+        let hello = self.choose_hello_name().await;
+        let mut connection = self.open(&hello).await?;
+        self.secure(&mut connection, &hello).await?;
+        if let Some(login) = &self.login {
+            let reply = connection.auth(DEFAULT_MECHANISMS, login).await;
+            reply.map_err(|error| login_failure(&error))?;
+        }
+        Ok(connection)
+    }
+
+    /// Opens the connection, with TLS if the server expects it at once, and exchanges greetings.
+    async fn open(&self, hello: &ClientId) -> Result<AsyncSmtpConnection, SendError> {
+        let implicit_tls = match &self.security {
             Security::Implicit(tls) => Some(tls.parameters()),
             Security::StartTls(_) | Security::None => None,
         };
-        let timeout_message = match implicit {
+        let timeout_message = match implicit_tls {
             Some(_) => "timed out waiting for the server's greeting",
             None => {
                 "timed out waiting for the server's greeting; if this port expects TLS at once, as 465 does, set smtp_tls = implicit"
             }
         };
         let server = (self.host.as_str(), self.port);
-        let hello = self.choose_hello_name().await;
-        let opening = AsyncSmtpConnection::connect_tokio1(server, None, &hello, implicit, None);
-        let opened = tokio::time::timeout(self.greeting_limit, opening).await;
-        let mut connection = opened
-            .map_err(|_| refused(timeout_message.to_owned()))?
-            .map_err(failed)?;
+        let timeout = None;
+        let local_address = None;
+        let opening = AsyncSmtpConnection::connect_tokio1(
+            server,
+            timeout,
+            hello,
+            implicit_tls,
+            local_address,
+        );
+        match tokio::time::timeout(self.greeting_limit, opening).await {
+            Ok(result) => result.map_err(|error| self.handshake_failure(&error)),
+            Err(_) => Err(self.connect_failure(timeout_message)),
+        }
+    }
+
+    /// Upgrades the connection with STARTTLS if that is configured, and verifies the server's certificate. The TLS
+    /// handshake does not check the certificate, so this must precede the login.
+    async fn secure(
+        &self,
+        connection: &mut AsyncSmtpConnection,
+        hello: &ClientId,
+    ) -> Result<(), SendError> {
         if let Security::StartTls(tls) = &self.security {
             if !connection.can_starttls() {
                 let why = "STARTTLS is not supported on this port; use the submission port, or smtp_tls = none";
-                return Err(refused(why.to_owned()));
+                return Err(self.connect_failure(why));
             }
-            let upgrade = connection.starttls(tls.parameters(), &hello);
-            upgrade.await.map_err(failed)?;
+            let result = connection.starttls(tls.parameters(), hello).await;
+            result.map_err(|error| self.handshake_failure(&error))?;
         }
-        // The handshake has not checked the certificate, so this must precede the login.
         if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
-            tls.verify(&connection).map_err(refused)?;
+            tls.verify(connection)
+                .map_err(|why| self.connect_failure(&why))?;
         }
-        if let Some(login) = &self.login {
-            let reply = connection.auth(DEFAULT_MECHANISMS, login).await;
-            reply.map_err(|error| login_failure(&error))?;
+        Ok(())
+    }
+
+    fn handshake_failure(&self, error: &smtp::Error) -> SendError {
+        if mail_tls::is_plain_text(error) {
+            self.connect_failure(
+                "the server does not begin with TLS; set smtp_tls = starttls, or use port 465",
+            )
+        } else {
+            self.connect_failure(&Chain(error).to_string())
         }
-        Ok(connection)
+    }
+
+    fn connect_failure(&self, why: &str) -> SendError {
+        let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
+        SendError::transient(&message)
     }
 }
 

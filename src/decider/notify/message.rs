@@ -1,5 +1,8 @@
 //! Defines a notification's events, and renders them as text.
 //!
+//! A notification is one mail or webhook request, and may report several events. Most events belong to an incident,
+//! which is the record of one host's failure or drain. The verdict is the decider's diagnosis of that host.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
@@ -141,6 +144,7 @@ impl Notification {
         }
         let mut events: Vec<&Event> = self.events.iter().collect();
         let urgent = [Kind::Duplicate, Kind::NeedsOperator, Kind::Blocked];
+        // `false` sorts first, and the sort keeps the journal's order within each group.
         events.sort_by_key(|event| !urgent.contains(&event.kind));
         events.into_iter().map(Event::paragraph).collect()
     }
@@ -161,26 +165,28 @@ impl Event {
         let id = self.incident;
         let host = shorten_name(&self.host);
         let mode = self.mode;
-        let what = match self.kind {
-            Kind::Opened => match self.verdict {
-                Some(Verdict::Drill) => "is in a drill",
-                Some(Verdict::Rebooted) => "has rebooted",
-                Some(Verdict::Drain) => "is being drained",
-                Some(Verdict::Degraded) => "has lost a storage path",
-                _ => "has failed",
-            },
-            Kind::NeedsOperator => "needs an operator",
-            Kind::Evacuated => "has been evacuated",
-            Kind::Drained => "has been drained",
-            Kind::Closed => "is closed",
-            Kind::Crash => return format!("A guest on {host} has crashed"),
-            Kind::Duplicate => return format!("A guest on {host} also runs on another host"),
-            Kind::Blocked => return "Failover is blocked".to_owned(),
-            Kind::Unblocked => return "A cause that blocked failover is resolved".to_owned(),
-        };
+        let about_host = |what: &str| format!("Incident {id}: {host} {what} ({mode} mode)");
         match self.kind {
-            Kind::Closed => format!("Incident {id} on {host} {what} ({mode} mode)"),
-            _ => format!("Incident {id}: {host} {what} ({mode} mode)"),
+            Kind::Opened => about_host(self.opening_reason()),
+            Kind::NeedsOperator => about_host("needs an operator"),
+            Kind::Evacuated => about_host("has been evacuated"),
+            Kind::Drained => about_host("has been drained"),
+            Kind::Closed => format!("Incident {id} on {host} is closed ({mode} mode)"),
+            Kind::Crash => format!("A guest on {host} has crashed"),
+            Kind::Duplicate => format!("A guest on {host} also runs on another host"),
+            Kind::Blocked => "Failover is blocked".to_owned(),
+            Kind::Unblocked => "A cause that blocked failover is resolved".to_owned(),
+        }
+    }
+
+    /// Why the incident was opened, as the end of a sentence about its host.
+    fn opening_reason(&self) -> &'static str {
+        match self.verdict {
+            Some(Verdict::Drill) => "is in a drill",
+            Some(Verdict::Rebooted) => "has rebooted",
+            Some(Verdict::Drain) => "is being drained",
+            Some(Verdict::Degraded) => "has lost a storage path",
+            _ => "has failed",
         }
     }
 
@@ -237,8 +243,10 @@ fn shorten_name(text: &str) -> String {
 
 /// Truncates the text and replaces line breaks and other control characters, so that a name cannot inject a fake line.
 fn one_line(text: &str, chars_max: usize) -> String {
-    match text.chars().nth(chars_max) {
-        Some(_) => sanitize(&format!("{text:.chars_max$}…")),
-        None => sanitize(text),
+    let is_too_long = text.chars().nth(chars_max).is_some();
+    if is_too_long {
+        sanitize(&format!("{text:.chars_max$}…"))
+    } else {
+        sanitize(text)
     }
 }

@@ -54,6 +54,7 @@ impl Nova {
         let own_node = self.node_of(instance, deadline).await?;
         let mut has_own_node = false;
         for node in nodes {
+            // A node's tree consists of the node itself and of the providers below it, such as its GPUs.
             let query = [("in_tree", node.as_str())];
             let call = Call::get(&["resource_providers"], &query);
             let tree = placement.call(&call, deadline).await?;
@@ -61,13 +62,8 @@ impl Nova {
             let is_own = |provider: &Value| text(provider, "name") == Some(&own_node);
             if providers.iter().any(is_own) {
                 has_own_node = true;
-                continue;
-            }
-            for uuid in providers
-                .iter()
-                .filter_map(|provider| text(provider, "uuid"))
-            {
-                consumer.allocations.remove(uuid);
+            } else {
+                consumer.remove_allocations_on(providers);
             }
         }
         // If the instance's own node was not among them, the update would remove its allocations on every node.
@@ -90,6 +86,14 @@ impl Nova {
 }
 
 impl Consumer {
+    fn remove_allocations_on(&mut self, providers: &[Value]) {
+        for provider in providers {
+            if let Some(uuid) = text(provider, "uuid") {
+                self.allocations.remove(uuid);
+            }
+        }
+    }
+
     /// The providers of the instance's memory. Shared storage and devices provide none.
     fn compute_nodes(&self) -> Vec<String> {
         self.allocations

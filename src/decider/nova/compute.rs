@@ -1,4 +1,8 @@
 //! Performs the decider's actions on Nova, and classifies each failure by whether the request may have taken effect.
+//!
+//! Nova's API calls an instance a server. An inventory is what Nova knows about one host: its instances and their
+//! migrations. A mark is a metadata key or tag named `evacuable`, with which operators choose the instances to
+//! evacuate. A cell is a part of Nova with its own database; one that hangs delays every listing that spans all cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -160,10 +164,12 @@ impl Nova {
         // Record this before returning an error, so that the listing after a timeout gets more time.
         self.is_slow
             .store(clock::now() >= deadline, Ordering::Relaxed);
+
         let mut services = listed?;
         for service in &mut services {
             service.may_be_ironic = has_ironic;
         }
+        // The hosts' aggregates are needed only if some host is kept in reserve.
         if services.iter().any(Service::is_reserved) {
             let marks = self.marks.recent(&self.client).await;
             for service in &mut services {
@@ -176,9 +182,7 @@ impl Nova {
     /// Reads the host's instances and migrations. Also reads the given `instances`, whichever host they are on, and the
     /// latest evacuation of each `traced` instance.
     ///
-    /// Instances are read first, then migrations, and instance actions last. An instance that has an open migration but
-    /// no task state is read again after the migrations, so that its record is at least as recent as the migration's
-    /// record.
+    /// Instances are read first, then migrations, and instance actions last.
     pub async fn inventory(
         &self,
         host: &str,
@@ -204,18 +208,9 @@ impl Nova {
 
         let migrations = self.migrations_around(host, &servers, deadline).await?;
 
-        // An instance that has an open migration but no task state may have begun that migration after it was read
-        // above. Read it again, so that its record is at least as recent as the migration's.
-        let idle = migrations
-            .iter()
-            .filter(|migration| migration.is_open())
-            .map(|migration| &migration.instance)
-            .filter(|id| {
-                servers
-                    .get(*id)
-                    .is_some_and(|server| server.task_state.is_none())
-            })
-            .collect();
+        // These instances may have begun their migration after they were read above. Read them again, so that their
+        // records are at least as recent as the migrations'.
+        let idle = idle_with_open_migration(&servers, &migrations);
         servers.extend(self.read_servers(idle, deadline).await?);
 
         let traces = servers
@@ -259,7 +254,8 @@ impl Nova {
     /// Requests an evacuation to a host of the scheduler's choice, or to `target` if the scheduler accepts it.
     pub async fn evacuate(&self, instance: &str, target: Option<&str>) -> Result<(), Failure> {
         let options = target.map_or(json!({}), |host| json!({"host": host}));
-        self.act(instance, &json!({"evacuate": options})).await
+        self.post_action(instance, &json!({"evacuate": options}))
+            .await
     }
 
     /// Requests a live or cold migration. `target` is used as in [`Nova::evacuate`].
@@ -272,30 +268,35 @@ impl Nova {
         target: Option<&str>,
         is_live: bool,
     ) -> Result<(), Failure> {
-        if !is_live {
-            let kind = FailureKind::NotSent;
-            let server = self
-                .server(checked(instance)?, self.client.deadline())
-                .await;
-            let server = server.map_err(|failure| Failure { kind, ..failure })?;
-            let is_stopped = server
-                .is_some_and(|server| server.vm_state == "stopped" && server.task_state.is_none());
-            if !is_stopped {
-                let message = "the instance is no longer stopped".to_owned();
-                return Err(Failure { kind, message });
-            }
-        }
         let action = if is_live {
             json!({"os-migrateLive": {"host": target, "block_migration": "auto"}})
         } else {
+            self.require_stopped(instance).await?;
             json!({"migrate": {"host": target}})
         };
-        self.act(instance, &action).await
+        self.post_action(instance, &action).await
+    }
+
+    /// Fails unless the instance is stopped and has no task. The failure reports the caller's request as not sent.
+    async fn require_stopped(&self, instance: &str) -> Result<(), Failure> {
+        let not_sent = |message: String| Failure {
+            kind: FailureKind::NotSent,
+            message,
+        };
+        let server = self
+            .server(checked_uuid(instance)?, self.client.deadline())
+            .await
+            .map_err(|failure| not_sent(failure.message))?;
+        match server {
+            Some(server) if server.vm_state == "stopped" && server.task_state.is_none() => Ok(()),
+            _ => Err(not_sent("the instance is no longer stopped".to_owned())),
+        }
     }
 
     /// Completes a cold migration.
     pub(crate) async fn confirm_migration(&self, instance: &str) -> Result<(), Failure> {
-        self.act(instance, &json!({"confirmResize": null})).await
+        self.post_action(instance, &json!({"confirmResize": null}))
+            .await
     }
 
     /// Reads the free resources by provider name.
@@ -305,22 +306,22 @@ impl Nova {
 
     /// Stops an instance.
     pub async fn stop(&self, instance: &str) -> Result<(), Failure> {
-        self.act(instance, &json!({"os-stop": null})).await
+        self.post_action(instance, &json!({"os-stop": null})).await
     }
 
     /// Starts a stopped instance.
     pub async fn start(&self, instance: &str) -> Result<(), Failure> {
-        self.act(instance, &json!({"os-start": null})).await
+        self.post_action(instance, &json!({"os-start": null})).await
     }
 
     /// Hard-reboots an instance.
     pub async fn reboot(&self, instance: &str) -> Result<(), Failure> {
-        self.act(instance, &json!({"reboot": {"type": "HARD"}}))
+        self.post_action(instance, &json!({"reboot": {"type": "HARD"}}))
             .await
     }
 
     async fn update_service(&self, service: &str, change: &Value) -> Result<(), Failure> {
-        let path = ["os-services", checked(service)?];
+        let path = ["os-services", checked_uuid(service)?];
         let call = Call::with_body(Method::PUT, &path, change);
         self.client
             .call(&call, self.client.deadline())
@@ -330,8 +331,8 @@ impl Nova {
     }
 
     /// Posts an action, such as `{"os-stop": null}`, to an instance.
-    pub(super) async fn act(&self, instance: &str, action: &Value) -> Result<(), Failure> {
-        let path = ["servers", checked(instance)?, "action"];
+    pub(super) async fn post_action(&self, instance: &str, action: &Value) -> Result<(), Failure> {
+        let path = ["servers", checked_uuid(instance)?, "action"];
         let call = Call::with_body(Method::POST, &path, action);
         self.client
             .call(&call, self.client.deadline())
@@ -430,19 +431,11 @@ impl Nova {
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
             actions => actions?,
         };
-        let newest = |name: &str| {
-            let named = actions.iter().filter(|action| action.name == name);
-            named.max_by_key(|action| action.started_at)
-        };
-
-        let power_actions = ["stop", "start", "reboot"].into_iter().filter_map(newest);
-        let last_power_action = power_actions.max_by_key(|action| action.started_at);
-        server.is_stopped_by_user =
-            Some(last_power_action.is_some_and(|action| action.name == "stop" && action.has_user));
+        server.is_stopped_by_user = Some(is_stopped_by_user(&actions));
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
         }
-        let evacuation = newest("evacuate");
+        let evacuation = newest_action(&actions, "evacuate");
         server.evacuation_started_at = evacuation.map(|action| action.started_at);
         if let Some(evacuation) = evacuation
             && evacuation.has_failed
@@ -513,6 +506,39 @@ impl Nova {
     }
 }
 
+/// Returns the IDs of the instances that have an open migration but no task state.
+fn idle_with_open_migration<'a>(
+    servers: &BTreeMap<String, Server>,
+    migrations: &'a [Migration],
+) -> BTreeSet<&'a String> {
+    let mut ids = BTreeSet::new();
+    for migration in migrations {
+        if migration.is_open()
+            && let Some(server) = servers.get(&migration.instance)
+            && server.task_state.is_none()
+        {
+            ids.insert(&migration.instance);
+        }
+    }
+    ids
+}
+
+/// Whether the newest of an instance's power actions is a stop that a user requested, and not Nova itself.
+fn is_stopped_by_user(actions: &[InstanceAction]) -> bool {
+    let last_power_action = ["stop", "start", "reboot"]
+        .into_iter()
+        .filter_map(|name| newest_action(actions, name))
+        .max_by_key(|action| action.started_at);
+    last_power_action.is_some_and(|action| action.name == "stop" && action.has_user)
+}
+
+fn newest_action<'a>(actions: &'a [InstanceAction], name: &str) -> Option<&'a InstanceAction> {
+    actions
+        .iter()
+        .filter(|action| action.name == name)
+        .max_by_key(|action| action.started_at)
+}
+
 /// Runs the requests, at most [`CONCURRENT_REQUESTS_MAX`] at a time. The results are in order of completion.
 pub(super) async fn concurrently<T>(
     requests: Vec<impl Future<Output = Result<T, Failure>>>,
@@ -527,7 +553,7 @@ fn is_uuid(id: &str) -> bool {
 }
 
 /// Returns the ID if it is safe to put in a request's path.
-pub(super) fn checked(id: &str) -> Result<&str, Failure> {
+pub(super) fn checked_uuid(id: &str) -> Result<&str, Failure> {
     if is_uuid(id) {
         return Ok(id);
     }

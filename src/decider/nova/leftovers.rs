@@ -12,18 +12,20 @@ use ha_openstack::Error;
 use ha_openstack::client::Call;
 use reqwest::{Method, StatusCode};
 
-use super::compute::{Nova, checked};
+use super::compute::{Nova, checked_uuid};
 use super::peer::{Peer, PeerError};
 
 impl Nova {
-    /// Performs [`Action::RemoveLeftovers`](ha_decider_core::Action::RemoveLeftovers). A refusal is expected with some
-    /// credentials, and is no failure.
+    /// Removes the instance's unused volume attachments. Unless its guest `is_running`, also removes its inactive port
+    /// bindings and its allocations on other hosts.
+    ///
+    /// Some credentials are not allowed to do all of this, so a refusal is reported as skipped and not as a failure.
     pub(crate) async fn remove_leftovers(
         &self,
         instance: &str,
         is_running: bool,
     ) -> Result<Outcome, Failure> {
-        let instance = checked(instance)?;
+        let instance = checked_uuid(instance)?;
         let deadline = self.client.deadline();
         let attachments = self.repair_attachments(instance, is_running, deadline);
         let result = if is_running {
@@ -34,6 +36,7 @@ impl Nova {
                 self.remove_inactive_bindings(instance, deadline),
                 self.remove_foreign_allocations(instance, deadline)
             );
+            // All three have been attempted. Report the first error.
             attachments.and(bindings).and(allocations)
         };
         match result {
@@ -69,7 +72,8 @@ pub(super) async fn delete(peer: &Peer, target: Call<'_>, deadline: Instant) -> 
         ..target
     };
     match peer.change(&call, deadline).await {
-        Err(error) if error.status() != Some(StatusCode::NOT_FOUND) => Err(error),
-        _ => Ok(()),
+        Ok(_) => Ok(()),
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(()),
+        Err(error) => Err(error),
     }
 }

@@ -32,9 +32,15 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// are reported as unread.
 const IMAGES_MAX: &str = "1000";
 
-/// The latest marks, and when to read them again.
+/// The latest marks; None until they have been read once.
 #[derive(Default)]
-pub(super) struct MarkCache(Mutex<Option<(Arc<Marks>, Instant)>>);
+pub(super) struct MarkCache(Mutex<Option<Cached>>);
+
+#[derive(Clone)]
+struct Cached {
+    marks: Arc<Marks>,
+    valid_until: Instant,
+}
 
 /// The values of the mark, by lower-case host name or by image ID.
 type Values = BTreeMap<String, Vec<String>>;
@@ -59,29 +65,26 @@ impl Marks {
 
     /// Adds the marks of the instance's aggregates and image to the instance.
     pub(super) fn apply(&self, server: &mut Server) {
-        let host = server.host.as_ref().map(|host| host.to_ascii_lowercase());
-        for (source, key) in [
-            (MarkSource::Aggregate, host),
-            (MarkSource::Image, server.image.clone()),
-        ] {
-            let Some(key) = key else { continue };
-            match self.values.get(&source) {
-                Some(values) => {
-                    let values = values.get(&key).into_iter().flatten();
-                    server
-                        .marks
-                        .extend(values.map(|value| (source, value.clone())));
-                }
-                // A refused read does not set `has_unread_marks`, because a credential that lacks the permission can
-                // never read the marks. The coverage report shows that problem instead.
-                None => {
-                    if let Some(failure) = self.failures.get(&source)
-                        && failure.kind != FailureKind::Refused
-                    {
-                        server.has_unread_marks = true;
-                    }
-                }
+        if let Some(host) = server.host.as_ref().map(|host| host.to_ascii_lowercase()) {
+            self.apply_source(MarkSource::Aggregate, &host, server);
+        }
+        if let Some(image) = server.image.clone() {
+            self.apply_source(MarkSource::Image, &image, server);
+        }
+    }
+
+    /// Adds the marks that one source has under `key`, which is the instance's host or image.
+    fn apply_source(&self, source: MarkSource, key: &str, server: &mut Server) {
+        let Some(values) = self.values.get(&source) else {
+            // A refused read does not set `has_unread_marks`, because a credential that lacks the permission can never
+            // read the marks. The coverage report shows that problem instead.
+            if self.failures.get(&source).is_some_and(is_outage) {
+                server.has_unread_marks = true;
             }
+            return;
+        };
+        for value in values.get(key).into_iter().flatten() {
+            server.marks.push((source, value.clone()));
         }
     }
 }
@@ -90,7 +93,7 @@ impl MarkCache {
     /// Returns the cached marks, or reads them again within [`WAIT_MAX`] if the cache has expired.
     pub(super) async fn recent(&self, client: &Client) -> Arc<Marks> {
         let cached = self.0.lock().clone();
-        if let Some((marks, valid_until)) = cached
+        if let Some(Cached { marks, valid_until }) = cached
             && clock::now() < valid_until
         {
             return marks;
@@ -107,7 +110,7 @@ impl MarkCache {
         );
         let mut cache = self.0.lock();
         let mut marks = match cache.take() {
-            Some((earlier, _)) => Marks::clone(&earlier),
+            Some(earlier) => Marks::clone(&earlier.marks),
             None => Marks::default(),
         };
         marks.failures.clear();
@@ -129,16 +132,20 @@ impl MarkCache {
             }
         }
 
-        // A refusal is not an outage, so an early retry would only be refused again.
-        let has_outage = marks
-            .failures
-            .values()
-            .any(|failure| failure.kind != FailureKind::Refused);
+        let has_outage = marks.failures.values().any(is_outage);
         let lifetime = if has_outage { RETRY_AFTER } else { AGE_MAX };
         let marks = Arc::new(marks);
-        *cache = Some((Arc::clone(&marks), clock::now() + lifetime));
+        *cache = Some(Cached {
+            marks: Arc::clone(&marks),
+            valid_until: clock::now() + lifetime,
+        });
         marks
     }
+}
+
+/// Whether a read may succeed if it is retried soon. A refused read would only be refused again.
+fn is_outage(failure: &Failure) -> bool {
+    failure.kind != FailureKind::Refused
 }
 
 /// Reads the marks that each host gets from its aggregates, and the names of those aggregates.
@@ -183,18 +190,7 @@ async fn read_image_marks(client: &Client, deadline: Instant) -> Result<Values, 
         return Ok(values);
     }
     let glance = client.for_service("image", "v2");
-    let mut queries = Vec::new();
-    for filter in [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")] {
-        // Glance lists either the hidden images or the others.
-        for hidden in ["false", "true"] {
-            queries.push([
-                filter,
-                ("os_hidden", hidden),
-                ("visibility", "all"),
-                ("limit", IMAGES_MAX),
-            ]);
-        }
-    }
+    let queries = marked_image_queries();
     let calls: Vec<_> = queries
         .iter()
         .map(|query| Call::get(&["images"], query))
@@ -212,17 +208,38 @@ async fn read_image_marks(client: &Client, deadline: Instant) -> Result<Values, 
             });
         }
         for image in records::items(&page, "images")? {
-            let Some(id) = records::text(image, "id") else {
-                continue;
-            };
-            let mut marks = records::marks(image);
-            if strings_under(image, "tags").any(|tag| tag.eq_ignore_ascii_case(MARK_KEY)) {
-                marks.push("true".to_owned());
+            if let Some(id) = records::text(image, "id") {
+                values.insert(id.to_owned(), marks_of_image(image));
             }
-            values.insert(id.to_owned(), marks);
         }
     }
     Ok(values)
+}
+
+/// Returns the Glance queries that together list all images with the tag or the property.
+fn marked_image_queries() -> Vec<[(&'static str, &'static str); 4]> {
+    let mut queries = Vec::new();
+    for filter in [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")] {
+        // Glance lists either the hidden images or the others.
+        for hidden in ["false", "true"] {
+            queries.push([
+                filter,
+                ("os_hidden", hidden),
+                ("visibility", "all"),
+                ("limit", IMAGES_MAX),
+            ]);
+        }
+    }
+    queries
+}
+
+/// Returns the values of an image's mark. A tag has no value, and counts as `true`.
+fn marks_of_image(image: &Value) -> Vec<String> {
+    let mut marks = records::marks(image);
+    if strings_under(image, "tags").any(|tag| tag.eq_ignore_ascii_case(MARK_KEY)) {
+        marks.push("true".to_owned());
+    }
+    marks
 }
 
 /// The strings in the array under `key`.

@@ -7,7 +7,7 @@ use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::compute::{Nova, checked};
+use super::compute::{Nova, checked_uuid};
 use super::failure::request_failure;
 use super::leftovers::delete;
 use super::peer::PeerError;
@@ -24,7 +24,7 @@ impl Nova {
         instance: &str,
         deadline: Instant,
     ) -> Result<Vec<Port>, PeerError> {
-        let query = [("device_id", checked(instance)?)];
+        let query = [("device_id", checked_uuid(instance)?)];
         let call = Call::get(&["ports"], &query);
         let listing = self.neutron.read(&call, deadline).await?;
         let ports: Option<Vec<Port>> = items(&listing, "ports")?.iter().map(parse_port).collect();
@@ -60,7 +60,7 @@ impl Nova {
             if port.is_passthrough || port.is_bound_to(host) {
                 continue;
             }
-            let path = ["ports", checked(&port.id)?];
+            let path = ["ports", checked_uuid(&port.id)?];
             let call = Call::with_body(Method::PUT, &path, &change);
             let result = self.neutron.change(&call, deadline).await;
             result.map_err(request_failure)?;
@@ -81,7 +81,7 @@ impl Nova {
         let interfaces = self.client.call(&Call::get(&path, &[]), deadline).await?;
         let interfaces = items(&interfaces, "interfaceAttachments")?.iter();
         for port in interfaces.filter_map(|interface| text(interface, "port_id")) {
-            let path = ["ports", checked(port)?, "bindings"];
+            let path = ["ports", checked_uuid(port)?, "bindings"];
             let bindings = self.neutron.read(&Call::get(&path, &[]), deadline).await?;
             for binding in items(&bindings, "bindings")? {
                 if text(binding, "status") == Some("INACTIVE")

@@ -13,7 +13,7 @@ use ha_decider_core::{Departure, Failure, FailureKind, Queued};
 use ha_model::UtcTime;
 use serde_json::Value;
 
-use super::compute::{Nova, checked, concurrently};
+use super::compute::{Nova, checked_uuid, concurrently};
 use super::failure::request_failure;
 use super::records::{self, ComputeEvent, InstanceAction};
 
@@ -92,16 +92,17 @@ impl Nova {
         departure: &Departure,
         deadline: Instant,
     ) -> Result<Queued, Failure> {
-        let mut actions = match self.actions(checked(instance)?, deadline).await {
+        let mut actions = match self.actions(checked_uuid(instance)?, deadline).await {
             Ok(actions) => actions,
             Err(failure) => {
-                return match self.server(instance, deadline).await? {
-                    // A deleted instance has no disks left to harm.
-                    None => Ok(Queued::Nothing),
-                    Some(_) => Err(failure),
-                };
+                // A deleted instance has no disks left to harm, so its actions are not needed.
+                if self.is_deleted(instance, deadline).await? {
+                    return Ok(Queued::Nothing);
+                }
+                return Err(failure);
             }
         };
+        // Ignore the actions that began after the instance had left this host.
         let left_at = departure.requested_at;
         actions.retain(|action| !is_after(action.started_at, left_at));
         let history = History {
@@ -116,11 +117,17 @@ impl Nova {
             return Ok(Queued::Nothing);
         };
         // Nova still lists the actions of a deleted instance.
-        Ok(match self.server(instance, deadline).await? {
-            None => Queued::Nothing,
-            Some(_) if name == STOP => Queued::Stop,
-            Some(_) => Queued::Request(name.to_owned()),
-        })
+        if self.is_deleted(instance, deadline).await? {
+            Ok(Queued::Nothing)
+        } else if name == STOP {
+            Ok(Queued::Stop)
+        } else {
+            Ok(Queued::Request(name.to_owned()))
+        }
+    }
+
+    async fn is_deleted(&self, instance: &str, deadline: Instant) -> Result<bool, Failure> {
+        Ok(self.server(instance, deadline).await?.is_none())
     }
 }
 
@@ -163,7 +170,8 @@ impl History<'_> {
                 return Ok(None);
             };
             let on_source = events_named(&details, "compute_resize_instance")?;
-            if !on_source.iter().any(|event| event.is_finished) {
+            let is_handed_over = on_source.iter().any(|event| event.is_finished);
+            if !is_handed_over {
                 continue;
             }
             // The step `compute_prep_resize` runs on the destination, so its host shows whether the resize was headed

@@ -1,4 +1,7 @@
 //! Ends an evacuation that Nova has lost, and finds the hosts that may still be working on one.
+//!
+//! To evacuate an instance, Nova rebuilds it on a target host. Nova records each request as an instance action, and
+//! each step that a host takes for it as an event of that action.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -7,7 +10,7 @@ use ha_decider_core::{Failure, FailureKind};
 use ha_model::UtcTime;
 use serde_json::json;
 
-use super::compute::{Nova, checked};
+use super::compute::{Nova, checked_uuid};
 use super::records::{self, InstanceAction};
 
 /// Maximum number of unfinished evacuations that are examined. With more, the result is unknown.
@@ -16,14 +19,17 @@ const UNFINISHED_MAX: usize = 8;
 impl Nova {
     /// Sets a rebuilding instance to `error`. The evacuation may just have finished, so the instance is read first.
     pub(crate) async fn reset_state(&self, instance: &str) -> Result<(), Failure> {
-        let server = self.server(checked(instance)?, self.client.deadline());
-        if !server.await?.is_some_and(|server| server.is_rebuilding()) {
+        let server = self
+            .server(checked_uuid(instance)?, self.client.deadline())
+            .await?;
+        let is_rebuilding = server.is_some_and(|server| server.is_rebuilding());
+        if !is_rebuilding {
             return Err(Failure {
                 kind: FailureKind::NotSent,
                 message: "the instance is no longer rebuilding".to_owned(),
             });
         }
-        self.act(instance, &json!({"os-resetState": {"state": "error"}}))
+        self.post_action(instance, &json!({"os-resetState": {"state": "error"}}))
             .await
     }
 
@@ -39,6 +45,7 @@ impl Nova {
         actions: &[InstanceAction],
         deadline: Instant,
     ) -> Option<BTreeMap<String, UtcTime>> {
+        // An empty history may mean that the decider is not allowed to read it.
         if actions.is_empty() {
             return None;
         }
@@ -50,14 +57,19 @@ impl Nova {
             if count == UNFINISHED_MAX {
                 return None;
             }
-            let details = self.action_details(instance, &action.request, deadline);
-            let events = records::compute_events(&details.await.ok()?).ok()?;
-            if !events.is_empty() && events.iter().all(|event| event.is_finished) {
-                // This evacuation has succeeded.
+            let details = self
+                .action_details(instance, &action.request, deadline)
+                .await
+                .ok()?;
+            let events = records::compute_events(&details).ok()?;
+            let has_succeeded = !events.is_empty() && events.iter().all(|event| event.is_finished);
+            if has_succeeded {
                 break;
             }
             for event in events {
-                rebuilds.entry(event.host?).or_insert(event.started_at);
+                // If Nova's policy hides the host, the result is unknown.
+                let host = event.host?;
+                rebuilds.entry(host).or_insert(event.started_at);
             }
         }
         Some(rebuilds)

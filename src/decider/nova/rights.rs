@@ -6,11 +6,13 @@
 //! Permissions in Neutron, Cinder and Glance are tested through Nova's proxy APIs, which forward the token just as an
 //! evacuation does. These tests only read. They suffice because the default policies grant these reads only to users
 //! who may also make the changes that an evacuation needs.
+//!
+//! A [`Right`] is one such permission, and a [`Sample`] is an existing instance on which it is tested.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use ha_decider_core::{Access, Failure, Group, Preflight, Right, Sample, Samples};
 use ha_openstack::client::{Call, Client};
 use ha_openstack::error::Error;
@@ -36,27 +38,26 @@ impl Nova {
     /// Tests the permission to update services, and each permission listed in `samples`.
     pub async fn preflight(&self, samples: &Samples) -> Preflight {
         let deadline = self.client.deadline().min(clock::now() + DURATION_MAX);
-        let on_instances = samples
-            .iter()
-            .filter(|(right, _)| **right != Right::Services);
-        let tests: Vec<_> = on_instances
-            .map(async |(right, samples)| {
-                (
-                    *right,
-                    self.test_on_samples(*right, samples, deadline).await,
-                )
-            })
-            .collect();
-        let others = join(
+        let mut instance_tests = Vec::new();
+        for (&right, instances) in samples {
+            // This permission does not concern instances, and is always tested below.
+            if right == Right::Services {
+                continue;
+            }
+            instance_tests.push(async move {
+                let access = self.test_on_samples(right, instances, deadline).await;
+                (right, access)
+            });
+        }
+        let (mut rights, services, groups) = join3(
+            join_all(instance_tests),
             self.test_services(deadline),
             self.list_server_groups(deadline),
-        );
-        let (rights, (services, groups)) = join(join_all(tests), others).await;
+        )
+        .await;
+        rights.push((Right::Services, services));
         Preflight {
-            rights: rights
-                .into_iter()
-                .chain([(Right::Services, services)])
-                .collect(),
+            rights: rights.into_iter().collect(),
             groups: groups.map_err(|failure| failure.message),
         }
     }
@@ -66,21 +67,11 @@ impl Nova {
     /// One success is enough to confirm the permission, because a failure may be specific to one instance. Encryption
     /// keys are the exception. Each key has its own access list, so one refusal means that the permission is denied.
     async fn test_on_samples(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
-        // Prefer samples from other projects. A permission in the decider's own project implies nothing about other
-        // projects.
         let own_project = self.client.project(deadline).await.ok().flatten();
-        let is_foreign = |sample: &Sample| {
-            own_project
-                .as_ref()
-                .is_none_or(|project| project.id != sample.project)
-        };
-        let has_foreign = samples.iter().any(is_foreign);
+        let own_project = own_project.as_ref().map(|project| project.id.as_str());
 
         let mut results = Vec::new();
-        for sample in samples {
-            if has_foreign && !is_foreign(sample) {
-                continue;
-            }
+        for sample in prefer_other_projects(samples, own_project) {
             let access = self.test_on_sample(right, sample, deadline).await;
             let is_decisive = match right {
                 Right::Keys => matches!(access, Access::Denied(_)),
@@ -91,6 +82,8 @@ impl Nova {
             }
             results.push(access);
         }
+
+        // No result was decisive, so report the best one.
         let rank = |access: &Access| match access {
             Access::Granted => 0,
             Access::Denied(_) => 1,
@@ -247,6 +240,20 @@ impl Nova {
                 groups.extend(records::memberships(item)?);
             }
         }
+    }
+}
+
+/// Returns the samples from other projects, or all samples if there are none. A permission in the decider's own project
+/// implies nothing about other projects.
+fn prefer_other_projects<'a>(samples: &'a [Sample], own_project: Option<&str>) -> Vec<&'a Sample> {
+    let foreign: Vec<&Sample> = samples
+        .iter()
+        .filter(|sample| Some(sample.project.as_str()) != own_project)
+        .collect();
+    if foreign.is_empty() {
+        samples.iter().collect()
+    } else {
+        foreign
     }
 }
 

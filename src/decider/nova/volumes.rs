@@ -13,7 +13,7 @@ use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::compute::{Nova, checked};
+use super::compute::{Nova, checked_uuid};
 use super::failure::request_failure;
 use super::leftovers::delete;
 use super::peer::{Peer, PeerError};
@@ -51,12 +51,14 @@ impl Nova {
             .iter()
             .map(|id| read_volume(cinder, id, deadline));
         let listing = self.list_attachments(cinder, &query.instance, deadline);
-        let (shown, listed) = tokio::try_join!(try_join_all(reads), listing)?;
+        let (volume_records, listed) = tokio::try_join!(try_join_all(reads), listing)?;
         let mut statuses = Statuses::new();
-        for (id, volume) in query.volumes.iter().zip(&shown) {
+        for (id, volume) in query.volumes.iter().zip(&volume_records) {
             statuses.insert(id.clone(), volume_status(volume)?);
         }
-        let attachments = listed.iter().map(|volume| volume.to_attachment(&shown));
+        let attachments = listed
+            .iter()
+            .map(|volume| volume.to_attachment(&volume_records));
         Ok((attachments.collect(), statuses))
     }
 
@@ -68,7 +70,7 @@ impl Nova {
     ) -> Result<Statuses, Failure> {
         let mut statuses = Statuses::new();
         for id in volumes {
-            let path = ["os-volumes", checked(id)?];
+            let path = ["os-volumes", checked_uuid(id)?];
             let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
             let volume = self.client.call(&call, deadline).await;
             statuses.insert(
@@ -79,7 +81,8 @@ impl Nova {
         Ok(statuses)
     }
 
-    /// Deletes the attachments that Nova does not use, and completes those that it does.
+    /// Deletes the attachments that Nova does not use, and completes those that it does. `is_running` states
+    /// whether the instance's guest is running, in which case only unused reservations are deleted.
     pub(super) async fn repair_attachments(
         &self,
         instance: &str,
@@ -92,28 +95,23 @@ impl Nova {
         }
         let cinder = self.cinder(deadline).await?;
         let volumes = self.list_attachments(cinder, instance, deadline).await?;
-        // If the instance has a task, its owner may just have begun a migration. That migration's new attachments would
-        // look unused, so nothing is deleted.
         if is_running {
+            // If the instance has a task, its owner may just have begun a migration. That migration's new attachments
+            // would look unused, so nothing is deleted.
             let server = self.server(instance, deadline).await?;
-            if server.is_none_or(|server| server.task_state.is_some()) {
+            let is_at_rest = server.is_some_and(|server| server.task_state.is_none());
+            if !is_at_rest {
                 return Ok(());
             }
         }
         for volume in volumes {
-            // Delete the unused attachments first.
             for id in volume.removable_ids(is_running) {
-                let path = ["attachments", checked(id)?];
-                let call = Call::get(&path, &[]).at(ATTACHMENTS_MICROVERSION);
-                delete(cinder, call, deadline).await?;
+                delete_attachment(cinder, id, deadline).await?;
             }
             // While the volume is `attaching`, Cinder refuses the new attachment that the next evacuation needs.
             // Completing the current attachment ends that state.
             if !is_running && volume.used_status() == Some("attaching") {
-                let path = ["attachments", checked(&volume.used)?, "action"];
-                let body = json!({"os-complete": null});
-                let call = Call::with_body(Method::POST, &path, &body).at(ATTACHMENTS_MICROVERSION);
-                cinder.change(&call, deadline).await?;
+                complete_attachment(cinder, &volume.used, deadline).await?;
             }
         }
         Ok(())
@@ -141,7 +139,10 @@ impl Nova {
         instance: &str,
         deadline: Instant,
     ) -> Result<Vec<VolumeAttachments>, PeerError> {
-        let query = [("all_tenants", "1"), ("instance_id", checked(instance)?)];
+        let query = [
+            ("all_tenants", "1"),
+            ("instance_id", checked_uuid(instance)?),
+        ];
         let call = Call::get(&["attachments"], &query).at(ATTACHMENTS_MICROVERSION);
         let listed = cinder.read(&call, deadline).await?;
         let used = self.used_attachments(instance, deadline).await?;
@@ -218,8 +219,23 @@ impl VolumeAttachments {
 }
 
 async fn read_volume(cinder: &Peer, volume: &str, deadline: Instant) -> Result<Value, PeerError> {
-    let path = ["volumes", checked(volume)?];
+    let path = ["volumes", checked_uuid(volume)?];
     cinder.read(&Call::get(&path, &[]), deadline).await
+}
+
+async fn delete_attachment(cinder: &Peer, id: &str, deadline: Instant) -> Result<(), PeerError> {
+    let path = ["attachments", checked_uuid(id)?];
+    let target = Call::get(&path, &[]).at(ATTACHMENTS_MICROVERSION);
+    delete(cinder, target, deadline).await?;
+    Ok(())
+}
+
+async fn complete_attachment(cinder: &Peer, id: &str, deadline: Instant) -> Result<(), PeerError> {
+    let path = ["attachments", checked_uuid(id)?, "action"];
+    let body = json!({"os-complete": null});
+    let call = Call::with_body(Method::POST, &path, &body).at(ATTACHMENTS_MICROVERSION);
+    cinder.change(&call, deadline).await?;
+    Ok(())
 }
 
 fn volume_status(shown: &Value) -> Result<String, RecordError> {

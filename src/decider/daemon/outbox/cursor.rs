@@ -1,5 +1,8 @@
 //! Selects the journal entries to send, and tracks each channel's position in the journal.
 //!
+//! A channel is one destination of notifications: a mail recipient or the webhook. An incident is the record of one
+//! host's failure or drain. Its grace period is the time that the host has to return before it is fenced.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
@@ -33,19 +36,24 @@ impl Cursor {
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
         let kind = kind_of(entry)?;
-        // These two kinds are sent with or without an incident.
-        match kind {
-            EventKind::Crash => return Some(Kind::Crash),
-            EventKind::Duplicate => return Some(Kind::Duplicate),
-            _ => {}
+        match (kind, entry.incident) {
+            (EventKind::Crash, _) => Some(Kind::Crash),
+            (EventKind::Duplicate, _) => Some(Kind::Duplicate),
+            (EventKind::Blocked, None) => Some(Kind::Blocked),
+            (EventKind::Unblocked, None) => Some(Kind::Unblocked),
+            (_, None) => None,
+            (_, Some(incident)) => self.follow_incident(incident, kind, entry, mode),
         }
-        let Some(incident) = entry.incident else {
-            return match kind {
-                EventKind::Blocked => Some(Kind::Blocked),
-                EventKind::Unblocked => Some(Kind::Unblocked),
-                _ => None,
-            };
-        };
+    }
+
+    /// Updates `unannounced` for one entry of an incident, and returns the kind of event to send, if any.
+    fn follow_incident(
+        &mut self,
+        incident: u64,
+        kind: EventKind,
+        entry: &Entry,
+        mode: Mode,
+    ) -> Option<Kind> {
         match kind {
             EventKind::Opened if mode == Mode::Observe => {
                 self.unannounced.insert(incident);
@@ -64,6 +72,7 @@ impl Cursor {
                 Some(Kind::Evacuated)
             }
             EventKind::Phase if code_of(entry) == Phase::Drained.as_str() => Some(Kind::Drained),
+            // These entries show that the grace period has ended, so an unannounced incident is now reported as opened.
             // An unannounced incident can have `Action` and `Phase` entries after a change of mode or after
             // `confirm-off`.
             EventKind::WouldFence
@@ -85,7 +94,8 @@ pub(super) fn kind_of(entry: &Entry) -> Option<EventKind> {
     kinds.find(|kind| kind.as_str() == entry.kind)
 }
 
-/// Returns the phase or `NeedCode` prefix of an entry's message.
+/// Returns the text before the first colon of an entry's message. It names the incident's new phase, or the reason why
+/// an operator is needed.
 pub(super) fn code_of(entry: &Entry) -> &str {
     entry.message.split(':').next().unwrap_or_default()
 }

@@ -1,5 +1,8 @@
 //! Combines a journal entry with its incident's current state and pending decision.
 //!
+//! An incident is the record of one host's failure or drain. A need is a reason why it cannot continue without an
+//! operator. The remedy of a notification is the `compute-ha` command that the operator should run next.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_decider_core::{Incident, Mode, NeedCode, NextCommand, Phase, Policy};
@@ -8,6 +11,7 @@ use super::cursor::code_of;
 use crate::journal::Entry;
 use crate::notify::{Event, Kind, Remedy};
 
+/// Returns the mode of the incident's cluster, or the default mode if there is no incident.
 pub(super) fn mode_of(incident: Option<&Incident>, policy: &Policy) -> Mode {
     incident.map_or(policy.mode, |incident| policy.mode_of(&incident.cluster))
 }
@@ -37,9 +41,13 @@ pub(super) fn describe(
 
 /// Returns the command that the operator should run, and when.
 fn choose_remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
-    let mut needs = incident.needs.iter();
-    let need = needs.find(|need| need.code.as_str() == code_of(entry));
+    // The need that the entry reports, if the incident still has it.
+    let need = incident
+        .needs
+        .iter()
+        .find(|need| need.code.as_str() == code_of(entry));
     let command = match (kind, incident.phase) {
+        // The host can return to service, provided that the incident is still in the phase that the entry reports.
         (Kind::Evacuated, Phase::Evacuated) | (Kind::Drained, Phase::Drained) => {
             incident.return_command()?
         }
@@ -63,15 +71,8 @@ fn choose_remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remed
         NextCommand::Recover {
             accepts_disks,
             is_queue_purged,
-        } => match (accepts_disks, is_queue_purged) {
-            (false, false) => "once the host is repaired",
-            (false, true) => "once the host is repaired and you have deleted its queue",
-            (true, false) => "only after you have saved the original disks",
-            (true, true) => {
-                "only after you have saved the original disks and deleted the host's queue"
-            }
-        },
-        // A notification has no command with a name that an agent has chosen, and never advises giving up.
+        } => recovery_condition(accepts_disks, is_queue_purged),
+        // A notification never suggests a command that contains a name chosen by a host's agent, nor one that gives up.
         NextCommand::ConfirmIdentity
         | NextCommand::RetryDrain
         | NextCommand::EndDrain
@@ -81,4 +82,17 @@ fn choose_remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remed
         condition,
         command: command.line(incident.id, "HOST"),
     })
+}
+
+/// Returns when to run the command that returns a failed host to service. The arguments are that command's flags.
+fn recovery_condition(accepts_disks: bool, is_queue_purged: bool) -> &'static str {
+    if accepts_disks && is_queue_purged {
+        "only after you have saved the original disks and deleted the host's queue"
+    } else if accepts_disks {
+        "only after you have saved the original disks"
+    } else if is_queue_purged {
+        "once the host is repaired and you have deleted its queue"
+    } else {
+        "once the host is repaired"
+    }
 }

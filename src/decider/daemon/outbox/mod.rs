@@ -62,7 +62,7 @@ impl Notifier {
     /// Restarts the tasks for a new term or after a reload, and stops them when a term ends.
     ///
     /// Call this before each step, so that a new channel misses none of that step's entries.
-    pub(super) async fn follow(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
+    pub(super) async fn start_or_stop(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
         let token = leadership.term.as_ref().map(|term| term.token);
         if let Some((started_token, started_setup)) = &self.started
             && token == Some(*started_token)
@@ -99,7 +99,7 @@ impl Notifier {
 /// newest journal entry, after which a new channel starts.
 async fn run_channels(queue: Queue, host: String, newest: u64) {
     let cursors = loop {
-        match queue.open(newest).await {
+        match queue.load_cursors(newest).await {
             Ok(cursors) => break cursors,
             Err(error) => log_start_failure(&error),
         }

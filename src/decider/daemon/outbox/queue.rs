@@ -1,4 +1,7 @@
 //! Reads a channel's pending events from the journal, and stores its cursor.
+//!
+//! A channel is one destination of notifications: a mail recipient or the webhook. Its cursor records how far it has
+//! read the journal. An event is a journal entry that must be sent, with the details of its incident.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +27,11 @@ const PAGE_ENTRIES: u32 = 1000;
 /// The notification channels' access to the journal, valid for one leadership term and one configuration.
 #[derive(Clone)]
 pub(super) struct Queue {
+    /// A separate handle for reads, so that they cannot delay the leader's commits.
     pub(super) reader: Arc<Journal>,
     /// The handle that holds the lease.
     pub(super) writer: Arc<Journal>,
+    /// The lease's token, without which a write fails.
     pub(super) token: u64,
     pub(super) setup: Arc<Setup>,
 }
@@ -34,7 +39,10 @@ pub(super) struct Queue {
 impl Queue {
     /// Loads the cursors. The cursor of a new channel starts after the entry `newest`. The cursor of a removed channel
     /// is deleted.
-    pub(super) async fn open(&self, newest: u64) -> Result<Vec<(Channel, Cursor)>, JournalError> {
+    pub(super) async fn load_cursors(
+        &self,
+        newest: u64,
+    ) -> Result<Vec<(Channel, Cursor)>, JournalError> {
         let documents = self.reader.published(CURSORS).await?.into_iter();
         let mut unclaimed_cursors: BTreeMap<String, serde_json::Value> =
             documents.map(|(name, _, json)| (name, json)).collect();
@@ -44,8 +52,7 @@ impl Queue {
             let json = unclaimed_cursors.remove(&channel.name());
             let saved = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
             let cursor = match saved {
-                // A cursor is ahead of the journal only if the journal was emptied manually.
-                Some(cursor) if cursor.sending_through.unwrap_or(cursor.after) <= newest => cursor,
+                Some(cursor) if is_within_journal(&cursor, newest) => cursor,
                 _ => {
                     let cursor = Cursor {
                         after: newest,
@@ -58,6 +65,7 @@ impl Queue {
             cursors.push((channel.clone(), cursor));
         }
 
+        // The cursors that remain belong to channels that are no longer configured.
         let removed: Vec<String> = unclaimed_cursors.into_keys().collect();
         if !added.is_empty() || !removed.is_empty() {
             let published = self.writer.publish(self.token, CURSORS, &added, &removed);
@@ -78,19 +86,19 @@ impl Queue {
         let mut events = Vec::new();
         let mut next = cursor.clone();
         // A retry stops at the same entry as the first attempt.
-        let through = next.sending_through.take().unwrap_or(u64::MAX);
+        let last_entry = next.sending_through.take().unwrap_or(u64::MAX);
         loop {
             let page = self.reader.entries_after(next.after, PAGE_ENTRIES).await?;
-            let is_last = page.len() < PAGE_ENTRIES as usize;
+            let is_last_page = page.len() < PAGE_ENTRIES as usize;
             for entry in page {
-                if entry.id > through || events.len() == EVENTS_MAX {
+                if entry.id > last_entry || events.len() == EVENTS_MAX {
                     return Ok((events, next));
                 }
                 if let Some(event) = self.advance(&mut next, entry).await? {
                     events.push(event);
                 }
             }
-            if is_last {
+            if is_last_page {
                 return Ok((events, next));
             }
         }
@@ -129,4 +137,9 @@ impl Queue {
             result => result,
         }
     }
+}
+
+/// Whether the cursor refers to no entry after `newest`. It can be ahead only if the journal was emptied manually.
+fn is_within_journal(cursor: &Cursor, newest: u64) -> bool {
+    cursor.sending_through.unwrap_or(cursor.after) <= newest
 }
