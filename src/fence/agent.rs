@@ -1,4 +1,7 @@
 //! Implements the fence agents' protocol: `name=value` lines on stdin, and the result in the exit code.
+//!
+//! A fence agent is a program, such as `fence_ipmilan`, that reads or switches a host's power through one device: a
+//! BMC, or a power distribution unit (PDU). A PDU has several outlets, which the agents call plugs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,6 +22,10 @@ pub(super) const IPMI_PASSWORD_VARIABLE: &str = "IPMITOOL_PASSWORD";
 /// The agent is not given the password, because it would pass it to ipmitool as an argument, which every user can read.
 /// `sudo_path` is the only hook for this that needs no script on disk.
 const IPMI_PREFIX: &str = "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" -E'\n";
+
+/// The exit codes of the action `status`.
+const EXIT_ON: i32 = 0;
+const EXIT_OFF: i32 = 2;
 
 /// How long an agent may take to print its metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,10 +50,10 @@ pub(super) async fn status(
         let output = run(call, deadline).await?;
         let lines = output.stdout.lines().map(str::trim);
         let states: Vec<_> = lines.filter(|line| line.starts_with("Status:")).collect();
-        // Exit code 2 alone does not mean "off", because agents also return it for invalid arguments.
+        // `EXIT_OFF` alone does not mean "off", because agents also return it for invalid arguments.
         let power = match (output.code, &states[..]) {
-            (Some(0), ["Status: ON"]) => Power::On,
-            (Some(2), ["Status: OFF"]) => Power::Off,
+            (Some(EXIT_ON), ["Status: ON"]) => Power::On,
+            (Some(EXIT_OFF), ["Status: OFF"]) => Power::Off,
             _ => return Err(unexpected_output(call, &output)),
         };
         outlets.push((device.describe_plug(call.plug), power));
@@ -108,31 +115,40 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
     }
 
     let mut problems = Vec::new();
-    let declared = declared_parameters(&output.stdout);
-    // Metadata without any parameter does not show which options the agent accepts.
-    if !declared.is_empty() {
-        let used: BTreeSet<_> = devices
-            .iter()
-            .flat_map(|device| device.options.keys())
-            .collect();
-        for name in used {
-            if !declared.contains(name) {
-                problems.push(format!("{agent}: has no option {name}"));
-            }
-        }
+    for name in undeclared_options(&output.stdout, devices) {
+        problems.push(format!("{agent}: has no option {name}"));
     }
-
-    let tools: BTreeSet<_> = devices
-        .iter()
-        .filter(|device| device.is_ipmi())
-        .map(|device| ipmitool(device))
-        .collect();
-    for tool in tools {
-        if process::locate(tool).is_none() {
-            problems.push(format!("{tool}: not installed"));
-        }
+    for tool in missing_ipmitools(devices) {
+        problems.push(format!("{tool}: not installed"));
     }
     problems
+}
+
+/// Returns the options that these devices use, but that the agent's metadata does not declare.
+fn undeclared_options<'a>(metadata: &str, devices: &[&'a Device]) -> BTreeSet<&'a String> {
+    let declared = declared_parameters(metadata);
+    // Metadata without any parameter does not show which options the agent accepts.
+    if declared.is_empty() {
+        return BTreeSet::new();
+    }
+    devices
+        .iter()
+        .copied()
+        .flat_map(|device| device.options.keys())
+        .filter(|name| !declared.contains(*name))
+        .collect()
+}
+
+/// Returns the `ipmitool` programs that these devices need, but that are not installed.
+fn missing_ipmitools<'a>(devices: &[&'a Device]) -> BTreeSet<&'a str> {
+    let mut tools: BTreeSet<&str> = devices
+        .iter()
+        .copied()
+        .filter(|device| device.is_ipmi())
+        .map(ipmitool)
+        .collect();
+    tools.retain(|tool| process::locate(tool).is_none());
+    tools
 }
 
 /// Whether the metadata describes a fabric fence agent, which disconnects the host but leaves it running. Such an agent
@@ -184,6 +200,8 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
     {
         input += "power_wait=0\n";
     }
+
+    let is_first_outlet = device.plugs().first() == Some(&plug);
     let mut environment = Vec::new();
     for (name, value) in &device.options {
         // The option may list several outlets, but this call is for one of them.
@@ -194,7 +212,7 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
         match (name.as_str(), value) {
             // Pass `delay` only to the call for the first outlet. The outlets are switched one after another, so each
             // would otherwise add the delay again.
-            ("delay", _) if device.plugs().first() != Some(&plug) => {}
+            ("delay", _) if !is_first_outlet => {}
             ("password", password) if device.is_ipmi() => {
                 environment.push((IPMI_PASSWORD_VARIABLE, password));
                 input += IPMI_PREFIX;
@@ -202,12 +220,11 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
             // Omit a false value. The agents test only whether the option is present, so even `false` would disable
             // certificate verification.
             ("ssl_insecure", _) if device.flag(name) == Some(false) => {}
+            // The agent puts the address in a URL, where an IPv6 address needs brackets.
             ("ip", ip) if device.is_redfish() && ip.contains(':') => {
                 input += &format!("ip=[{ip}]\n");
             }
-            // Quote the value to preserve it, because the agents strip surrounding white space and then one pair of
-            // quotes.
-            (_, value) if value.starts_with('"') || value.trim() != value => {
+            (_, value) if needs_quotes(value) => {
                 input += &format!("{name}=\"{value}\"\n");
             }
             (_, value) => input += &format!("{name}={value}\n"),
@@ -220,6 +237,12 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
         input,
         output_bytes_max: None,
     }
+}
+
+/// Whether the value must be quoted to arrive unchanged. The agents strip surrounding white space, and then one pair of
+/// quotes.
+fn needs_quotes(value: &str) -> bool {
+    value.starts_with('"') || value.trim() != value
 }
 
 /// Builds the failure for a call whose exit code or output was not the expected one. Secrets are redacted.

@@ -1,5 +1,8 @@
 //! Reads and changes a Ceph cluster's blocklist with the `ceph` program.
 //!
+//! A blocklisted host can no longer write to the cluster, so its guests can safely be started elsewhere. Monitors keep
+//! the cluster's maps, and OSDs store its data. The blocklist is a part of the OSD map.
+//!
 //! An entry with port 0 and nonce 0 blocks every client at its IP address. OSDs learn of a new entry lazily. However, a
 //! client that starts afterwards sends the newer OSD map epoch with each request, and an OSD waits for that map before
 //! it serves the request. An OSD that has served the new client therefore accepts no more writes from the old client.
@@ -45,8 +48,32 @@ pub(super) struct Cluster {
     /// The Ceph user, such as `client.compute-ha`.
     user: String,
     key: Secret,
-    /// The time and result of the latest [`Cluster::check`], which is reused for [`CHECK_REUSE`].
-    last_check: Mutex<Option<(Instant, Result<CephCluster, Failure>)>>,
+    /// The latest [`Cluster::check`], which is reused for [`CHECK_REUSE`].
+    last_check: Mutex<Option<CachedCheck>>,
+}
+
+#[derive(Debug)]
+struct CachedCheck {
+    at: Instant,
+    result: Result<CephCluster, Failure>,
+}
+
+/// The parts of the output of `mon dump` that are used.
+struct MonitorMap {
+    fsid: Option<String>,
+    monitors: BTreeSet<SocketAddr>,
+    /// The name and addresses of each monitor in the quorum.
+    quorum: Vec<(String, BTreeSet<IpAddr>)>,
+}
+
+impl MonitorMap {
+    fn parse(output: &str) -> Option<MonitorMap> {
+        Some(MonitorMap {
+            fsid: maps::fsid(output),
+            monitors: maps::monitors(output)?,
+            quorum: maps::quorum(output)?,
+        })
+    }
 }
 
 impl Cluster {
@@ -62,26 +89,22 @@ impl Cluster {
 
     /// Reads the addresses of the daemons, and the blocklist.
     pub(super) async fn inspect(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
-        let monitor_map = |output: &str| {
-            Some((
-                maps::fsid(output),
-                maps::monitors(output)?,
-                maps::quorum(output)?,
-            ))
-        };
-        let ((fsid, monitors, quorum), (osds, blocklist), metadata_servers) = tokio::try_join!(
-            self.query(&["mon", "dump"], monitor_map, deadline),
+        let (monitor_map, (osds, blocklist), metadata_servers) = tokio::try_join!(
+            self.query(&["mon", "dump"], MonitorMap::parse, deadline),
             self.query(&["osd", "dump"], maps::osd_map, deadline),
             self.query(&["mds", "metadata"], maps::daemons, deadline),
         )?;
-        let in_quorum = quorum.into_iter().flat_map(|(_, addresses)| addresses);
+        let in_quorum = monitor_map
+            .quorum
+            .into_iter()
+            .flat_map(|(_, addresses)| addresses);
         Ok(CephCluster {
-            fsid,
+            fsid: monitor_map.fsid,
             daemons: in_quorum.chain(osds).collect(),
             metadata_servers: metadata_servers.into_iter().collect(),
             clients: None,
             listed: maps::listed(&blocklist),
-            monitors,
+            monitors: monitor_map.monitors,
             blocked: maps::lasting(&blocklist, clock::utc()),
         })
     }
@@ -98,16 +121,20 @@ impl Cluster {
     ) -> Result<CephCluster, Failure> {
         // The lock is held throughout, so that concurrent checks share this result instead of repeating the commands.
         let mut last = self.last_check.lock().await;
-        if let Some((at, result)) = &*last
-            && clock::now() < *at + CHECK_REUSE
+        if let Some(cached) = &*last
+            && clock::now() < cached.at + CHECK_REUSE
         {
-            return result.clone();
+            return cached.result.clone();
         }
-        let rights = self.run(&["osd", "blocklist", "rm", ABSENT_ENTRY], deadline);
+
+        let permission_test = self.run(&["osd", "blocklist", "rm", ABSENT_ENTRY], deadline);
         let clients = async { Ok(clients.await) };
-        let result = tokio::try_join!(self.inspect(deadline), rights, clients);
+        let result = tokio::try_join!(self.inspect(deadline), permission_test, clients);
         let result = result.map(|(cluster, _, clients)| CephCluster { clients, ..cluster });
-        *last = Some((clock::now(), result.clone()));
+        *last = Some(CachedCheck {
+            at: clock::now(),
+            result: result.clone(),
+        });
         result
     }
 
@@ -206,17 +233,19 @@ impl Cluster {
             output_bytes_max: Some(OUTPUT_BYTES_MAX),
             ..Invocation::default()
         };
-        let (kind, reason) = match process::run(&invocation, deadline).await {
-            Ok(output) if output.code == Some(0) => return Ok(output.stdout),
-            Ok(output) => {
-                let mut lines = output.stderr.lines().rev().map(str::trim);
-                let line = lines.find(|line| !line.is_empty()).unwrap_or("no output");
-                (FailureKind::Unknown, line.to_owned())
-            }
-            Err(error @ RunError::NotInstalled) => (FailureKind::NotSent, error.to_string()),
-            Err(error) => (FailureKind::Unknown, error.to_string()),
-        };
-        Err(self.command_failure(command, kind, &reason))
+        let output = process::run(&invocation, deadline).await.map_err(|error| {
+            let kind = match error {
+                RunError::NotInstalled => FailureKind::NotSent,
+                _ => FailureKind::Unknown,
+            };
+            self.command_failure(command, kind, &error.to_string())
+        })?;
+        if output.code != Some(0) {
+            let mut lines = output.stderr.lines().rev().map(str::trim);
+            let last_line = lines.find(|line| !line.is_empty()).unwrap_or("no output");
+            return Err(self.command_failure(command, FailureKind::Unknown, last_line));
+        }
+        Ok(output.stdout)
     }
 
     /// Builds the failure of a command, with the key redacted and the reason truncated.

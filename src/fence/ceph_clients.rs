@@ -51,24 +51,25 @@ impl CephClient {
             text: String,
         }
         let sessions: Vec<Session> = serde_json::from_str(output).ok()?;
-        let clients = sessions.into_iter().filter(|session| {
-            session.con_type == "client" && session.entity_name.starts_with("client.")
-        });
-        let clients = clients.filter_map(|session| {
-            // An entry with the nonce 0 would block the whole address.
-            let client_address = session
-                .addrs
-                .addrvec
-                .first()
-                .filter(|address| address.nonce != 0)?;
-            Some(CephClient {
-                address: client_address.addr.parse().ok()?,
-                nonce: client_address.nonce,
-                user: session.entity_name,
-                monitor_caps: session.caps.text,
-            })
-        });
-        Some(clients.collect())
+        let mut clients = Vec::new();
+        for session in sessions {
+            let is_client =
+                session.con_type == "client" && session.entity_name.starts_with("client.");
+            // Skip a client with the nonce 0, because its blocklist entry would block the whole address.
+            if is_client
+                && let Some(first) = session.addrs.addrvec.first()
+                && first.nonce != 0
+                && let Ok(address) = first.addr.parse()
+            {
+                clients.push(CephClient {
+                    user: session.entity_name,
+                    address,
+                    nonce: first.nonce,
+                    monitor_caps: session.caps.text,
+                });
+            }
+        }
+        Some(clients)
     }
 
     /// Whether the client's monitor capabilities allow it to blocklist another client. librbd must do that before it
@@ -139,6 +140,26 @@ pub(super) async fn evict(
         Ok(monitors) => monitors,
         Err(failure) => return vec![Err(failure)],
     };
+
+    // Skip any monitor that runs at one of the host's own addresses. It was powered off with the host, although it may
+    // still be listed in the quorum.
+    monitors.retain(|(_, monitor_addresses)| monitor_addresses.is_disjoint(addresses));
+
+    let evict_from_monitor = |name: String| async move {
+        let mut clients = list_monitor_sessions(cluster, &name, listing_deadline).await?;
+        clients.retain(|client| addresses.contains(&client.address.ip()));
+        block_clients(cluster, clients, deadline).await
+    };
+    let names: Vec<String> = monitors.into_iter().map(|(name, _)| name).collect();
+    join_all(names.into_iter().map(evict_from_monitor)).await
+}
+
+/// Blocklists each of these clients. It waits for all commands, so that one failure does not cancel the others.
+async fn block_clients(
+    cluster: &Cluster,
+    clients: Vec<CephClient>,
+    deadline: Deadline,
+) -> Result<(), Failure> {
     let block = |client: CephClient| async move {
         let entry = format!("{}/{}", client.address, client.nonce);
         cluster
@@ -146,22 +167,12 @@ pub(super) async fn evict(
             .await
             .map(drop)
     };
-    let evict_from_monitor = |name: String| async move {
-        let mut clients = list_monitor_sessions(cluster, &name, listing_deadline).await?;
-        clients.retain(|client| addresses.contains(&client.address.ip()));
-        // Wait for all commands, so that one failure does not cancel the others.
-        let results: Vec<_> = stream::iter(clients)
-            .map(block)
-            .buffer_unordered(PARALLEL_MAX)
-            .collect()
-            .await;
-        results.into_iter().collect()
-    };
-    // Skip any monitor that runs at one of the host's own addresses. It was powered off with the host, although it may
-    // still be listed in the quorum.
-    monitors.retain(|(_, monitor_addresses)| monitor_addresses.is_disjoint(addresses));
-    let names: Vec<String> = monitors.into_iter().map(|(name, _)| name).collect();
-    join_all(names.into_iter().map(evict_from_monitor)).await
+    let results: Vec<Result<(), Failure>> = stream::iter(clients)
+        .map(block)
+        .buffer_unordered(PARALLEL_MAX)
+        .collect()
+        .await;
+    results.into_iter().collect()
 }
 
 /// Lists the clients that have a session at one monitor.

@@ -1,5 +1,8 @@
 //! Parses the JSON that the `ceph` program prints. Each parser returns None if the output has an unexpected structure.
 //!
+//! Ceph has three kinds of daemon here: monitors (`mon`), storage daemons (`osd`) and metadata servers (`mds`). The
+//! blocklist names the clients that may no longer access the cluster. A nonce tells the clients at one address apart.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,22 +147,28 @@ pub(super) fn lasting(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
 
 /// Returns the addresses and ranges at which all clients are blocklisted, as `ADDRESS/PREFIX`.
 pub(super) fn listed(blocklist: &Blocklist) -> BTreeSet<String> {
-    let range = |entry: &String| {
-        let (address, number) = entry.trim_start_matches("cidr:").rsplit_once('/')?;
-        let address: SocketAddr = address.parse().ok()?;
-        let prefix = if entry.starts_with("cidr:") {
-            number
-        } else if address.port() != 0 || number != "0" {
-            // An entry with a port or a nonce blocks only one client.
-            return None;
-        } else if address.is_ipv4() {
-            "32"
-        } else {
-            "128"
-        };
-        Some(format!("{}/{prefix}", address.ip()))
-    };
-    blocklist.keys().filter_map(range).collect()
+    blocklist
+        .keys()
+        .filter_map(|entry| blocked_range(entry))
+        .collect()
+}
+
+/// Converts a blocklist entry to `ADDRESS/PREFIX`. Returns None for an entry that blocks only one client.
+fn blocked_range(entry: &str) -> Option<String> {
+    // The number after the slash is a prefix length in a `cidr:` entry, and otherwise a nonce.
+    let (address, number) = entry.trim_start_matches("cidr:").rsplit_once('/')?;
+    let address: SocketAddr = address.parse().ok()?;
+    let ip = address.ip();
+    if entry.starts_with("cidr:") {
+        return Some(format!("{ip}/{number}"));
+    }
+
+    let blocks_all_clients = address.port() == 0 && number == "0";
+    if !blocks_all_clients {
+        return None;
+    }
+    let prefix_length = if ip.is_ipv4() { 32 } else { 128 };
+    Some(format!("{ip}/{prefix_length}"))
 }
 
 /// Replaces the bare `inf` and `nan` that some releases of Ceph 18 and 19 print as a large cluster's read balance.

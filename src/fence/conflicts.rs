@@ -68,6 +68,14 @@ fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
     problems
 }
 
+/// Where a device is reached.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Location<'a> {
+    Address(String),
+    /// Devices without an address are grouped by the name of their fence agent.
+    Agent(&'a str),
+}
+
 /// One use of a device in a host's entry.
 struct DeviceUse<'a> {
     host: &'a HostEntry,
@@ -83,9 +91,10 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
     for host in hosts {
         for device in host.levels.iter().flat_map(|level| &level.devices) {
             let mut selectors = device.address();
-            // The key is `Ok(address)`, or `Err(agent name)` for a device without an address. The `Err` is no failure:
-            // it only groups such devices by their fence agent.
-            let ip = selectors.remove("ip").ok_or(device.agent_name());
+            let location = match selectors.remove("ip") {
+                Some(ip) => Location::Address(ip),
+                None => Location::Agent(device.agent_name()),
+            };
             let port = selectors.remove("ipport");
             let port = port.filter(|port| !STANDARD_PORTS.contains(&port.as_str()));
             let device_use = DeviceUse {
@@ -93,7 +102,7 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
                 device,
                 selectors,
             };
-            let earlier = endpoints.entry((ip, port)).or_default();
+            let earlier = endpoints.entry((location, port)).or_default();
             match earlier.first_conflict(&device_use) {
                 Some(other) => {
                     let name = &other.host.name;
@@ -192,9 +201,8 @@ impl DeviceUse<'_> {
     /// use may default to the same value.
     fn conflicts_with(&self, other: &DeviceUse<'_>) -> bool {
         // A host may reach its own BMC over both Redfish and IPMI.
-        if std::ptr::eq(self.host, other.host)
-            && self.device.agent_name() != other.device.agent_name()
-        {
+        let is_same_entry = std::ptr::eq(self.host, other.host);
+        if is_same_entry && self.device.agent_name() != other.device.agent_name() {
             return false;
         }
         self.selectors

@@ -1,5 +1,8 @@
 //! Defines fence devices and levels, and derives their IDs.
 //!
+//! A device is a BMC or a power distribution unit (PDU), and is controlled by a program called a fence agent. A PDU's
+//! outlets are called plugs. A level is a set of devices that together cut a host's power, and a host may have several.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -13,15 +16,24 @@ use sha2::{Digest, Sha256};
 use super::catalog::{Effect, effect_of, is_external};
 use super::options::{boolean, is_address, is_secret};
 
-/// All names of `fence_ipmilan`, each with a flag that is true if the agent defaults to `lanplus` under that name.
-const IPMI_AGENTS: [(&str, bool); 7] = [
-    ("fence_ipmilan", false),
-    ("fence_idrac", false),
-    ("fence_imm", false),
-    ("fence_ilo3", true),
-    ("fence_ilo4", true),
-    ("fence_ilo5", true),
-    ("fence_ipmilanplus", true),
+/// The names of `fence_ipmilan` under which it uses IPMI 1.5 by default.
+const LAN_AGENTS: [&str; 3] = ["fence_ipmilan", "fence_idrac", "fence_imm"];
+
+/// The names of `fence_ipmilan` under which it uses IPMI 2.0, called `lanplus`, by default.
+const LANPLUS_AGENTS: [&str; 4] = [
+    "fence_ilo3",
+    "fence_ilo4",
+    "fence_ilo5",
+    "fence_ipmilanplus",
+];
+
+/// The options whose values `fence_ipmilan` inserts into ipmitool's command line without quoting them.
+const UNQUOTED_IPMI_OPTIONS: [&str; 5] = [
+    "cipher",
+    "hexadecimal_kg",
+    "ipmitool_path",
+    "ipmitool_timeout",
+    "target",
 ];
 
 /// Maximum length of the description in a level ID, in characters. The hash also covers the truncated part.
@@ -74,14 +86,14 @@ impl HostEntry {
 
 impl Level {
     pub(super) fn new(devices: Vec<Device>) -> Self {
-        let mut addresses: Vec<_> = devices.iter().map(Device::fingerprint).collect();
+        let mut fingerprints: Vec<_> = devices.iter().map(Device::fingerprint).collect();
         let mut names: Vec<_> = devices.iter().map(Device::describe).collect();
         // The ID must not depend on the order of the devices in the file.
-        addresses.sort();
+        fingerprints.sort();
         names.sort();
         // The ID is a readable description, followed by a short hash of all options that identify the devices. A change
         // of an address therefore changes the ID, but a change of a password does not.
-        let digest = Sha256::digest(addresses.join("\n\n"));
+        let digest = Sha256::digest(fingerprints.join("\n\n"));
         let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
         let names = names.join(" + ");
         let description: String = names.chars().take(DESCRIPTION_CHARS_MAX).collect();
@@ -116,6 +128,7 @@ impl Device {
         self.option(name).and_then(boolean)
     }
 
+    /// Returns the reason if the device's agent is known to leave the host running.
     pub(super) fn defect(&self) -> Option<String> {
         let agent = self.agent_name();
         let Effect::LeavesRunning(reason) = effect_of(agent) else {
@@ -146,9 +159,8 @@ impl Device {
     }
 
     pub(super) fn is_ipmi(&self) -> bool {
-        IPMI_AGENTS
-            .iter()
-            .any(|(name, _)| *name == self.agent_name())
+        let agent = self.agent_name();
+        LAN_AGENTS.contains(&agent) || LANPLUS_AGENTS.contains(&agent)
     }
 
     pub(super) fn is_redfish(&self) -> bool {
@@ -156,7 +168,7 @@ impl Device {
     }
 
     pub(super) fn uses_lanplus(&self) -> bool {
-        let default = IPMI_AGENTS.contains(&(self.agent_name(), true));
+        let default = LANPLUS_AGENTS.contains(&self.agent_name());
         self.flag("lanplus").unwrap_or(default)
     }
 
@@ -216,15 +228,7 @@ impl Device {
             }
         }
         if self.is_ipmi() {
-            // The agent inserts the values of these options into ipmitool's command line without quoting them.
-            let pasted = [
-                "cipher",
-                "hexadecimal_kg",
-                "ipmitool_path",
-                "ipmitool_timeout",
-                "target",
-            ];
-            for name in pasted {
+            for name in UNQUOTED_IPMI_OPTIONS {
                 if self.option(name).is_some_and(|value| !is_shell_word(value)) {
                     problems.push(format!("{name} must be one word without quotes"));
                 }
@@ -235,6 +239,17 @@ impl Device {
 
     /// Redacts secrets from a line of an agent's output, and truncates it for the log and the journal.
     pub(super) fn redact(&self, line: &str) -> String {
+        // Each secret first becomes a single NUL, so that a later replacement cannot match within the mask.
+        let mut redacted = line.to_owned();
+        for text in self.secret_texts() {
+            redacted = redacted.replace(text, "\0");
+        }
+        let shown = redacted.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
+        ha_support::text::printable(&shown.replace('\0', "***"))
+    }
+
+    /// Returns the texts that must not appear in a message, longest first, because a secret contains its own parts.
+    fn secret_texts(&self) -> Vec<&str> {
         let secrets = self.options.iter().filter(|(name, _)| is_secret(name));
         let mut hidden = Vec::new();
         for secret in secrets.map(|(_, secret)| secret.expose()) {
@@ -245,14 +260,8 @@ impl Device {
             hidden.extend(words.filter(|word| word.len() >= 3));
         }
         hidden.retain(|text| !text.is_empty());
-        // Replace the longest texts first, because a secret contains its own parts.
         hidden.sort_by_key(|text| std::cmp::Reverse(text.len()));
-        let mut redacted = line.to_owned();
-        for text in hidden {
-            redacted = redacted.replace(text, "\0");
-        }
-        let shown = redacted.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
-        ha_support::text::printable(&shown.replace('\0', "***"))
+        hidden
     }
 }
 

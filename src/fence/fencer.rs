@@ -2,6 +2,9 @@
 //!
 //! A fence level is one way to cut a host's power, such as its BMC, or both of its PDU outlets together. A Ceph level
 //! instead blocklists the host in a Ceph cluster.
+//!
+//! The devices file, which the operator writes, lists the levels of each host. A failure of the kind `NotSent` means
+//! that no device has received the request. After any other failure, the request may have taken effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -65,8 +68,11 @@ impl Fencer {
 
     /// Returns the fence levels of each host that has an entry in the devices file.
     pub fn devices(&self) -> BTreeMap<String, Devices> {
-        let devices = self.entries.keys().filter_map(|host| {
-            let entry = self.entry(host).ok()?;
+        let mut devices_by_host = BTreeMap::new();
+        for host in self.entries.keys() {
+            let Ok(entry) = self.entry(host) else {
+                continue;
+            };
             let external = entry.power_levels().filter(|level| level.is_external());
             let devices = Devices {
                 external: external.map(|level| level.id.clone()).collect(),
@@ -75,9 +81,9 @@ impl Fencer {
                 has_ceph: !self.file.clusters.is_empty(),
                 storage: entry.storage.as_ref().map(|entry| entry.level.clone()),
             };
-            Some((host.clone(), devices))
-        });
-        devices.collect()
+            devices_by_host.insert(host.clone(), devices);
+        }
+        devices_by_host
     }
 
     /// Returns the host names in the file that match no known host or more than one. The devices of these entries are
@@ -323,16 +329,20 @@ async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration)
         }
     }
 
-    let devices = level.devices.iter();
-    let mut uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
-    // The level has a system UUID only if all its devices report the same one.
-    uuids.dedup();
-    if uuids.len() == 1 {
-        check.system_uuid = uuids.pop().flatten();
-    }
-
+    check.system_uuid = read_common_uuid(level, deadline).await;
     check.log = bmc_log::read(level, LogEntry::LAST, deadline).await.ok();
     check
+}
+
+/// Returns the system UUID if all devices of the level report the same one.
+async fn read_common_uuid(level: &Level, deadline: Deadline) -> Option<String> {
+    let devices = level.devices.iter();
+    let mut uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
+    uuids.dedup();
+    match uuids.as_slice() {
+        [common] => common.clone(),
+        _ => None,
+    }
 }
 
 /// Reads the state of a device's outlets. Also fails if the device could not be powered off within `timeout`.
@@ -363,15 +373,17 @@ fn combine_results<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failur
     if failures.is_empty() {
         return results.into_iter().collect();
     }
-    let unsent = failures
-        .iter()
-        .filter(|failure| failure.kind == FailureKind::NotSent);
+    let all_failed = failures.len() == results.len();
+    let none_was_sent = all_failed
+        && failures
+            .iter()
+            .all(|failure| failure.kind == FailureKind::NotSent);
     let messages: Vec<_> = failures
         .iter()
         .map(|failure| failure.message.as_str())
         .collect();
     Err(Failure {
-        kind: if unsent.count() == results.len() {
+        kind: if none_was_sent {
             FailureKind::NotSent
         } else {
             FailureKind::Unknown

@@ -1,4 +1,7 @@
-//! Loads the devices file.
+//! Loads the devices file, in which the operator lists how each host can be fenced.
+//!
+//! A host has one or more levels. A level is either a set of power devices, each controlled by a program called a fence
+//! agent, or the blocklist of a Ceph cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -37,29 +40,25 @@ impl DevicesFile {
         if let Some(exposure) = contents.exposure {
             problems.push(Problem::of_file(exposure));
         }
-        match yaml::read(&contents.text) {
-            Ok(root) => {
-                let parsed = parse_with_secrets(&root, path);
-                problems.extend(parsed.problems);
-                problems.extend(conflicts::find(&parsed.hosts));
-                if problems.is_empty() {
-                    return Ok(DevicesFile {
-                        hosts: parsed.hosts.into(),
-                        clusters: parsed.clusters.into(),
-                        kdump_listen: parsed.kdump_listen,
-                    });
-                }
-            }
+        let root = match yaml::read(&contents.text) {
+            Ok(root) => root,
             Err(mut problem) => {
                 problem.message += &paste_hint(&contents.text);
                 problems.push(problem);
+                return Err(invalid_file(path, problems));
             }
+        };
+
+        let parsed = parse_with_secrets(&root, path);
+        problems.extend(parsed.problems);
+        problems.extend(conflicts::find(&parsed.hosts));
+        if !problems.is_empty() {
+            return Err(invalid_file(path, problems));
         }
-        problems.sort();
-        problems.dedup();
-        Err(LoadError::Invalid {
-            path: path.to_owned(),
-            problems,
+        Ok(DevicesFile {
+            hosts: parsed.hosts.into(),
+            clusters: parsed.clusters.into(),
+            kdump_listen: parsed.kdump_listen,
         })
     }
 
@@ -131,6 +130,15 @@ impl DevicesFile {
             problems.insert(format!("{}: not installed", ceph::PROGRAM));
         }
         problems.into_iter().collect()
+    }
+}
+
+fn invalid_file(path: &Path, mut problems: Vec<Problem>) -> LoadError {
+    problems.sort();
+    problems.dedup();
+    LoadError::Invalid {
+        path: path.to_owned(),
+        problems,
     }
 }
 

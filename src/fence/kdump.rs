@@ -1,5 +1,7 @@
 //! Receives the notices that `fence_kdump_send` emits from a crash kernel.
 //!
+//! A notice is a UDP datagram. It shows that the host has crashed and is saving a dump of its memory.
+//!
 //! The daemon listens for notices itself, because `fence_kdump` binds the port exclusively and waits for only one host.
 //! All waiting calls share one socket, which is open only while a call is waiting.
 
@@ -34,9 +36,10 @@ pub(super) async fn wait(
     wait: Duration,
 ) -> Result<bool, String> {
     let deadline = Deadline::after(wait);
-    let addresses = timeout_at(deadline.at, resolve(senders)).await;
-    // The first `?` handles the timeout, and the second a failed lookup.
-    let addresses = addresses.map_err(|_| "resolving the host's kdump addresses timed out")??;
+    let addresses = match timeout_at(deadline.at, resolve(senders)).await {
+        Ok(lookup) => lookup?,
+        Err(_) => return Err("resolving the host's kdump addresses timed out".to_owned()),
+    };
     if listen.is_ipv4() && addresses.iter().all(IpAddr::is_ipv6) {
         return Err(format!(
             "the host has only IPv6 addresses, but kdump_listen is {listen}"
@@ -44,10 +47,12 @@ pub(super) async fn wait(
     }
     let describe = |error| format!("failed to listen for kdump notices on {listen}: {error}");
     let handle = ListenerHandle::open(listen).map_err(describe)?;
-    match timeout_at(deadline.at, handle.receive_from(&addresses)).await {
-        Ok(received) => received.map(|()| true).map_err(describe),
-        Err(_) => Ok(false),
-    }
+    let Ok(received) = timeout_at(deadline.at, handle.receive_from(&addresses)).await else {
+        // No notice has arrived in time.
+        return Ok(false);
+    };
+    received.map_err(describe)?;
+    Ok(true)
 }
 
 async fn resolve(names: &[String]) -> Result<Vec<IpAddr>, String> {
@@ -119,10 +124,11 @@ impl Drop for ListenerHandle {
         // open.
         let mut listeners = LISTENERS.lock();
         self.listener = None;
-        if listeners
+        // The map itself holds one reference.
+        let is_unused = listeners
             .get(&self.address)
-            .is_some_and(|listener| Arc::strong_count(listener) == 1)
-        {
+            .is_some_and(|listener| Arc::strong_count(listener) == 1);
+        if is_unused {
             listeners.remove(&self.address);
         }
     }

@@ -1,5 +1,18 @@
 //! Turns the YAML tree of a devices file into hosts, collecting all problems.
 //!
+//! ```yaml
+//! templates:
+//!   bmc: {agent: fence_ipmilan, username: admin, password_file: bmc.txt}
+//! hosts:
+//!   node-1:
+//!     levels:
+//!       - {template: bmc, ip: 10.0.0.1}
+//!       - ceph: main
+//! ```
+//!
+//! A level is one way to fence a host: a device, a list of devices that must all be switched off, or the blocklist of a
+//! Ceph cluster. A method that returns None has reported why, and parsing continues with the next item.
+//!
 //! A typo can cause part of a password to be parsed as a key. Error messages therefore quote a key only if it looks
 //! like an option name and has a value.
 //!
@@ -143,8 +156,11 @@ impl Parser<'_> {
 
     fn parse_kdump_listen(&mut self, node: &Node) -> Option<SocketAddr> {
         let address = text(node).and_then(|text| text.parse().ok());
-        let message = "kdump_listen must be an IP address and a port, such as 0.0.0.0:7410";
-        address.or_else(|| self.refuse(node.line, message))
+        if address.is_none() {
+            let message = "kdump_listen must be an IP address and a port, such as 0.0.0.0:7410";
+            self.report(node.line, message);
+        }
+        address
     }
 
     fn parse_templates(&mut self, node: &Node) {
@@ -175,29 +191,18 @@ impl Parser<'_> {
         let name = entry.key.to_string();
         self.host = Some(name.clone());
         let [levels, kdump] = self.read_fields(&entry.node, "a host", ["levels", "kdump"]);
+        let mut power_levels = self.expect_levels(levels, entry.line);
         let mut storage = None;
-        let levels = match levels.map(|node| &node.value) {
-            Some(Value::List(levels)) if (1..=LIST_MAX).contains(&levels.len()) => {
-                let mut power = &levels[..];
-                if let [rest @ .., last] = power
-                    && is_storage_level(last)
-                {
-                    storage = self.parse_storage_level(last);
-                    power = rest;
-                }
-                power
-                    .iter()
-                    .filter_map(|level| self.parse_level(level))
-                    .collect()
-            }
-            _ => {
-                self.report(
-                    entry.line,
-                    format!("levels must be a list of 1 to {LIST_MAX} levels"),
-                );
-                Vec::new()
-            }
-        };
+        if let [rest @ .., last] = power_levels
+            && is_storage_level(last)
+        {
+            storage = self.parse_storage_level(last);
+            power_levels = rest;
+        }
+        let levels = power_levels
+            .iter()
+            .filter_map(|level| self.parse_level(level))
+            .collect();
         Some(HostEntry {
             kdump: kdump
                 .and_then(|node| self.parse_kdump_senders(node, &name))
@@ -209,26 +214,34 @@ impl Parser<'_> {
         })
     }
 
+    /// Returns the items of a host's `levels`. A missing or invalid list is reported at `line`, and yields no items.
+    fn expect_levels<'n>(&mut self, levels: Option<&'n Node>, line: usize) -> &'n [Node] {
+        if let Some(Value::List(items)) = levels.map(|node| &node.value)
+            && (1..=LIST_MAX).contains(&items.len())
+        {
+            return items;
+        }
+        self.report(
+            line,
+            format!("levels must be a list of 1 to {LIST_MAX} levels"),
+        );
+        &[]
+    }
+
     /// Parses a host's `kdump` key into the addresses that send its notices. `true` stands for the host's own name.
     fn parse_kdump_senders(&mut self, node: &Node, host: &str) -> Option<Vec<String>> {
-        // A node that is not text becomes None, and is refused below.
-        let candidates = match text(node).and_then(boolean) {
-            Some(true) => vec![Some(host)],
-            Some(false) => Vec::new(),
+        let senders: Option<Vec<&str>> = match text(node).and_then(boolean) {
+            Some(true) => Some(vec![host]),
+            Some(false) => Some(Vec::new()),
             None => one_or_many(node).iter().map(text).collect(),
         };
-        let mut addresses = Vec::new();
-        for candidate in candidates {
-            match candidate {
-                Some(address) if is_network_address(address) => addresses.push(address.to_owned()),
-                _ => {
-                    let message =
-                        "kdump must be true, false, or the host's IP addresses or DNS names";
-                    return self.refuse(node.line, message);
-                }
-            }
+        if let Some(senders) = senders
+            && senders.iter().all(|sender| is_network_address(sender))
+        {
+            return Some(senders.into_iter().map(str::to_owned).collect());
         }
-        Some(addresses)
+        let message = "kdump must be true, false, or the host's IP addresses or DNS names";
+        self.refuse(node.line, message)
     }
 
     fn parse_level(&mut self, node: &Node) -> Option<Level> {
@@ -293,7 +306,8 @@ impl Parser<'_> {
                 Err(message) => self.report(entry.line, message),
             }
         }
-        (self.problems.len() == problems_before).then_some(options)
+        let are_all_valid = self.problems.len() == problems_before;
+        are_all_valid.then_some(options)
     }
 
     /// Validates one option, and returns its canonical name and value. `password_file` is read and returned as

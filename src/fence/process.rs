@@ -100,6 +100,7 @@ pub(super) fn locate(program: &str) -> Option<PathBuf> {
         .find(is_executable)
 }
 
+/// Runs a program to its end. An exit code other than 0 is not an error.
 pub(super) async fn run(
     invocation: &Invocation<'_>,
     deadline: Deadline,
@@ -107,13 +108,18 @@ pub(super) async fn run(
     let program = locate(invocation.program).ok_or(RunError::NotInstalled)?;
     let mut child = spawn(&program, invocation, deadline).map_err(RunError::NotStarted)?;
     let group = Group::guard(&child).map_err(RunError::NotStarted)?;
-    // The outer result is the timeout's, and the inner result is that of the program's I/O.
-    match timeout_at(deadline.at, communicate(&mut child, group, invocation)).await {
-        // A program that a signal has killed after the deadline counts as timed out, because `timeout` kills it then.
-        Ok(Ok(output)) if output.code.is_some() || !deadline.remaining().is_zero() => Ok(output),
-        Ok(Err(error)) => Err(RunError::Failed(error)),
-        _ => Err(RunError::TimedOut(deadline.timeout)),
+    let communication = communicate(&mut child, group, invocation);
+    let Ok(result) = timeout_at(deadline.at, communication).await else {
+        return Err(RunError::TimedOut(deadline.timeout));
+    };
+    let output = result.map_err(RunError::Failed)?;
+
+    // The `timeout` program kills the group at the deadline, which may happen before the timer above fires.
+    let was_killed = output.code.is_none();
+    if was_killed && deadline.remaining().is_zero() {
+        return Err(RunError::TimedOut(deadline.timeout));
     }
+    Ok(output)
 }
 
 fn search_path() -> String {

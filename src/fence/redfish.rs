@@ -103,19 +103,7 @@ fn build_client(device: &Device) -> Result<Client, Box<dyn std::error::Error + S
 
 /// Fetches one Redfish document from the device's BMC, with the device's login.
 async fn get_json(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
-    // Accept only paths. Any other link could change the URL's host, and the password would then be sent to that host.
-    if !path.starts_with('/') {
-        return Err("the service returned a link that is not a path"
-            .to_owned()
-            .into());
-    }
-    let ip = device.option("ip").unwrap_or_default();
-    let port = device.option("ipport").unwrap_or("443");
-    let url = if ip.contains(':') {
-        format!("https://[{ip}]:{port}{path}")
-    } else {
-        format!("https://{ip}:{port}{path}")
-    };
+    let url = document_url(device, path)?;
     let request = client
         .get(url)
         .basic_auth(
@@ -130,21 +118,43 @@ async fn get_json(client: &Client, device: &Device, path: &str) -> Result<Value,
     while let Some(chunk) = response.chunk().await.map_err(describe)? {
         body.extend_from_slice(&chunk);
         if body.len() > DOCUMENT_BYTES_MAX {
-            return Err("the response is larger than 1 MiB".to_owned().into());
+            let message = "the response is larger than 1 MiB";
+            return Err(RedfishError::Other(message.to_owned()));
         }
     }
     let document = serde_json::from_slice::<Value>(&body);
-    match response.status() {
-        status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
-            let document = document.unwrap_or_default();
-            let places = ["/error/@Message.ExtendedInfo/0/Message", "/error/message"];
-            let reason = places
-                .iter()
-                .find_map(|place| document.pointer(place)?.as_str());
-            let reason = reason.map_or(String::new(), |text| format!(" ({text:.100})"));
-            Err(RedfishError::Refused(status, reason))
-        }
-        status if !status.is_success() => Err(format!("HTTP status {status}").into()),
-        _ => Ok(document.map_err(|error| format!("invalid JSON: {error}"))?),
+    let status = response.status();
+    if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+        let reason = quote_reason(&document.unwrap_or_default());
+        return Err(RedfishError::Refused(status, reason));
     }
+    if !status.is_success() {
+        return Err(RedfishError::Other(format!("HTTP status {status}")));
+    }
+    document.map_err(|error| RedfishError::Other(format!("invalid JSON: {error}")))
+}
+
+fn document_url(device: &Device, path: &str) -> Result<String, RedfishError> {
+    // Accept only paths. Any other link could change the URL's host, and the password would then be sent to that host.
+    if !path.starts_with('/') {
+        let message = "the service returned a link that is not a path";
+        return Err(RedfishError::Other(message.to_owned()));
+    }
+    let ip = device.option("ip").unwrap_or_default();
+    let port = device.option("ipport").unwrap_or("443");
+    let is_ipv6 = ip.contains(':');
+    if is_ipv6 {
+        Ok(format!("https://[{ip}]:{port}{path}"))
+    } else {
+        Ok(format!("https://{ip}:{port}{path}"))
+    }
+}
+
+/// Returns the message of an error response in parentheses, or an empty string if it has none.
+fn quote_reason(document: &Value) -> String {
+    let places = ["/error/@Message.ExtendedInfo/0/Message", "/error/message"];
+    let reason = places
+        .iter()
+        .find_map(|place| document.pointer(place)?.as_str());
+    reason.map_or(String::new(), |text| format!(" ({text:.100})"))
 }

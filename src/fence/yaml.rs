@@ -3,6 +3,8 @@
 //! A typed deserializer is not used, because it would turn the password `0123` into a number and would quote values in
 //! its error messages.
 //!
+//! The text is either a devices file, or a foreign file: another program's list of devices that is being imported.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,23 +133,27 @@ impl Reader<'_> {
         if depth > DEPTH_MAX {
             return Err(Problem::at(line, "nested too deeply"));
         }
-        let is_tagged = event
+        let bytes_before = self.bytes;
+        let has_tag = event
             .tag()
             .is_some_and(|tag| !tag.is_yaml_core_schema_tag("str"));
-        // An unquoted password that starts with `!` is a tag without a value.
-        let has_text = matches!(event, Event::Scalar(text, ..) if !matches!(&**text, "" | "~"));
-        let may_be_tagged = self.is_foreign && has_text;
-        if is_tagged && !may_be_tagged {
-            let message = "YAML tags are not supported; quote a value that starts with !";
-            return Err(Problem::at(line, message));
-        }
-        let bytes_before = self.bytes;
-        let value = if is_tagged {
-            Value::Tagged
+        let value = if has_tag {
+            self.read_tagged_value(event, line)?
         } else {
             self.read_value(event, line, depth)?
         };
         self.bytes += NODE_BYTES;
+        self.check_size(line)?;
+
+        let node = Node { line, value };
+        if let Some(anchor) = event.anchor_id() {
+            self.anchors
+                .insert(anchor, (node.clone(), self.bytes - bytes_before));
+        }
+        Ok(node)
+    }
+
+    fn check_size(&self, line: usize) -> Result<(), Problem> {
         let bytes_max = if self.is_foreign {
             FOREIGN_BYTES_MAX
         } else {
@@ -159,12 +165,19 @@ impl Reader<'_> {
                 "too many values, or too large once aliases are expanded",
             ));
         }
-        let node = Node { line, value };
-        if let Some(anchor) = event.anchor_id() {
-            self.anchors
-                .insert(anchor, (node.clone(), self.bytes - bytes_before));
+        Ok(())
+    }
+
+    /// Accepts a tag only on text in a foreign file.
+    ///
+    /// An unquoted password that starts with `!` is a tag without text.
+    fn read_tagged_value(&self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
+        let has_text = matches!(event, Event::Scalar(text, ..) if !is_null(text));
+        if self.is_foreign && has_text {
+            return Ok(Value::Tagged);
         }
-        Ok(node)
+        let message = "YAML tags are not supported; quote a value that starts with !";
+        Err(Problem::at(line, message))
     }
 
     /// Reads the untagged value that starts with `event`.
@@ -175,9 +188,7 @@ impl Reader<'_> {
         depth: usize,
     ) -> Result<Value, Problem> {
         Ok(match event {
-            Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~") => {
-                Value::Empty
-            }
+            Event::Scalar(text, ScalarStyle::Plain, ..) if is_null(text) => Value::Empty,
             Event::Scalar(text, ..) => {
                 self.bytes += text.len();
                 Value::Text(Rc::from(&**text))
@@ -216,11 +227,15 @@ impl Reader<'_> {
     }
 }
 
+fn is_null(scalar: &str) -> bool {
+    matches!(scalar, "" | "~")
+}
+
 /// Groups a mapping's nodes into key-value pairs and applies merge keys. Explicit keys override merged keys, and
 /// earlier merges override later merges.
 fn pair_entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
     let mut entries = Vec::new();
-    let mut merged = Vec::new();
+    let mut merged: Vec<Entry> = Vec::new();
     let mut nodes = nodes.into_iter();
     while let Some(Node { line, value }) = nodes.next()
         && let Some(node) = nodes.next()
@@ -232,8 +247,12 @@ fn pair_entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
         }
     }
     let mut keys: BTreeSet<_> = entries.iter().map(|entry| entry.key.clone()).collect();
-    merged.retain(|entry| keys.insert(entry.key.clone()));
-    entries.extend(merged);
+    for entry in merged {
+        let is_new = keys.insert(entry.key.clone());
+        if is_new {
+            entries.push(entry);
+        }
+    }
     Ok(entries)
 }
 

@@ -1,5 +1,7 @@
 //! Splits the spellings of a BMC's address into a fence agent's options.
 //!
+//! For example, `https://bmc-1:8443` becomes `ip=bmc-1`, `ipport=8443` and `agent=redfish`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
@@ -10,29 +12,39 @@ use reqwest::Url;
 /// Why an address cannot be used.
 pub(super) enum Fault {
     Malformed,
+    /// The address denotes a whole subnet, as `10.0.0.0/24` does.
     Network,
+    /// The URL uses HTTP without TLS.
     PlainHttp,
 }
 
+/// The names and values of a fence agent's options.
+type Options = Vec<(&'static str, String)>;
+
 /// Splits an address, `ADDRESS/PREFIX`, `ADDRESS:PORT` or URL.
-pub(super) fn split(text: &str) -> Result<Vec<(&'static str, String)>, Fault> {
-    if text.parse::<IpAddr>().is_ok() || !text.contains([':', '/']) {
+pub(super) fn split(text: &str) -> Result<Options, Fault> {
+    let is_bare_address = text.parse::<IpAddr>().is_ok() || !text.contains([':', '/']);
+    if is_bare_address {
         return Ok(vec![("ip", text.to_owned())]);
     }
     if let Ok(net) = text.parse::<IpNet>() {
         // In the two smallest subnets, such as /31 and /32, the first address belongs to a host.
         let is_network = net.addr() == net.network() && net.prefix_len() + 1 < net.max_prefix_len();
-        // The text is passed on as it is, because this parser accepts leading zeros.
+        if is_network {
+            return Err(Fault::Network);
+        }
+        // Take the address from the text, because this parser would hide leading zeros from the later validation.
         let address = text.split('/').next().unwrap_or_default();
-        return if is_network {
-            Err(Fault::Network)
-        } else {
-            Ok(vec![("ip", address.to_owned())])
-        };
+        return Ok(vec![("ip", address.to_owned())]);
     }
+    split_url(text)
+}
+
+/// Splits a URL, whose scheme may be missing.
+fn split_url(text: &str) -> Result<Options, Fault> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
     let agent = agent_of_scheme(scheme)?;
-    // Under an unknown scheme, the parser leaves the host and a default port as they are.
+    // Parse it under a made-up scheme. Under `https`, the parser would rewrite the host and drop the port 443.
     let url = Url::parse(&format!("bmc://{rest}")).map_err(|_| Fault::Malformed)?;
     let path = url.path().trim_end_matches('/');
     let is_system = agent == Some("redfish") && path.contains("/Systems/");

@@ -1,7 +1,10 @@
 //! Validates one entry of any source, and turns it into a fence device.
 //!
-//! An entry is one device as the imported file describes it. An option is withheld if the file has only a stand-in for
-//! its value, such as a password masked with asterisks. A default from the command line must then supply the value.
+//! The source is the imported file, and an entry is one device as that file describes it. [`accept`] collects the
+//! entry's values in a draft, completes and checks the draft, and builds the device from it.
+//!
+//! An option is withheld if the file has only a stand-in for its value, such as a password masked with asterisks. A
+//! default from the command line must then supply the value.
 //!
 //! Pure: no I/O and no clock.
 
@@ -37,6 +40,12 @@ const LAST_CIPHER: u8 = 17;
 /// The address that ipmitool uses for itself on the IPMB, the bus between management controllers, unless it is given
 /// another.
 const LOCAL_ADDRESS: u8 = 0x20;
+
+/// The line number of a device that is created only to test its agent, and is then discarded.
+const NO_LINE: usize = 0;
+
+/// The `key` of a value that the source's format implies, and that no column, key or flag gave.
+const IMPLIED: &str = "";
 
 /// A valid IPMI or Redfish device.
 pub(super) struct Bmc {
@@ -94,6 +103,8 @@ pub(super) fn accept<'a>(
     if let Some(agent) = entry.get("agent") {
         bmc_device(entry.line, agent)?;
     }
+
+    // Collect the options from the entry, its address and the command line.
     let withheld = entry.withheld.into_iter();
     let mut draft = Draft {
         options: BTreeMap::new(),
@@ -105,6 +116,8 @@ pub(super) fn accept<'a>(
     }
     draft.split_address()?;
     draft.add_defaults(defaults)?;
+
+    // Fit them to the device's protocol.
     let mut device = bmc_device(entry.line, draft.value("agent").unwrap_or_default())?;
     if draft.value("host").is_some() && host.is_none() {
         return Err(invalid(
@@ -114,12 +127,11 @@ pub(super) fn accept<'a>(
     draft.drop_other_protocol_options(device.is_ipmi());
     draft.resolve_bridging()?;
     if entry.is_lanplus && device.is_ipmi() {
-        let implied = SourcedValue {
-            key: "",
-            value: "true".to_owned(),
-        };
-        draft.options.entry("lanplus".to_owned()).or_insert(implied);
+        draft.default_to_lanplus();
     }
+
+    // Validate them, and complete the device.
+    draft.check_withheld_options()?;
     draft.check_required_options()?;
     let mut notes = draft.notes;
     let taken = set_options(&mut device, draft.options, &mut notes)?;
@@ -149,7 +161,7 @@ fn set_options<'a>(
         if is_agent_option {
             if let Err(why) = check_option(&name, &value) {
                 // Name the source's key only if it tells more than the option's name.
-                if key.is_empty() || key == name {
+                if key == IMPLIED || key == name {
                     return Err(invalid(why));
                 }
                 return Err(invalid(format!("{why} (taken from {key})")));
@@ -159,8 +171,7 @@ fn set_options<'a>(
             }
             device.options.insert(name.clone(), Secret::new(value));
         }
-        // A value that the format implies has no key.
-        if !key.is_empty() {
+        if key != IMPLIED {
             taken.push((name, key));
         }
     }
@@ -207,10 +218,9 @@ fn bmc_device(line: usize, agent: &str) -> Result<Device, Rejection> {
     Ok(device)
 }
 
-/// Whether this fence agent uses IPMI or Redfish, so that its devices are imported. The line number 0 is a dummy,
-/// because the device is discarded.
+/// Whether this fence agent uses IPMI or Redfish, so that its devices are imported.
 pub(super) fn is_bmc(agent: &str) -> bool {
-    bmc_device(0, agent).is_ok()
+    bmc_device(NO_LINE, agent).is_ok()
 }
 
 impl<'a> Draft<'a> {
@@ -268,7 +278,7 @@ impl<'a> Draft<'a> {
             }
             Fault::PlainHttp => Rejection::Unsupported("fence_redfish needs HTTPS".to_owned()),
         })?;
-        let is_ipmi = |agent: &str| bmc_device(0, agent).is_ok_and(|device| device.is_ipmi());
+        let is_ipmi = |agent: &str| bmc_device(NO_LINE, agent).is_ok_and(|device| device.is_ipmi());
         for (name, value) in parts {
             // The entry's own agent is kept, but must use the protocol of the URL's scheme.
             if name == "agent"
@@ -300,24 +310,36 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Selects IPMI 2.0, unless the version is already set.
+    fn default_to_lanplus(&mut self) {
+        let implied = SourcedValue {
+            key: IMPLIED,
+            value: "true".to_owned(),
+        };
+        self.options.entry("lanplus".to_owned()).or_insert(implied);
+    }
+
     /// Removes the options of the other protocol.
     fn drop_other_protocol_options(&mut self, is_ipmi: bool) {
-        self.options.retain(|name, given| {
-            let is_foreign = if is_ipmi {
+        let protocol = if is_ipmi { "IPMI" } else { "Redfish" };
+        let is_foreign = |name: &str| {
+            if is_ipmi {
                 name.starts_with("ssl") || name.ends_with("_uri")
             } else {
-                IPMI_OPTIONS.contains(&name.as_str())
-            };
+                IPMI_OPTIONS.contains(&name)
+            }
+        };
+        for (name, given) in &self.options {
             // A flag is a default for all devices, so it is expected not to fit some of them.
-            if is_foreign && !given.key.starts_with("--") {
-                let protocol = if is_ipmi { "IPMI" } else { "Redfish" };
+            let is_from_flag = given.key.starts_with("--");
+            if is_foreign(name) && !is_from_flag {
                 self.notes.push(format!(
                     "ignored {}, which {protocol} does not use",
                     given.key
                 ));
             }
-            !is_foreign
-        });
+        }
+        self.options.retain(|name, _| !is_foreign(name));
     }
 
     /// Turns Ironic's bridging parameters into the fence agent's option `target`.
@@ -371,13 +393,8 @@ impl<'a> Draft<'a> {
         self.insert("target".to_owned(), target.key, &target.value)
     }
 
-    /// Checks that the login is complete, and that a default replaces each value that the source withholds.
-    fn check_required_options(&mut self) -> Result<(), Rejection> {
-        let flag = |name: &str| match name {
-            "username" => "--username".to_owned(),
-            "password" => "--password-file".to_owned(),
-            _ => format!("--option {name}=VALUE"),
-        };
+    /// Checks that a default replaces each value that the source withholds, and notes each replacement.
+    fn check_withheld_options(&mut self) -> Result<(), Rejection> {
         for (name, why) in &self.withheld {
             // One default cannot stand for the address of every host.
             let may_have_default =
@@ -390,19 +407,38 @@ impl<'a> Draft<'a> {
                 None => {
                     return Err(invalid(format!(
                         "{why}; write its value in the file or use {}",
-                        flag(name)
+                        flag_for(name)
                     )));
                 }
             }
         }
-        let is_missing = |name: &&str| self.value(name).is_none_or(str::is_empty);
-        if is_missing(&"ip") {
+        Ok(())
+    }
+
+    /// Checks that the address and the login are complete.
+    fn check_required_options(&self) -> Result<(), Rejection> {
+        let is_missing = |name: &str| self.value(name).is_none_or(str::is_empty);
+        if is_missing("ip") {
             return Err(invalid("no BMC address"));
         }
-        match ["username", "password"].into_iter().find(is_missing) {
-            Some(name) => Err(invalid(format!("no {name}; add it or use {}", flag(name)))),
-            None => Ok(()),
+        for name in ["username", "password"] {
+            if is_missing(name) {
+                return Err(invalid(format!(
+                    "no {name}; add it or use {}",
+                    flag_for(name)
+                )));
+            }
         }
+        Ok(())
+    }
+}
+
+/// The command-line flag with which the operator can give an option's default.
+fn flag_for(name: &str) -> String {
+    match name {
+        "username" => "--username".to_owned(),
+        "password" => "--password-file".to_owned(),
+        _ => format!("--option {name}=VALUE"),
     }
 }
 

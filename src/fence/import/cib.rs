@@ -47,8 +47,9 @@ struct Cib<'a, 'input> {
     values_cache: HashMap<(NodeId, &'static str), Rc<Values<'a>>>,
 }
 
+/// Adds the fence devices of a CIB to the ledger, which validates and collects them.
 pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
-    ledger.format("a Pacemaker CIB");
+    ledger.record_format("a Pacemaker CIB");
     let document = xml::parse(text.trim_start())?;
     // Counting the devices takes a fraction of the time to read them.
     let is_device =
@@ -70,23 +71,24 @@ pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
 
     // Count the lines incrementally, so that the text is scanned only once.
     let mut line = 1;
-    let mut counted = 0;
+    let mut counted_until = 0;
     let indent = text.len() - text.trim_start().len();
     let resources = document
         .descendants()
         .filter(|node| node.has_tag_name("primitive"));
     for resource in resources {
         let start = indent + resource.range().start;
-        let skipped = text.get(counted..start).unwrap_or_default();
+        let skipped = text.get(counted_until..start).unwrap_or_default();
         line += skipped.matches('\n').count();
-        counted = start;
-        cib.add(resource, line, &topology, ledger)?;
+        counted_until = start;
+        cib.import_resource(resource, line, &topology, ledger)?;
     }
     Ok(())
 }
 
 impl<'a, 'input> Cib<'a, 'input> {
-    fn add(
+    /// Adds the devices of one resource to the ledger. Any resource other than a STONITH resource is ignored.
+    fn import_resource(
         &mut self,
         resource: Node<'a, 'input>,
         line: usize,
@@ -94,6 +96,7 @@ impl<'a, 'input> Cib<'a, 'input> {
         ledger: &mut Ledger,
     ) -> Result<(), Problem> {
         let problem = |message| Problem::at(line, message);
+        // A resource without a template defines its class and type itself, so it serves as its own template.
         let template = self
             .resolve_reference(resource, "template")
             .map_err(problem)?;
@@ -104,17 +107,9 @@ impl<'a, 'input> Cib<'a, 'input> {
         let values = self
             .merge_values([resource, template], PARAMETERS)
             .map_err(problem)?;
-        // A resource also inherits the meta attributes of its group and its clone, which are at most its two nearest
-        // ancestors. `ancestors` starts with the resource itself, so that is skipped.
-        let owners = [resource, template]
-            .into_iter()
-            .chain(resource.ancestors().skip(1).take(2));
-        let meta = self.merge_values(owners, META).map_err(problem)?;
-        let is_disabled = meta
-            .pairs
-            .get("target-role")
-            .is_some_and(|role| role.eq_ignore_ascii_case("stopped"));
-        let mut add = |mut entry: Entry<'a>| {
+        let is_disabled = self.is_disabled(resource, template).map_err(problem)?;
+
+        let mut add_entry = |mut entry: Entry<'a>| {
             pacemaker::name_host(&mut entry)?;
             if bmc::is_bmc(entry.get("agent").unwrap_or_default()) {
                 if values.has_rule {
@@ -126,10 +121,13 @@ impl<'a, 'input> Cib<'a, 'input> {
             }
             ledger.add(entry)
         };
+
         let has_address = values.pairs.contains_key("ip") || values.pairs.contains_key("ipaddr");
+        if has_address {
+            return add_entry(build_entry(line, agent, &values));
+        }
         if let Some(map) = values.pairs.get("pcmk_host_map")
             && bmc::is_bmc(agent)
-            && !has_address
         {
             // This resource serves several BMCs. Its `pcmk_host_map`, such as `n1:10.0.0.1;n2:10.0.0.2`, gives each
             // host a port, which the agent uses as the BMC's address. Create one entry per host.
@@ -140,20 +138,29 @@ impl<'a, 'input> Cib<'a, 'input> {
                     .retain(|setting| !setting.name.starts_with("pcmk_host_"));
                 entry.set("host", "pcmk_host_map", host);
                 entry.set("ip", "pcmk_host_map", port.replace('\\', ""));
-                add(entry)?;
+                add_entry(entry)?;
             }
             return Ok(());
         }
-
         let mut entry = build_entry(line, agent, &values);
-        if !has_address {
-            for setting in &mut entry.settings {
-                if matches!(setting.name, "port" | "plug") {
-                    setting.name = "ip";
-                }
-            }
-        }
-        add(entry)
+        use_port_as_address(&mut entry);
+        add_entry(entry)
+    }
+
+    /// Whether the resource's `target-role` is `stopped`.
+    fn is_disabled(
+        &mut self,
+        resource: Node<'a, 'input>,
+        template: Node<'a, 'input>,
+    ) -> Result<bool, &'static str> {
+        // A resource also inherits the meta attributes of its group and its clone, which are at most its two nearest
+        // ancestors. `ancestors` starts with the resource itself, so that is skipped.
+        let owners = [resource, template]
+            .into_iter()
+            .chain(resource.ancestors().skip(1).take(2));
+        let meta = self.merge_values(owners, META)?;
+        let role = meta.pairs.get("target-role");
+        Ok(role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")))
     }
 
     /// The element that an attribute of `node` refers to, or `node` if it lacks that attribute.
@@ -256,6 +263,15 @@ impl<'a> Values<'a> {
     }
 }
 
+/// Takes the parameter `port` or `plug` as the BMC's address, for a resource that has no other.
+fn use_port_as_address(entry: &mut Entry<'_>) {
+    for setting in &mut entry.settings {
+        if matches!(setting.name, "port" | "plug") {
+            setting.name = "ip";
+        }
+    }
+}
+
 fn parse_score(set: Node<'_, '_>) -> i64 {
     match set.attribute("score").unwrap_or_default() {
         "INFINITY" | "+INFINITY" => i64::MAX,
@@ -274,7 +290,7 @@ fn build_entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a
     let is_plugin = agent == "external/ipmi";
     entry.set("agent", "type", if is_plugin { "ipmi" } else { agent });
     // With `passwd_method=file`, `passwd` is a path.
-    let has_password = values.pairs.get("passwd_method") != Some(&"file");
+    let is_password_in_file = values.pairs.get("passwd_method") == Some(&"file");
     for (&key, &value) in &values.pairs {
         let translation = PLUGIN_PARAMETERS
             .iter()
@@ -283,7 +299,7 @@ fn build_entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a
             entry.set("host", key, value);
         } else if !is_plugin || key.starts_with("pcmk_") {
             entry.set(key, key, value);
-        } else if key == "passwd" && !has_password {
+        } else if key == "passwd" && is_password_in_file {
             entry
                 .withheld
                 .push(("password", "passwd names a file".to_owned()));

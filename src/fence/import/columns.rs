@@ -4,6 +4,9 @@
 //! form. Several columns may fit one setting, as `IP` and `iLO IP` do. Each then gets a [`Rank`], and the highest rank
 //! wins. The operator can override the choice with `--column`.
 //!
+//! [`Header::find`] locates the header. [`Header::layout`] then assigns the columns, and refuses a table in which a
+//! column might belong to something other than the BMC.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -112,7 +115,7 @@ pub(super) struct Column {
 impl Column {
     fn new(cell: &str, choices: &Choices<'_>, has_power_columns: bool) -> Self {
         let title = Title::new(cell);
-        let setting = if cell.is_empty() {
+        let mut setting = if cell.is_empty() {
             None
         } else {
             choices.setting_for_title(&title, has_power_columns)
@@ -120,10 +123,14 @@ impl Column {
         // A cell that contains a delimiter is probably a whole row that was split at the wrong delimiter. It holds a
         // setting only if the operator chose it.
         let is_row = cell.contains(DELIMITERS);
+        let is_chosen = matches!(setting, Some((_, Rank::Chosen)));
+        if is_row && !is_chosen {
+            setting = None;
+        }
         let words: Vec<&str> = cell.split_whitespace().collect();
         Column {
             name: words.join(" "),
-            setting: setting.filter(|(_, rank)| !is_row || *rank == Rank::Chosen),
+            setting,
             title,
         }
     }
@@ -152,7 +159,8 @@ impl<'a> Header<'a> {
     /// address column, the one with the most recognized columns wins.
     pub(super) fn find(text: &'a str, choices: &Choices<'_>) -> Option<Self> {
         let head = text.split_at(text.floor_char_boundary(HEADER_BYTES_MAX)).0;
-        let mut best: Option<Header<'a>> = None;
+        let mut best = None;
+        let mut best_count = 0;
         let mut start = 0;
         for (line, row) in (1..).zip(head.split('\n')).take(PREAMBLE_LINES_MAX) {
             for delimiter in DELIMITERS {
@@ -166,27 +174,33 @@ impl<'a> Header<'a> {
                 let Ok(record) = rows.read(usize::MAX) else {
                     continue;
                 };
-                // A record that reaches the end of `head` may have been cut off.
-                if rows.rest.is_empty() && head.len() < text.len() {
+                let may_be_cut_off = rows.rest.is_empty() && head.len() < text.len();
+                if may_be_cut_off {
                     continue;
                 }
                 // The header was read from `head`. Continue at the same position in the whole text, to include all
                 // rows.
                 rows.rest = text.get(head.len() - rows.rest.len()..)?;
+
                 let header = Header::new(&record, rows, choices);
-                // A comment such as `# BMC` in a list of addresses is no header.
-                let known_min = if row.starts_with('#') { 2 } else { 1 };
-                let is_header = header.known_column_count() >= known_min
-                    && header.columns_of("ip").next().is_some()
-                    && !record.cells.iter().any(|cell| is_ip_address(cell));
-                let known_by_best = best.as_ref().map_or(0, Header::known_column_count);
-                if is_header && header.known_column_count() > known_by_best {
+                let count = header.known_column_count();
+                if count > best_count && header.is_plausible(&record, row) {
                     best = Some(header);
+                    best_count = count;
                 }
             }
             start += row.len() + 1;
         }
         best
+    }
+
+    /// Whether the line `row`, which was split into `record`, can be a header rather than data or a comment.
+    fn is_plausible(&self, record: &Record<'_>, row: &str) -> bool {
+        // A comment such as `# BMC` in a list of addresses is no header.
+        let known_min = if row.starts_with('#') { 2 } else { 1 };
+        let has_address_column = self.columns_of("ip").next().is_some();
+        let is_data = record.cells.iter().any(|cell| is_ip_address(cell));
+        self.known_column_count() >= known_min && has_address_column && !is_data
     }
 
     fn new(record: &Record<'_>, rows: Records<'a>, choices: &Choices<'_>) -> Self {
@@ -245,8 +259,9 @@ impl<'a> Header<'a> {
             .enumerate()
             .filter(|(index, _)| !layout.values().any(|used| used == index))
             .collect();
-        self.check_address(&layout, &ignored).map_err(problem)?;
-        self.check_port(&layout, &ignored).map_err(problem)?;
+        self.check_address_owner(&layout, &ignored)
+            .map_err(problem)?;
+        self.check_port_owner(&layout, &ignored).map_err(problem)?;
         self.check_port_values(&layout).map_err(problem)?;
 
         for (_, column) in ignored {
@@ -316,23 +331,23 @@ impl<'a> Header<'a> {
         sample
     }
 
-    /// Refuses a column of ports whose values are too low for a service, whatever its name says.
+    /// Refuses a column of ports whose values are too low for a service, unless the operator chose it.
     fn check_port_values(&self, layout: &Layout) -> Result<(), String> {
         let mut columns = self.columns_of("ipport");
         let taken = columns.find(|candidate| layout.get("ipport") == Some(&candidate.index));
-        let Some(Candidate {
-            rank,
-            index,
-            column,
-        }) = taken
-        else {
+        let Some(taken) = taken else {
             return Ok(());
         };
+        if taken.rank == Rank::Chosen {
+            return Ok(());
+        }
+
+        let column = taken.column;
         let sample = self.first_rows();
-        let cells = sample.iter().filter_map(|row| row.cells.get(index));
+        let cells = sample.iter().filter_map(|row| row.cells.get(taken.index));
         let ports = cells.filter_map(|cell| without_decimals(cell.trim()).parse::<u16>().ok());
         match ports.min() {
-            Some(port) if port < SERVICE_PORT_MIN && rank != Rank::Chosen => Err(format!(
+            Some(port) if port < SERVICE_PORT_MIN => Err(format!(
                 "the column {} has the value {port}, which is unlikely for a BMC's TCP or UDP port; use it with {}, or \
                  ignore it with --column port=",
                 column.name,
@@ -345,7 +360,11 @@ impl<'a> Header<'a> {
     /// Refuses an address column with a generic name, such as `ip`, if it may hold the hosts' own addresses instead of
     /// their BMCs'. That is suspected if an ignored column could hold the BMCs' addresses as well, or if the values
     /// have prefix lengths.
-    fn check_address(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
+    fn check_address_owner(
+        &self,
+        layout: &Layout,
+        ignored: &[(usize, &Column)],
+    ) -> Result<(), String> {
         let Some((index, taken)) = self.doubtful_column(layout, "ip") else {
             return Ok(());
         };
@@ -379,7 +398,11 @@ impl<'a> Header<'a> {
 
     /// Refuses a column `port` that comes directly after an ignored column about another device. In the header
     /// `bmc_ip,pdu,port`, for example, the port is probably the PDU's outlet and not the BMC's TCP port.
-    fn check_port(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
+    fn check_port_owner(
+        &self,
+        layout: &Layout,
+        ignored: &[(usize, &Column)],
+    ) -> Result<(), String> {
         let Some((index, port)) = self.doubtful_column(layout, "ipport") else {
             return Ok(());
         };

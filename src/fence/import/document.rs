@@ -1,5 +1,9 @@
 //! Recognizes what a YAML or JSON source holds, and unpacks Kubernetes manifests.
 //!
+//! The source is a file from which fence devices are imported. It holds an inventory of hosts, or a `FencingConfig`,
+//! which is how TripleO and InstanceHA list fence devices. A `FencingConfig` may also be embedded in a Secret or a
+//! ConfigMap. The devices that are found go to the ledger, which validates and collects them.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -29,15 +33,16 @@ pub(super) fn is_document(source: &str) -> bool {
     if start.starts_with('{') || start.starts_with("---\n") {
         return true;
     }
-    let is_key = |rest: &str| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':');
-    let mut lines = source
+    source
         .lines()
-        .filter(|line| line.contains(':') && !line.starts_with('#'));
-    lines.any(|line| {
-        MARKERS
-            .iter()
-            .any(|marker| line.split(marker).skip(1).any(is_key))
-    })
+        .filter(|line| line.contains(':') && !line.starts_with('#'))
+        .any(|line| MARKERS.iter().any(|marker| has_key(line, marker)))
+}
+
+/// Whether the line has `key` followed by a colon, with at most quotes and spaces between them.
+fn has_key(line: &str, key: &str) -> bool {
+    let mut texts_after_key = line.split(key).skip(1);
+    texts_after_key.any(|rest| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':'))
 }
 
 pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
@@ -69,17 +74,18 @@ pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
 }
 
 fn parse(source: &str) -> Result<Vec<Node>, Problem> {
-    // YAML would read the key and its value as one text, and the setting would be lost.
-    if let Some(line) = find_line(source, ":\u{a0}", |line| {
-        !line.trim_start().starts_with('#')
-    }) {
+    // With a no-break space after the colon, YAML would read the key and its value as one text, and the setting would
+    // be lost.
+    let is_not_comment = |line: &str| !line.trim_start().starts_with('#');
+    if let Some(line) = find_line(source, ":\u{a0}", is_not_comment) {
         return Err(Problem::at(line, "a key must be followed by a plain space"));
     }
-    yaml::read_foreign(source).map_err(|problem| {
-        match find_line(source, "//", |line| line.trim_start().starts_with("//")) {
-            Some(line) => Problem::at(line, "JSON has no comments; remove the line"),
-            None => problem,
-        }
+
+    // If parsing fails, a `//` comment is the likely cause, and makes for a clearer message.
+    let is_slash_comment = |line: &str| line.trim_start().starts_with("//");
+    yaml::read_foreign(source).map_err(|problem| match find_line(source, "//", is_slash_comment) {
+        Some(line) => Problem::at(line, "JSON has no comments; remove the line"),
+        None => problem,
     })
 }
 
@@ -115,8 +121,8 @@ fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Proble
         line,
         text,
     } = packed;
-    ledger.format(format!("the key {key} of a Kubernetes {kind}"));
-    ledger.line = Some(*line);
+    ledger.record_format(format!("the key {key} of a Kubernetes {kind}"));
+    ledger.embedded_at_line = Some(*line);
     read_embedded_config(text, ledger)
         .map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
 }
@@ -136,13 +142,13 @@ fn read_embedded_config(source: &str, ledger: &mut Ledger) -> Result<(), Problem
 fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'_>>, Problem> {
     let kind = text(manifest, "kind")?;
     let mut files = BTreeMap::new();
-    // The sections that hold files, each with whether its values are encoded in Base64.
-    let sections: &[(&str, bool)] = match kind {
-        "Secret" => &[("data", true), ("stringData", false)],
-        "ConfigMap" => &[("data", false)],
+    let sections: &[&str] = match kind {
+        "Secret" => &["data", "stringData"],
+        "ConfigMap" => &["data"],
         _ => &[],
     };
-    for &(section, is_encoded) in sections {
+    for &section in sections {
+        let is_base64 = kind == "Secret" && section == "data";
         let Some(section) = child(manifest, section)? else {
             continue;
         };
@@ -150,13 +156,8 @@ fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'
             let key = &*file.key;
             let line = file.line;
             let mut text = scalar(&file.node).unwrap_or_default().to_owned();
-            if is_encoded {
-                text.retain(|character| !character.is_ascii_whitespace());
-                let message = "a value under the Secret's data is not Base64; plain text belongs under stringData";
-                let bytes = BASE64_STANDARD
-                    .decode(&text)
-                    .map_err(|_| Problem::at(line, message))?;
-                text = String::from_utf8_lossy(&bytes).into_owned();
+            if is_base64 {
+                text = decode_base64(text, line)?;
             }
             // The YAML parser would take a NUL for the end of the text.
             let text = text
@@ -174,4 +175,14 @@ fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'
         }
     }
     Ok(files.into_values())
+}
+
+fn decode_base64(mut encoded: String, line: usize) -> Result<String, Problem> {
+    encoded.retain(|character| !character.is_ascii_whitespace());
+    let message =
+        "a value under the Secret's data is not Base64; plain text belongs under stringData";
+    let bytes = BASE64_STANDARD
+        .decode(&encoded)
+        .map_err(|_| Problem::at(line, message))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

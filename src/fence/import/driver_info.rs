@@ -1,5 +1,8 @@
 //! Turns Ironic's `driver_info` keys, which Bifrost and Kayobe also use as variables, into an entry.
 //!
+//! Ironic is OpenStack's bare-metal service, and calls a machine a node. [`collect`] gathers a node's variables from
+//! the imported file, and [`entry`] translates them into an entry: one fence device, which is validated later.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -152,11 +155,7 @@ pub(super) fn entry<'a>(
     line: usize,
     agent: Option<&str>,
 ) -> Option<Entry<'a>> {
-    let has = |key: &str| {
-        variables
-            .get(key)
-            .is_some_and(|node| variable_text(node) != Ok(""))
-    };
+    let has = |key: &str| is_set(variables, key);
     let driver = DRIVER_KEYS
         .iter()
         .filter_map(|key| scalar(variables.get(key)?))
@@ -169,36 +168,27 @@ pub(super) fn entry<'a>(
     // Without a driver for either protocol, `pm_type` names some other kind of power device.
     let has_other_pm_type = driver.is_none() && has("pm_type");
 
+    let has_ipmi = has("ipmi_address");
+    let has_redfish = has("redfish_address");
+
     let mut entry = Entry::new(line);
-    let (keys, agent) = if has("ipmi_address") && has("redfish_address") {
-        if prefers_redfish {
-            entry
-                .notes
-                .push("ignored ipmi_address in favour of redfish_address".to_owned());
-            (REDFISH, "redfish")
-        } else {
-            let remedy = if driver.is_none() {
-                "; --option agent=redfish prefers it"
-            } else {
-                ""
-            };
-            entry.notes.push(format!("ignored redfish_address{remedy}"));
-            (IPMI, "ipmi")
-        }
-    } else if has("ipmi_address") {
+    if has_ipmi && has_redfish {
+        entry
+            .notes
+            .push(ignored_address_note(prefers_redfish, driver.is_some()));
+    }
+    let (keys, agent) = if has_redfish && prefers_redfish {
+        (REDFISH, "redfish")
+    } else if has_ipmi {
         (IPMI, "ipmi")
-    } else if has("redfish_address") {
+    } else if has_redfish {
         (REDFISH, "redfish")
     } else if has("pm_addr") && prefers_redfish {
         (INSTACKENV, "redfish")
     } else if has("pm_addr") && !has_other_pm_type {
         (INSTACKENV, "ipmi")
     } else {
-        let key = match OTHER_ADDRESSES.into_iter().find(|key| has(key)) {
-            Some(key) => key,
-            None if has("pm_addr") => "pm_type",
-            None => return None,
-        };
+        let key = other_device_key(variables)?;
         entry.skip(format!(
             "{key} is for neither IPMI nor Redfish; add the device by hand if it cuts the power"
         ));
@@ -207,6 +197,35 @@ pub(super) fn entry<'a>(
     entry.imply("agent", agent);
     add_settings(&mut entry, keys, variables);
     Some(entry)
+}
+
+/// Whether a variable exists and is not empty. A value that the source does not reveal counts as set.
+fn is_set(variables: &Variables<'_>, key: &str) -> bool {
+    variables
+        .get(key)
+        .is_some_and(|node| variable_text(node) != Ok(""))
+}
+
+/// The note for a node that has both an IPMI and a Redfish address, of which only one is used.
+fn ignored_address_note(prefers_redfish: bool, has_driver: bool) -> String {
+    let note = if prefers_redfish {
+        "ignored ipmi_address in favour of redfish_address"
+    } else if has_driver {
+        "ignored redfish_address"
+    } else {
+        "ignored redfish_address; --option agent=redfish prefers it"
+    };
+    note.to_owned()
+}
+
+/// For a node without an IPMI or Redfish device, returns the key that shows another kind of power device, if any.
+fn other_device_key(variables: &Variables<'_>) -> Option<&'static str> {
+    for key in OTHER_ADDRESSES {
+        if is_set(variables, key) {
+            return Some(key);
+        }
+    }
+    is_set(variables, "pm_addr").then_some("pm_type")
 }
 
 /// Translates the variables of one driver into the entry's settings.

@@ -1,5 +1,7 @@
 //! Holds one device as its source describes it, before validation.
 //!
+//! The source is the file that is being imported, such as a table or an Ansible inventory.
+//!
 //! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
@@ -63,10 +65,12 @@ impl<'a> Entry<'a> {
         setting.map(|setting| &*setting.value)
     }
 
+    /// Leaves the device out of the import. Only the first reason is kept.
     pub(super) fn skip(&mut self, reason: impl Into<String>) {
         self.skipped.get_or_insert(reason.into());
     }
 
+    /// Notes that one of the source's keys is not used.
     pub(super) fn ignore(&mut self, key: &str) {
         self.notes.push(ignored(key));
     }

@@ -1,5 +1,9 @@
 //! Reads the `FencingConfig` of TripleO and of InstanceHA.
 //!
+//! Both tools list fence devices under that key. TripleO has a key `devices` below it, and InstanceHA has one key per
+//! host. Each device becomes an entry in the ledger, which validates and collects them.
+//! `entry.set(name, key, value)` records a fence agent's option `name`, whose value the file has under `key`.
+//!
 //! Pure: no I/O and no clock.
 
 use super::entry::Entry;
@@ -23,6 +27,7 @@ const PUPPET_PARAMETERS: [&str; 6] = [
     "update_settle_secs",
 ];
 
+/// Returns the value of `FencingConfig`, which is at the top level or among a Heat environment's parameters.
 pub(super) fn find(root: &Node) -> Result<Option<&Node>, Problem> {
     let parameters = child(root, "parameter_defaults")?.or(child(root, "parameters")?);
     child(parameters.unwrap_or(root), "FencingConfig")
@@ -32,14 +37,22 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
     if !matches!(config.value, Value::Map(_)) {
         return Err(Problem::at(config.line, "FencingConfig must be a mapping"));
     }
-    let Some(devices) = child(config, "devices")? else {
-        ledger.format("InstanceHA's FencingConfig");
-        for host in unique(config)? {
-            ledger.add(read_instance_ha_host(host)?)?;
-        }
-        return Ok(());
-    };
-    ledger.format("TripleO's FencingConfig");
+    match child(config, "devices")? {
+        Some(devices) => read_tripleo(config, devices, ledger),
+        None => read_instance_ha(config, ledger),
+    }
+}
+
+fn read_instance_ha(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
+    ledger.record_format("InstanceHA's FencingConfig");
+    for host in unique(config)? {
+        ledger.add(read_instance_ha_host(host)?)?;
+    }
+    Ok(())
+}
+
+fn read_tripleo(config: &Node, devices: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
+    ledger.record_format("TripleO's FencingConfig");
     if children(config).len() > 1 {
         ledger.note("ignored the keys of FencingConfig other than devices".to_owned());
     }
@@ -52,7 +65,8 @@ pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
             .key
             .strip_prefix("level")
             .and_then(|digits| digits.parse().ok());
-        if number.is_none() || !matches!(level.node.value, Value::List(_) | Value::Empty) {
+        let is_list = matches!(level.node.value, Value::List(_) | Value::Empty);
+        if number.is_none() || !is_list {
             let message = "devices must be a list, or lists under level1, level2 and so on";
             return Err(Problem::at(level.line, message));
         }
@@ -121,18 +135,24 @@ fn read_instance_ha_host(host: &yaml::Entry) -> Result<Entry<'_>, Problem> {
         }
     }
     if is_redfish {
-        let (key, system) = match text(&host.node, "uuid")?.trim() {
-            "" => ("InstanceHA's default for uuid", DEFAULT_SYSTEM),
-            system => ("uuid", system),
-        };
-        entry.set("systems_uri", key, format!("/redfish/v1/Systems/{system}"));
-        match boolean(text(&host.node, "tls")?) {
-            Some(true) => {}
-            Some(false) => entry.skip("tls is false, and fence_redfish needs HTTPS"),
-            None => entry
-                .notes
-                .push("without tls InstanceHA uses HTTP, but fence_redfish uses HTTPS".to_owned()),
-        }
+        add_redfish_settings(&host.node, &mut entry)?;
     }
     Ok(entry)
+}
+
+/// Translates InstanceHA's `uuid`, which names the Redfish system, and its `tls`.
+fn add_redfish_settings(host: &Node, entry: &mut Entry<'_>) -> Result<(), Problem> {
+    let (key, system) = match text(host, "uuid")?.trim() {
+        "" => ("InstanceHA's default for uuid", DEFAULT_SYSTEM),
+        system => ("uuid", system),
+    };
+    entry.set("systems_uri", key, format!("/redfish/v1/Systems/{system}"));
+    match boolean(text(host, "tls")?) {
+        Some(true) => {}
+        Some(false) => entry.skip("tls is false, and fence_redfish needs HTTPS"),
+        None => entry
+            .notes
+            .push("without tls InstanceHA uses HTTP, but fence_redfish uses HTTPS".to_owned()),
+    }
+    Ok(())
 }

@@ -19,8 +19,17 @@ pub(super) struct Group<'a> {
     pub(super) priority: Option<i64>,
 }
 
-/// Of two groups, the deeper one wins, then the one with the higher priority, then the one whose name sorts last.
-type Precedence<'a> = (usize, i64, &'a str);
+/// The priority of a group without `ansible_group_priority`.
+const DEFAULT_PRIORITY: i64 = 1;
+
+/// Decides which of two groups gives a variable its value. The greater one wins, and the fields are compared in order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence<'a> {
+    /// The length of the longest chain of parents from [`ALL`] to the group.
+    depth: usize,
+    priority: i64,
+    name: &'a str,
+}
 
 /// Variables, each from the group with the highest precedence.
 type Inherited<'a> = BTreeMap<&'a str, (Precedence<'a>, &'a Node)>;
@@ -29,34 +38,44 @@ type Inherited<'a> = BTreeMap<&'a str, (Precedence<'a>, &'a Node)>;
 pub(super) struct Groups<'a>(BTreeMap<&'a str, Inherited<'a>>);
 
 impl<'a> Groups<'a> {
-    /// Visits each group once, after all of its parents. `groups` has an entry for every child.
+    /// Computes the variables of every group. It visits each group once, after all of its parents. `groups` has an
+    /// entry for every child.
     pub(super) fn resolve(mut groups: BTreeMap<&'a str, Group<'a>>) -> Result<Self, Problem> {
         let others: Vec<&str> = groups.keys().copied().filter(|name| *name != ALL).collect();
         groups.entry(ALL).or_default().children.extend(others);
-        // The number of each group's parents that have not been visited yet.
-        let mut parents: BTreeMap<&str, usize> = BTreeMap::new();
+
+        let mut unvisited_parents: BTreeMap<&str, usize> = BTreeMap::new();
         for child in groups.values().flat_map(|group| &group.children) {
-            *parents.entry(child).or_default() += 1;
+            *unvisited_parents.entry(child).or_default() += 1;
         }
         let mut resolved: BTreeMap<&str, Inherited<'a>> = BTreeMap::new();
         let mut depths: BTreeMap<&str, usize> = BTreeMap::new();
+        // The groups whose parents have all been visited.
         let mut ready = Vec::new();
-        if !parents.contains_key(ALL) {
+        if !unvisited_parents.contains_key(ALL) {
             ready.push(ALL);
         }
         while let Some(name) = ready.pop() {
             let group = groups.remove(name).unwrap_or_default();
             let depth = depths.get(name).copied().unwrap_or_default();
-            let precedence = (depth, group.priority.unwrap_or(1), name);
+            let precedence = Precedence {
+                depth,
+                priority: group.priority.unwrap_or(DEFAULT_PRIORITY),
+                name,
+            };
+
+            // The group's own variables override those that it has inherited.
             let mut inherited = resolved.remove(name).unwrap_or_default();
             for (key, node) in group.variables {
                 inherited.insert(key, (precedence, node));
             }
+
+            // Pass the result on to the children.
             for child in group.children {
                 merge(resolved.entry(child).or_default(), &inherited);
                 let deepest = depths.entry(child).or_default();
                 *deepest = (depth + 1).max(*deepest);
-                let waiting = parents.entry(child).or_default();
+                let waiting = unvisited_parents.entry(child).or_default();
                 *waiting = waiting.saturating_sub(1);
                 if *waiting == 0 {
                     ready.push(child);
@@ -91,6 +110,7 @@ impl<'a> Groups<'a> {
     }
 }
 
+/// Copies the variables of `from` that `into` lacks, or has only with a lower precedence.
 fn merge<'a>(into: &mut Inherited<'a>, from: &Inherited<'a>) {
     for (key, &(precedence, node)) in from {
         let wins = into

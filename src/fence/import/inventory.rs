@@ -1,5 +1,11 @@
 //! Finds the hosts in an Ansible inventory, and the nodes in a file of Bifrost, Ironic or TripleO.
 //!
+//! A host belongs to Ansible groups and inherits their variables, so hosts are first collected, and converted at the
+//! end. A node is a mapping outside those groups that has all its variables itself, so it is converted at once. Each
+//! host or node with a BMC becomes an entry in the ledger, which validates and collects the devices.
+//!
+//! The type [`Node`] is unrelated: it is any value of the YAML or JSON tree.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -32,6 +38,7 @@ struct Inventory<'a, 'l> {
     hosts: BTreeMap<&'a str, Host<'a>>,
     /// The line of each named node outside Ansible's groups.
     nodes: BTreeMap<&'a str, usize>,
+    /// The names of the hosts and nodes that have no BMC address.
     without_bmc: Vec<&'a str>,
     ledger: &'l mut Ledger,
 }
@@ -70,7 +77,7 @@ impl<'a> Inventory<'a, '_> {
             return Ok(());
         }
 
-        let is_node = self.add_node(node, key)?;
+        let is_node = self.add_if_node(node, key)?;
         let has_group_key = children(node)
             .iter()
             .any(|entry| matches!(&*entry.key, "hosts" | "children" | "vars"));
@@ -79,7 +86,7 @@ impl<'a> Inventory<'a, '_> {
         }
 
         for entry in children(node) {
-            // `add_node` has already read the variables in a node's wrappers.
+            // `add_if_node` has already read the variables in a node's wrappers.
             if is_node && is_wrapper(entry) {
                 continue;
             }
@@ -119,6 +126,7 @@ impl<'a> Inventory<'a, '_> {
     fn add_hosts(&mut self, hosts: &'a Node, group: Option<&'a str>) -> Result<(), Problem> {
         for (name, line, node) in members(hosts) {
             let host = self.hosts.entry(name).or_default();
+            // A host may be listed several times. Report it at the line where it first gets variables.
             if host.variables.is_empty() {
                 host.line = line;
             }
@@ -147,27 +155,21 @@ impl<'a> Inventory<'a, '_> {
     }
 
     /// If the mapping has the address of a power device, adds it to the ledger as a node. Returns whether it was added.
-    fn add_node(&mut self, node: &'a Node, key: Option<&'a str>) -> Result<bool, Problem> {
+    fn add_if_node(&mut self, node: &'a Node, key: Option<&'a str>) -> Result<bool, Problem> {
         let mut variables = Variables::new();
         collect(node, &mut variables, self.ledger)?;
         if variables.is_empty() {
             return Ok(false);
         }
-        // As in Bifrost, a node's `name` overrides its key.
-        let names = [
-            ("name", text(node, "name")?),
-            ("Name", text(node, "Name")?),
-            ("the nodes' keys", key.unwrap_or_default()),
-        ];
-        let name = names.into_iter().find(|(_, name)| !name.is_empty());
+        let name = node_name(node, key)?;
         let default_agent = self.ledger.default_of("agent");
         let Some(mut entry) = driver_info::entry(&variables, node.line, default_agent) else {
-            if let Some((_, name)) = name {
+            if let Some(NodeName { name, .. }) = name {
                 self.without_bmc.push(name);
             }
             return Ok(false);
         };
-        if let Some((source, name)) = name {
+        if let Some(NodeName { name, source }) = name {
             if let Some(first) = self.nodes.insert(name, node.line) {
                 let message = format!(
                     "the BMC on line {first} has the same key or name; give each its host as name"
@@ -182,7 +184,7 @@ impl<'a> Inventory<'a, '_> {
 
     /// Gives each host the variables of its groups, and adds the hosts that have a BMC to the ledger.
     fn finish(mut self) -> Result<(), Problem> {
-        self.ledger.format(if self.hosts.is_empty() {
+        self.ledger.record_format(if self.hosts.is_empty() {
             "a list of bare-metal nodes"
         } else {
             "an Ansible inventory"
@@ -214,6 +216,23 @@ impl<'a> Inventory<'a, '_> {
         }
         Ok(())
     }
+}
+
+struct NodeName<'a> {
+    name: &'a str,
+    /// Where the name comes from, as it is reported to the operator.
+    source: &'static str,
+}
+
+/// Returns the name of a node that stands under `key`. As in Bifrost, a node's `name` overrides its key.
+fn node_name<'a>(node: &'a Node, key: Option<&'a str>) -> Result<Option<NodeName<'a>>, Problem> {
+    let candidates = [
+        ("name", text(node, "name")?),
+        ("Name", text(node, "Name")?),
+        ("the nodes' keys", key.unwrap_or_default()),
+    ];
+    let first = candidates.into_iter().find(|(_, name)| !name.is_empty());
+    Ok(first.map(|(source, name)| NodeName { name, source }))
 }
 
 /// The note about the hosts that have no BMC.

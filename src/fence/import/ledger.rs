@@ -38,24 +38,26 @@ pub(super) struct Ledger {
     /// The invalid entries, which fail the import.
     pub(super) problems: Vec<Problem>,
     /// The line to report for every entry, if the entries are read from an encoded value.
-    pub(super) line: Option<usize>,
+    pub(super) embedded_at_line: Option<usize>,
     /// The options from the command line, for entries that lack them.
     defaults: Vec<(String, String)>,
     /// The names of the source's nested formats, the innermost first.
     formats: Vec<String>,
     /// Each option's name, with the column, key or flag that gave its value.
     taken: BTreeSet<(String, String)>,
-    /// Each note with the devices that it applies to; None for a note about the whole source.
-    notes: BTreeMap<String, Option<Tally>>,
+    /// Each note with the devices that it applies to.
+    notes: BTreeMap<String, Tally>,
     /// Whether a note or an option's source was dropped because of [`NOTES_MAX`].
     is_truncated: bool,
     /// The size of the entries so far, which [`ENTRIES_BYTES_MAX`] limits.
     bytes: usize,
 }
 
-/// The devices that a note applies to.
+/// The devices that a note applies to. A note about the whole source has none.
+#[derive(Default)]
 struct Tally {
     devices: usize,
+    /// The line of the first of these devices.
     first_line: usize,
 }
 
@@ -79,18 +81,17 @@ impl Ledger {
     }
 
     /// Records the source's format. A later format is nested in the earlier one.
-    pub(super) fn format(&mut self, name: impl Into<String>) {
+    pub(super) fn record_format(&mut self, name: impl Into<String>) {
         self.formats.insert(0, name.into());
     }
 
     /// Records something about the whole source.
     pub(super) fn note(&mut self, text: String) {
-        self.tally(text);
+        self.insert_note(text);
     }
 
-    /// Adds a note if it is new, and returns its slot in `notes`. The outer None means that there is no room for
-    /// another note. The inner None means that no device has been counted for the note.
-    fn tally(&mut self, text: String) -> Option<&mut Option<Tally>> {
+    /// Adds a note if it is new, and returns its tally. Returns None if there is no room for another note.
+    fn insert_note(&mut self, text: String) -> Option<&mut Tally> {
         if self.notes.len() >= NOTES_MAX && !self.notes.contains_key(&text) {
             self.is_truncated = true;
             return None;
@@ -98,10 +99,12 @@ impl Ledger {
         Some(self.notes.entry(text).or_default())
     }
 
-    /// Validates an entry. Fails as soon as the source exceeds a limit.
+    /// Validates an entry, and files it under `bmcs`, `skipped` or `problems`. Fails only if the source
+    /// exceeds a limit.
     pub(super) fn add(&mut self, mut entry: Entry<'_>) -> Result<(), Problem> {
-        entry.line = self.line.unwrap_or(entry.line);
+        entry.line = self.embedded_at_line.unwrap_or(entry.line);
         let line = entry.line;
+        self.bytes += counted_bytes(&entry);
         self.check_limits(&entry)
             .map_err(|message| Problem::at(line, message))?;
         let host = bmc::valid_host(&entry);
@@ -110,8 +113,8 @@ impl Ledger {
             ..Problem::at(line, message)
         };
         // The defaults are moved out meanwhile, because the result borrows them while the ledger is updated.
-        let owned = std::mem::take(&mut self.defaults);
-        let defaults: Vec<Setting<'_>> = owned
+        let default_pairs = std::mem::take(&mut self.defaults);
+        let defaults: Vec<Setting<'_>> = default_pairs
             .iter()
             .map(|(name, value)| Setting {
                 name,
@@ -127,21 +130,16 @@ impl Ledger {
             Err(Rejection::Unsupported(reason)) => self.skipped.push(problem(reason)),
             Err(Rejection::Invalid(reason)) => self.problems.push(problem(reason)),
         }
-        self.defaults = owned;
+        self.defaults = default_pairs;
         Ok(())
     }
 
+    /// The number of entries so far, whether or not they are valid.
     pub(super) fn count(&self) -> usize {
         self.bmcs.len() + self.skipped.len() + self.problems.len()
     }
 
-    fn check_limits(&mut self, entry: &Entry<'_>) -> Result<(), String> {
-        for setting in &entry.settings {
-            self.bytes += setting.key.len() + setting.value.len() + VALUE_BYTES;
-        }
-        for note in &entry.notes {
-            self.bytes += note.len() + VALUE_BYTES;
-        }
+    fn check_limits(&self, entry: &Entry<'_>) -> Result<(), String> {
         if self.count() >= IMPORTED_MAX {
             Err(too_many_devices())
         } else if entry.settings.len() > OPTIONS_MAX {
@@ -166,11 +164,10 @@ impl Ledger {
         // A device counts once, even if it repeats a note.
         let distinct_notes: BTreeSet<String> = notes.into_iter().collect();
         for note in distinct_notes {
-            if let Some(tally) = self.tally(note) {
-                let tally = tally.get_or_insert(Tally {
-                    devices: 0,
-                    first_line: line,
-                });
+            if let Some(tally) = self.insert_note(note) {
+                if tally.devices == 0 {
+                    tally.first_line = line;
+                }
                 tally.devices += 1;
             }
         }
@@ -183,17 +180,12 @@ impl Ledger {
             lines.push(format!("took {name} from {key}"));
         }
         for (text, tally) in &self.notes {
-            lines.push(match tally {
-                None => text.clone(),
-                Some(Tally {
-                    devices: 1,
-                    first_line,
-                }) => format!("{text} (line {first_line})"),
-                Some(Tally {
-                    devices,
-                    first_line,
-                }) => {
-                    let devices = counted(*devices, "device");
+            let first_line = tally.first_line;
+            lines.push(match tally.devices {
+                0 => text.clone(),
+                1 => format!("{text} (line {first_line})"),
+                count => {
+                    let devices = counted(count, "device");
                     format!("{text} ({devices}, the first on line {first_line})")
                 }
             });
@@ -203,6 +195,18 @@ impl Ledger {
         }
         lines
     }
+}
+
+/// The size that an entry counts towards [`ENTRIES_BYTES_MAX`].
+fn counted_bytes(entry: &Entry<'_>) -> usize {
+    let mut bytes = 0;
+    for setting in &entry.settings {
+        bytes += setting.key.len() + setting.value.len() + VALUE_BYTES;
+    }
+    for note in &entry.notes {
+        bytes += note.len() + VALUE_BYTES;
+    }
+    bytes
 }
 
 /// The command-line flag that gives an option's default.

@@ -2,6 +2,13 @@
 //!
 //! Only IPMI and Redfish devices are imported. A BMC cuts a whole host's power, whereas a PDU outlet is safe only in
 //! one level with the host's other power supplies, which the sources do not reliably show.
+//!
+//! The source is the file that is imported. An import has three steps:
+//!
+//! 1. [`Import::parse`] recognizes the source's format. Each format's reader adds its devices to a ledger, which
+//!    validates them and collects an account of what was taken and what was ignored.
+//! 2. [`Import::match_hosts`] finds the host of each BMC that the source does not name.
+//! 3. [`Import::finish`] renders the devices file.
 
 mod address;
 mod bmc;
@@ -123,32 +130,42 @@ impl Import {
             let uuid = system_uuid::try_read(&bmc.device, Deadline::after(QUERY_TIMEOUT)).await;
             (bmc, uuid.and_then(|uuid| host_with_uuid(&uuid, uuids)))
         });
-        let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).collect().await;
+        let answers: Vec<(Bmc, Result<String, String>)> =
+            stream::iter(queries).buffered(QUERIES_MAX).collect().await;
+
         // A host may have one BMC address for each protocol. With more, it is unknown which of them is right.
-        let mut claims: BTreeMap<_, usize> = BTreeMap::new();
+        let claim = |host: &str, bmc: &Bmc| (host.to_owned(), bmc.device.is_ipmi());
+        let mut claim_counts: BTreeMap<(String, bool), usize> = BTreeMap::new();
         for (bmc, host) in &answers {
-            *claims
-                .entry((host.clone(), bmc.device.is_ipmi()))
-                .or_default() += 1;
+            if let Ok(host) = host {
+                *claim_counts.entry(claim(host, bmc)).or_default() += 1;
+            }
         }
+        let is_contested = |host: &str, bmc: &Bmc| {
+            claim_counts
+                .get(&claim(host, bmc))
+                .is_some_and(|count| *count > 1)
+        };
+
         for (mut bmc, host) in answers {
-            let is_contested = claims
-                .get(&(host.clone(), bmc.device.is_ipmi()))
-                .is_some_and(|count| *count > 1);
-            let reason = match host {
-                Ok(host) if is_contested => {
-                    format!("another address also reports the system UUID of {host}")
+            match host {
+                Ok(host) if is_contested(&host, &bmc) => {
+                    let reason = format!("another address also reports the system UUID of {host}");
+                    self.skip(&bmc, &reason);
                 }
                 Ok(host) => {
                     bmc.host = Some(host);
                     self.bmcs.push(bmc);
-                    continue;
                 }
-                Err(reason) => reason,
-            };
-            let message = format!("{}: {reason}", bmc.device.describe());
-            self.skipped.push(Problem::at(bmc.device.line, message));
+                Err(reason) => self.skip(&bmc, &reason),
+            }
         }
+    }
+
+    /// Records why a BMC is left out.
+    fn skip(&mut self, bmc: &Bmc, reason: &str) {
+        let message = format!("{}: {reason}", bmc.device.describe());
+        self.skipped.push(Problem::at(bmc.device.line, message));
     }
 
     /// Renders the BMCs that have a host. Fails if a host or device is listed twice.
@@ -163,12 +180,45 @@ impl Import {
     }
 }
 
+/// The kinds of source.
+enum Format<'a> {
+    /// A CSV file or a similar table, with its header.
+    Table(Header<'a>),
+    /// Pacemaker's configuration.
+    Xml,
+    /// YAML or JSON.
+    Document,
+    /// One address per line.
+    AddressList,
+}
+
 /// Recognizes the format, and adds the source's entries to the ledger.
 fn read_source(
     text: &str,
     columns: &[(String, String)],
     ledger: &mut Ledger,
 ) -> Result<(), Problem> {
+    check_is_plain_text(text)?;
+    let choices = Choices::new(columns)?;
+    let result = match detect_format(text, &choices) {
+        Format::Table(header) => return table::read(&header, &choices, ledger),
+        _ if !columns.is_empty() => {
+            let message = "--column needs a table whose header has the column of the addresses";
+            let column_list = found_columns(text);
+            return Err(Problem::of_file(format!("{message}{column_list}")));
+        }
+        Format::Xml => cib::read(text, ledger),
+        Format::Document => document::read(text, ledger),
+        Format::AddressList => table::read_addresses(text, ledger),
+    };
+    result.map_err(|mut problem| {
+        problem.message += &paste_hint(text);
+        problem
+    })
+}
+
+/// Refuses a source that is empty, binary or encrypted.
+fn check_is_plain_text(text: &str) -> Result<(), Problem> {
     if text.trim().is_empty() {
         return Err(Problem::of_file("found 0 devices; the file is empty"));
     }
@@ -182,38 +232,20 @@ fn read_source(
             "the file is encrypted; decrypt a copy with ansible-vault",
         ));
     }
-    let choices = Choices::new(columns)?;
-    let is_xml = text.trim_start().starts_with('<') || text.contains("<primitive ");
-    let header = if is_xml {
-        None
-    } else {
-        Header::find(text, &choices)
-    };
-    // A line of YAML can look like a header, so a doubtful header yields to YAML.
-    let is_certainly_table = header.as_ref().is_some_and(Header::is_certain);
-    let is_yaml = !is_xml && !is_certainly_table && document::is_document(text);
+    Ok(())
+}
 
-    if let Some(header) = header
-        && !is_yaml
-    {
-        return table::read(&header, &choices, ledger);
+fn detect_format<'a>(text: &'a str, choices: &Choices<'_>) -> Format<'a> {
+    if text.trim_start().starts_with('<') || text.contains("<primitive ") {
+        return Format::Xml;
     }
-    if !columns.is_empty() {
-        let message = "--column needs a table whose header has the column of the addresses";
-        let column_list = found_columns(text);
-        return Err(Problem::of_file(format!("{message}{column_list}")));
+    match Header::find(text, choices) {
+        Some(header) if header.is_certain() => Format::Table(header),
+        // A line of YAML can look like a header, so a doubtful header yields to YAML.
+        _ if document::is_document(text) => Format::Document,
+        Some(header) => Format::Table(header),
+        None => Format::AddressList,
     }
-    let result = if is_xml {
-        cib::read(text, ledger)
-    } else if is_yaml {
-        document::read(text, ledger)
-    } else {
-        table::read_addresses(text, ledger)
-    };
-    result.map_err(|mut problem| {
-        problem.message += &paste_hint(text);
-        problem
-    })
 }
 
 /// The only host with this system UUID.

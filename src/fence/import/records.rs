@@ -18,7 +18,9 @@ pub(super) struct Record<'a> {
 /// A position in a text whose lines end with LF.
 #[derive(Clone)]
 pub(super) struct Records<'a> {
+    /// The text that has not been read yet.
     pub(super) rest: &'a str,
+    /// The number of the line on which `rest` starts.
     pub(super) line: usize,
     pub(super) delimiter: char,
     /// Whether a space follows each delimiter. That space is then not part of a value.
@@ -61,6 +63,7 @@ impl<'a> Records<'a> {
         let line = self.line;
         let mut cells = Vec::new();
         loop {
+            // Skip the empty cells beyond the table's width in one go.
             if cells.len() == width {
                 self.rest = self.rest.trim_start_matches([self.delimiter, ' ']);
             }
@@ -87,29 +90,30 @@ impl<'a> Records<'a> {
 
     /// Reads one cell, and stops at the delimiter or line end after it.
     fn read_cell(&mut self) -> Result<Cow<'a, str>, Problem> {
+        match self.rest.trim_start_matches(' ').strip_prefix('"') {
+            Some(quoted) => self.read_quoted_cell(quoted),
+            None => Ok(self.read_plain_cell().into()),
+        }
+    }
+
+    fn read_plain_cell(&mut self) -> &'a str {
         let ends = [self.delimiter, '\n'];
-        let Some(quoted) = self.rest.trim_start_matches(' ').strip_prefix('"') else {
-            let end = self.rest.find(ends).unwrap_or(self.rest.len());
-            let (cell, rest) = self.rest.split_at(end);
-            self.rest = rest;
-            return Ok(cell.into());
-        };
+        let end = self.rest.find(ends).unwrap_or(self.rest.len());
+        let (cell, rest) = self.rest.split_at(end);
+        self.rest = rest;
+        cell
+    }
+
+    /// Reads a cell in quotes. `quoted` is the text after its opening quote.
+    fn read_quoted_cell(&mut self, quoted: &'a str) -> Result<Cow<'a, str>, Problem> {
         let not_closed = || {
             let message = "a quote is not closed at the end of its cell; inside a quoted value, write it twice";
             Problem::at(self.line, message)
         };
-        // Find the closing quote. Two quotes in a row stand for one within the value.
-        let mut after = quoted;
-        loop {
-            after = after.split_once('"').ok_or_else(not_closed)?.1;
-            match after.strip_prefix('"') {
-                Some(rest) => after = rest,
-                None => break,
-            }
-        }
-        let cell = quoted.split_at(quoted.len() - after.len() - 1).0;
+        let (cell, after) = split_at_closing_quote(quoted).ok_or_else(not_closed)?;
         let after = after.trim_start_matches(' ');
-        if !after.is_empty() && !after.starts_with(ends) {
+        let is_at_cell_end = after.is_empty() || after.starts_with([self.delimiter, '\n']);
+        if !is_at_cell_end {
             return Err(not_closed());
         }
         self.rest = after;
@@ -120,4 +124,14 @@ impl<'a> Records<'a> {
             cell.into()
         })
     }
+}
+
+/// Returns the texts before and after the closing quote. Two quotes in a row stand for one within the value.
+fn split_at_closing_quote(quoted: &str) -> Option<(&str, &str)> {
+    let (_, mut after) = quoted.split_once('"')?;
+    while let Some(after_pair) = after.strip_prefix('"') {
+        (_, after) = after_pair.split_once('"')?;
+    }
+    let closing_quote = quoted.len() - after.len() - 1;
+    Some((quoted.get(..closing_quote)?, after))
 }

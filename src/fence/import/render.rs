@@ -1,5 +1,8 @@
 //! Arranges imported BMCs in levels, and writes them as a devices file.
 //!
+//! A level is one way to fence a host: a set of devices that must all be switched off, or the blocklist of a Ceph
+//! cluster. The devices file lists each host's levels in order.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -30,32 +33,15 @@ pub(super) fn file(
     if !problems.is_empty() {
         return Err(problems);
     }
+
     let mut text = "# Written by `compute-ha import-devices`.\nhosts:\n".to_owned();
     let mut lines = Vec::new();
     for host in &hosts {
-        let _ = writeln!(text, "  {}:\n    levels:", json!(host.name));
-        for (number, level) in (1..).zip(&host.levels) {
-            let is_nested = level.devices.len() > 1;
-            if is_nested {
-                text += "      -\n";
-            }
-            let indent = if is_nested { "        " } else { "      " };
-            for device in &level.devices {
-                write_device(&mut text, indent, device);
-
-                let mut line = format!("{}: {}", host.name, device.describe());
-                if let Some(target) = device.option("target") {
-                    line += &format!(" target {target}");
-                }
-                if is_nested || host.levels.len() > 1 {
-                    line += &format!(" (level {number})");
-                }
-                lines.push(line);
-            }
-        }
+        write_host(&mut text, host);
         if has_ceph_level {
             let _ = writeln!(text, "      - ceph: {CLUSTER_NAME}");
         }
+        lines.extend(describe_devices(host));
     }
     if text.len() as u64 > secret_file::BYTES_MAX {
         return Err(vec![Problem::of_file(
@@ -65,15 +51,58 @@ pub(super) fn file(
     Ok((text, lines))
 }
 
+/// Appends a host and its levels as YAML. A level with several devices becomes a nested list.
+fn write_host(text: &mut String, host: &HostEntry) {
+    let _ = writeln!(text, "  {}:\n    levels:", json!(host.name));
+    for level in &host.levels {
+        let is_nested = level.devices.len() > 1;
+        if is_nested {
+            text.push_str("      -\n");
+        }
+        let indent = if is_nested { "        " } else { "      " };
+        for device in &level.devices {
+            write_device(text, indent, device);
+        }
+    }
+}
+
+/// Returns one line for each of the host's devices. The level is named unless the host has only one device.
+fn describe_devices(host: &HostEntry) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (number, level) in (1..).zip(&host.levels) {
+        for device in &level.devices {
+            let mut line = format!("{}: {}", host.name, device.describe());
+            if let Some(target) = device.option("target") {
+                line += &format!(" target {target}");
+            }
+            if level.devices.len() > 1 || host.levels.len() > 1 {
+                line += &format!(" (level {number})");
+            }
+            lines.push(line);
+        }
+    }
+    lines
+}
+
+/// The sort key of a host's levels. Numbered levels come first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum LevelOrder {
+    /// The source gives the level this number.
+    Numbered(usize),
+    /// The source gives no level for the BMC at this position.
+    Unnumbered(usize),
+}
+
 /// Groups the BMCs by host and level, and skips those without a host. A BMC for which the source gives no level becomes
 /// a level of its own, after the host's numbered levels.
 fn group_by_host(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Vec<Problem>> {
-    let mut hosts: BTreeMap<String, BTreeMap<_, Vec<Device>>> = BTreeMap::new();
+    let mut hosts: BTreeMap<String, BTreeMap<LevelOrder, Vec<Device>>> = BTreeMap::new();
     for (position, bmc) in bmcs.into_iter().enumerate() {
         let Some(name) = bmc.host else { continue };
-        // The sort key of the level: numbered levels come first, by their number. Each other BMC follows as a level of
-        // its own, in the order of the source.
-        let order = (bmc.level.is_none(), bmc.level.unwrap_or(position));
+        let order = match bmc.level {
+            Some(number) => LevelOrder::Numbered(number),
+            None => LevelOrder::Unnumbered(position),
+        };
         let levels = hosts.entry(name).or_default();
         levels.entry(order).or_default().push(bmc.device);
     }

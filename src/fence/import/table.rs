@@ -1,5 +1,8 @@
 //! Reads the rows of a CSV file with a header, or a list with one address per line.
 //!
+//! Each row describes one BMC, and becomes an entry in the ledger, which validates and collects the devices. A setting
+//! is one value of a device, such as `ip` or `password`. `choices` are the columns that the operator has selected.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_support::text::counted;
@@ -30,7 +33,7 @@ pub(super) fn read(
     choices: &Choices<'_>,
     ledger: &mut Ledger,
 ) -> Result<(), Problem> {
-    ledger.format(format!("a table with its header on line {}", header.line));
+    ledger.record_format(format!("a table with its header on line {}", header.line));
     let layout = header.layout(choices, ledger)?;
     let mut used = Vec::new();
     for (&setting, &index) in &layout {
@@ -43,7 +46,7 @@ pub(super) fn read(
         }
     }
     // A password in the first column may start with `#`.
-    let has_comments = layout.get("password") != Some(&0);
+    let is_password_first = layout.get("password") == Some(&0);
     let is_redfish = used
         .iter()
         .any(|used| used.setting == "ip" && used.column.title.mentions("redfish"));
@@ -56,27 +59,35 @@ pub(super) fn read(
             rows.skip_line();
             continue;
         }
-        if has_comments && rows.rest.starts_with('#') {
+        if rows.rest.starts_with('#') && !is_password_first {
             comments += 1;
             rows.skip_line();
             continue;
         }
         let record = rows.read(header.columns.len())?;
-        let cells = || record.cells.iter().map(|cell| cell.trim());
         // Exports that were joined repeat their header.
-        let is_header = cells().eq(header.columns.iter().map(|column| column.name.as_str()));
-        if !is_header && cells().any(|cell| !cell.is_empty()) {
-            let mut entry = entry_from_row(&record, &used)?;
-            if is_redfish {
-                entry.imply("agent", "redfish");
-            }
-            ledger.add(entry)?;
+        if repeats_header(&record, header) || is_blank(&record) {
+            continue;
         }
+        let mut entry = entry_from_row(&record, &used)?;
+        if is_redfish {
+            entry.imply("agent", "redfish");
+        }
+        ledger.add(entry)?;
     }
     if comments > 0 {
         ledger.note(format!("ignored {} after a #", counted(comments, "line")));
     }
     Ok(())
+}
+
+fn repeats_header(record: &Record<'_>, header: &Header<'_>) -> bool {
+    let cells = record.cells.iter().map(|cell| cell.trim());
+    cells.eq(header.columns.iter().map(|column| column.name.as_str()))
+}
+
+fn is_blank(record: &Record<'_>) -> bool {
+    record.cells.iter().all(|cell| cell.trim().is_empty())
 }
 
 /// Converts one row to an entry. Placeholders such as `n/a` count as empty, except in the user name and password.
@@ -127,7 +138,7 @@ fn check_cell(setting: &str, column: &Column, cell: &str) -> Result<(), String> 
     if setting == "password" && value != cell {
         return Err("the password begins or ends with a space; remove the space".to_owned());
     }
-    if matches!(setting, "password" | "username") && is_rewritten(value) {
+    if matches!(setting, "password" | "username") && is_mangled_by_spreadsheet(value) {
         return Err(format!(
             "a spreadsheet has turned the {setting} into a number or a formula; format its column as text"
         ));
@@ -136,13 +147,13 @@ fn check_cell(setting: &str, column: &Column, cell: &str) -> Result<(), String> 
 }
 
 /// Whether the text is a formula's error, or a long number that was rounded to one such as `1.23457E+11`.
-fn is_rewritten(text: &str) -> bool {
+fn is_mangled_by_spreadsheet(text: &str) -> bool {
     let is_rounded = text.contains("E+") && text.replace(',', ".").parse::<f64>().is_ok();
     is_rounded || FORMULA_ERRORS.contains(&text)
 }
 
 pub(super) fn read_addresses(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
-    ledger.format("a list of addresses");
+    ledger.record_format("a list of addresses");
     for (line, row) in (1..).zip(text.lines()) {
         let address = row.split_once('#').map_or(row, |(before, _)| before).trim();
         if address.is_empty() || address.starts_with("```") {

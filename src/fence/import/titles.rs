@@ -80,26 +80,16 @@ impl Title {
         Title(letters.flat_map(char::to_lowercase).collect())
     }
 
+    /// Whether both titles are equal. An empty title matches nothing.
     pub(super) fn is(&self, other: &Title) -> bool {
         !self.0.is_empty() && self.0 == other.0
     }
 
     /// The setting that a column of this name holds.
     pub(super) fn setting(&self) -> Option<(&'static str, Rank)> {
-        let Some(rest) = self.without_bmc_word() else {
-            let setting = setting_in(&NAMES, &self.0);
-            if has_word(FALLBACK_NAMES, &self.0) {
-                // The fallback names that are not in `NAMES` all denote the host.
-                return Some((setting.unwrap_or("host"), Rank::Fallback));
-            }
-            return Some((setting?, Rank::Plain));
-        };
-        match setting_in(&NAMES, rest).or_else(|| setting_in(&BMC_NAMES, rest)) {
-            // `bmc_host` names the BMC, not the compute host.
-            Some("host") => Some(("ip", Rank::Plain)),
-            Some(setting) => Some((setting, Rank::OfBmc)),
-            None if rest.is_empty() || rest == "fqdn" => Some(("ip", Rank::Plain)),
-            None => None,
+        match self.without_bmc_word() {
+            Some(rest) => setting_beside_bmc_word(rest),
+            None => setting_of_plain_name(&self.0),
         }
     }
 
@@ -127,6 +117,7 @@ impl Title {
         self.without_bmc_word().is_some() || self.mentions("bmc ipmi redfish drac")
     }
 
+    /// Whether the title contains any of these space-separated words.
     pub(super) fn mentions(&self, words: &str) -> bool {
         words.split_whitespace().any(|word| self.0.contains(word))
     }
@@ -147,11 +138,34 @@ impl Title {
         names_other_device && !may_be_bmc
     }
 
+    /// Whether the column may matter for fencing, so that the operator should be told if it is ignored.
     pub(super) fn bears_on_fencing(&self) -> bool {
         let may_be_setting = self.setting().is_some() || self.is_address();
         let may_be_host = has_word("server device computer hypervisor", &self.0);
         let mentions_fencing = self.mentions_bmc() || self.mentions(FENCING_WORDS);
         may_be_setting || may_be_host || mentions_fencing
+    }
+}
+
+/// Interprets a name without a BMC word, such as `ip` or `fqdn`.
+fn setting_of_plain_name(name: &str) -> Option<(&'static str, Rank)> {
+    let setting = setting_in(&NAMES, name);
+    if has_word(FALLBACK_NAMES, name) {
+        // The fallback names that are not in `NAMES` all denote the host.
+        return Some((setting.unwrap_or("host"), Rank::Fallback));
+    }
+    Some((setting?, Rank::Plain))
+}
+
+/// Interprets what remains of a name once its BMC word is removed, such as `user` from `ilouser`.
+fn setting_beside_bmc_word(rest: &str) -> Option<(&'static str, Rank)> {
+    match setting_in(&NAMES, rest).or_else(|| setting_in(&BMC_NAMES, rest)) {
+        // `bmc_host` names the BMC, not the compute host.
+        Some("host") => Some(("ip", Rank::Plain)),
+        Some(setting) => Some((setting, Rank::OfBmc)),
+        // A column that is only called `BMC` or `BMC FQDN` holds its address.
+        None if rest.is_empty() || rest == "fqdn" => Some(("ip", Rank::Plain)),
+        None => None,
     }
 }
 

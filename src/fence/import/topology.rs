@@ -36,43 +36,52 @@ pub(super) struct Topology<'a> {
 }
 
 impl<'a> Topology<'a> {
+    /// Reads all `fencing-level` elements below `root`.
     pub(super) fn read(root: Node<'a, '_>) -> Result<Self, Problem> {
         let mut topology = Topology::default();
         let level_nodes = root
             .descendants()
             .filter(|node| node.has_tag_name("fencing-level"));
         for level in level_nodes {
-            let devices = level.attribute("devices").unwrap_or_default();
-            let index = level
-                .attribute("index")
-                .and_then(|index| index.trim().parse().ok());
-            let Some(index) = index else {
-                return Err(invalid_level(level));
-            };
-            if devices.split(',').count() > LEVEL_DEVICES_MAX {
-                return Err(invalid_level(level));
-            }
-            let target = level.attribute("target");
-            let has_others = devices.contains(',');
-            topology.targets.extend(target);
-            for device in devices.split(',') {
-                let levels = topology.members.entry(device.trim()).or_default();
-                if levels.get(&target).is_none_or(|known| index < known.index) {
-                    levels.insert(
-                        target,
-                        Member {
-                            index,
-                            target,
-                            has_others,
-                        },
-                    );
-                }
-            }
+            topology.add_level(level)?;
         }
         Ok(topology)
     }
 
-    /// Gives the entry of the resource `id` its level, and its host if it names none.
+    fn add_level(&mut self, level: Node<'a, '_>) -> Result<(), Problem> {
+        let devices = level.attribute("devices").unwrap_or_default();
+        let index = level
+            .attribute("index")
+            .and_then(|index| index.trim().parse::<usize>().ok());
+        let Some(index) = index else {
+            return Err(invalid_level(level));
+        };
+        if devices.split(',').count() > LEVEL_DEVICES_MAX {
+            return Err(invalid_level(level));
+        }
+
+        let target = level.attribute("target");
+        if let Some(host) = target {
+            self.targets.insert(host);
+        }
+        let has_others = devices.contains(',');
+        for device in devices.split(',') {
+            let levels = self.members.entry(device.trim()).or_default();
+            let is_lowest = levels.get(&target).is_none_or(|known| index < known.index);
+            if is_lowest {
+                let member = Member {
+                    index,
+                    target,
+                    has_others,
+                };
+                levels.insert(target, member);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the entry of the resource `id` its level, and its host if it names none. The entry is skipped if its host
+    /// has levels, but none of them uses the device.
     pub(super) fn place(&self, id: &str, entry: &mut Entry<'a>) {
         let levels = self.members.get(id);
         let host = entry.get("host");
@@ -86,34 +95,42 @@ impl<'a> Topology<'a> {
             Some(levels) if levels.len() == 1 => levels.values().next(),
             _ => None,
         };
-        let Some(member) = member else {
-            if target.is_some() {
-                entry.skip("the host's fencing-topology does not use this device");
-            } else if levels.is_some() {
-                entry
-                    .notes
-                    .push("ignored a fencing-topology level for another host".to_owned());
+        if let Some(member) = member {
+            member.apply_to(entry);
+        } else if target.is_some() {
+            entry.skip("the host's fencing-topology does not use this device");
+        } else if levels.is_some() {
+            add_note(entry, "ignored a fencing-topology level for another host");
+        }
+    }
+}
+
+impl<'a> Member<'a> {
+    /// Puts the entry in this level, and notes for the operator what was assumed.
+    fn apply_to(&self, entry: &mut Entry<'a>) {
+        entry.level = Some(self.index);
+        add_note(entry, "took the level from fencing-topology");
+        match self.target {
+            Some(target) if entry.get("host").is_none() => {
+                entry.set("host", "fencing-topology", target);
             }
-            return;
-        };
-        entry.level = Some(member.index);
-        entry
-            .notes
-            .push("took the level from fencing-topology".to_owned());
-        match member.target {
-            Some(target) if !has_host => entry.set("host", "fencing-topology", target),
             Some(_) => {}
-            None => entry.notes.push(
-                "assumed that a level's target-pattern or target-attribute matches the host"
-                    .to_owned(),
+            None => add_note(
+                entry,
+                "assumed that a level's target-pattern or target-attribute matches the host",
             ),
         }
-        if member.has_others {
-            entry.notes.push(
-                "kept only the BMCs of a fencing-topology level with several devices".to_owned(),
+        if self.has_others {
+            add_note(
+                entry,
+                "kept only the BMCs of a fencing-topology level with several devices",
             );
         }
     }
+}
+
+fn add_note(entry: &mut Entry<'_>, note: &str) {
+    entry.notes.push(note.to_owned());
 }
 
 fn invalid_level(level: Node<'_, '_>) -> Problem {

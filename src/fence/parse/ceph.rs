@@ -1,5 +1,8 @@
 //! Reads the Ceph clusters of a devices file, and the levels that use them.
 //!
+//! A level is one way to fence a host. A `ceph` level does so by blocklisting the host's addresses in a cluster. A
+//! method that returns None has reported why, through `report` or `refuse`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
@@ -83,21 +86,24 @@ impl Parser<'_> {
                 "a cluster's name must be 1 to 64 letters, digits, dots, dashes or underscores";
             return self.refuse(entry.line, message);
         }
-        let [mon_host, keyring] =
+        let [mon_host_node, keyring_node] =
             self.read_fields(&entry.node, "a cluster", ["mon_host", "keyring"]);
-        let mon_host = mon_host.and_then(parse_mon_host).or_else(|| {
+        // A missing key is reported at the cluster's own line.
+        let line_of = |node: Option<&Node>| node.map_or(entry.line, |node| node.line);
+
+        let mon_host = mon_host_node.and_then(parse_mon_host);
+        if mon_host.is_none() {
             let message = "a cluster needs mon_host, with the monitors' addresses as in ceph.conf";
-            self.refuse(mon_host.map_or(entry.line, |node| node.line), message)
-        });
-        let credentials = match keyring.and_then(text) {
+            self.report(line_of(mon_host_node), message);
+        }
+        let credentials = match keyring_node.and_then(text) {
             Some(file) => (self.read_secret)("keyring", file)
                 .and_then(|contents| parse_keyring(contents.expose())),
             None => Err("a cluster needs keyring, the name of a file".to_owned()),
         };
-        let line = keyring.map_or(entry.line, |node| node.line);
         match credentials {
             Ok((user, key)) => Some(Cluster::new(entry.key.to_string(), mon_host?, user, key)),
-            Err(message) => self.refuse(line, message),
+            Err(message) => self.refuse(line_of(keyring_node), message),
         }
     }
 
@@ -112,11 +118,14 @@ impl Parser<'_> {
             (!is_special).then_some(address)
         };
         let addresses: Option<BTreeSet<_>> = one_or_many(node).iter().map(address).collect();
+        if let Some(addresses) = addresses
+            && addresses.len() <= ADDRESSES_MAX
+        {
+            return Some(addresses);
+        }
         let message =
             format!("{key} must be up to {ADDRESSES_MAX} IP addresses, without a prefix length");
-        addresses
-            .filter(|addresses| addresses.len() <= ADDRESSES_MAX)
-            .or_else(|| self.refuse(node.line, message))
+        self.refuse(node.line, message)
     }
 }
 
