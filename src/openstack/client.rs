@@ -1,4 +1,8 @@
 //! Calls one OpenStack service with a Keystone token, which it obtains and renews.
+//!
+//! Keystone is OpenStack's identity service. A login returns a token, and a catalog with the URLs of the other
+//! services. The client logs in at its first call, and keeps the result as a session. It discards the session once the
+//! token is due for renewal or is rejected, or if the service does not respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,6 +89,7 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Requests a microversion for this call only.
     pub fn at(self, microversion: &'static str) -> Self {
         let microversion = Some(microversion);
         Call {
@@ -157,18 +162,17 @@ impl Client {
     pub async fn call_raw(&self, call: &Call<'_>, deadline: Instant) -> Result<Vec<u8>, Error> {
         let started_at = clock::now();
         let session = self.ensure_session(deadline).await?;
-        match self.send(&session, call, deadline).await {
-            // The token was rejected, and it is older than this call, so it may have been revoked. `send` has discarded
-            // the session, and the retry uses a new login. If even a new token is rejected, a retry is useless.
-            Err(error)
-                if error.status() == Some(StatusCode::UNAUTHORIZED)
-                    && session.started_at < started_at =>
-            {
-                let session = self.ensure_session(deadline).await?;
-                self.send(&session, call, deadline).await
-            }
-            result => result,
+        let result = self.send(&session, call, deadline).await;
+
+        // A token from before this call may have been revoked. `send` has then discarded the session, so the retry uses
+        // a new login. If even a new token is rejected, a retry is useless.
+        let is_token_rejected = result.as_ref().is_err_and(is_unauthorized);
+        let is_token_reused = session.started_at < started_at;
+        if is_token_rejected && is_token_reused {
+            let session = self.ensure_session(deadline).await?;
+            return self.send(&session, call, deadline).await;
         }
+        result
     }
 
     /// The token's project.
@@ -230,19 +234,22 @@ impl Client {
         let is_stale = match &result {
             // Discard the session, because the endpoint may have moved or its CA may have changed.
             Err(Error::Connect { .. } | Error::NoResponse { .. }) => true,
-            Err(error) => error.status() == Some(StatusCode::UNAUTHORIZED),
+            Err(error) => is_unauthorized(error),
             Ok(_) => false,
         };
         if is_stale {
-            // It is safe to give up at the deadline. The lock is then held by a login, which replaces the session
-            // anyway.
-            let locking = tokio::time::timeout_at(deadline.into(), self.session.lock());
-            if let Ok(mut current) = locking.await {
-                // Another call may already have logged in again, and its session must stay.
-                current.take_if(|current| Arc::ptr_eq(current, session));
-            }
+            self.discard_session(session, deadline).await;
         }
         result.map(|response| response.body)
+    }
+
+    /// Discards `stale` if it is still the current session. Another call may already have logged in again.
+    async fn discard_session(&self, stale: &Arc<Session>, deadline: Instant) {
+        // It is safe to give up at the deadline. The lock is then held by a login, which replaces the session anyway.
+        let locking = tokio::time::timeout_at(deadline.into(), self.session.lock());
+        if let Ok(mut current) = locking.await {
+            current.take_if(|current| Arc::ptr_eq(current, stale));
+        }
     }
 
     /// Returns the current session, and logs in if necessary. The login may use only half of the remaining time, so
@@ -308,6 +315,10 @@ impl Client {
             usable_for: auth::usable_for(&response.body),
         })
     }
+}
+
+fn is_unauthorized(error: &Error) -> bool {
+    error.status() == Some(StatusCode::UNAUTHORIZED)
 }
 
 /// Converts a login failure. The response body is omitted, because it might repeat the secret.

@@ -51,33 +51,38 @@ impl ServerCertVerifier for Trust {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let webpki_verifier = &self.webpki_verifier;
-        let result = webpki_verifier.verify_server_cert(
+        let standard_result = self.webpki_verifier.verify_server_cert(
             certificate,
             intermediates,
             name,
             ocsp_response,
             now,
         );
-        let is_trusted = self.trusted.iter().any(|trusted| trusted == certificate);
-        // webpki checks the validity period first, then the CA flag, and then the name. After a CA flag error, only the
-        // name remains to be checked.
-        let result = match result {
-            Err(error) if is_ca_flag_error(&error) && is_trusted => {
-                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
-            }
-            Err(error) if is_ca_flag_error(&error) => Err(CertificateError::UnknownIssuer.into()),
-            result => result.map(drop),
+        let Err(mut error) = standard_result else {
+            return Ok(ServerCertVerified::assertion());
         };
-        if let Err(error) = result {
-            let is_named_in_subject = is_trusted
-                && has_no_alternative_names(&error)
-                && has_common_name(certificate, name);
-            if !is_named_in_subject {
-                return Err(error);
+        let is_in_trust_store = self.trusted.iter().any(|trusted| trusted == certificate);
+
+        // First exception: the CA flag. webpki checks the validity period first, then that flag, and then the name.
+        // After a CA flag error, only the name remains to be checked.
+        if is_ca_flag_error(&error) {
+            if !is_in_trust_store {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
+            match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
+                Ok(()) => return Ok(ServerCertVerified::assertion()),
+                Err(name_error) => error = name_error,
             }
         }
-        Ok(ServerCertVerified::assertion())
+
+        // Second exception: the host name appears only in the subject.
+        if is_in_trust_store
+            && has_no_alternative_names(&error)
+            && has_common_name(certificate, name)
+        {
+            return Ok(ServerCertVerified::assertion());
+        }
+        Err(error)
     }
 
     fn verify_tls12_signature(

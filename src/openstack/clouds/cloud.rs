@@ -1,4 +1,8 @@
 //! Turns one cloud's keys into the client's settings.
+//!
+//! A cloud is one entry of `clouds.yaml`, the file in which OpenStack's clients keep their credentials, or the `OS_`
+//! variables of an `openrc` shell script. Both are first reduced to a flat map with the keys of `clouds.yaml`. The key
+//! lists in this file are separated by spaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -74,7 +78,8 @@ impl Cloud {
         KEYS.split(' ').any(|known| known == key)
     }
 
-    /// Stores a value. For a key that the decider does not read, the value may be None and is ignored.
+    /// Stores the value of a key that the decider reads. Any other key's value is ignored, and the key is remembered
+    /// for a warning unless OpenStack's clients know it.
     pub(super) fn set(&mut self, key: String, value: Option<String>) {
         if Cloud::reads(&key) {
             if let Some(value) = value
@@ -121,25 +126,29 @@ impl Cloud {
     /// Returns one warning for each unknown key. A key is quoted only if it looks like a word, because a typo can cause
     /// a password to be parsed as a key.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.unknown_keys.iter().map(|key| {
-            let looks_like_word = key.len() <= 64
-                && key
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
-            // An openrc file has no sections to suggest.
-            let sections: &[&str] = if self.is_openrc {
-                &[]
-            } else {
-                &["auth", "regions"]
-            };
-            let meant = nearest(key, KEYS.split(' ').chain(sections.iter().copied()));
-            let key = self.spell_key(key);
-            match meant.map(|meant| self.spell_key(meant)) {
-                Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
-                None if looks_like_word => format!("ignoring the unknown key {key:?}"),
-                None => "ignoring an unknown key".to_owned(),
-            }
-        })
+        self.unknown_keys
+            .iter()
+            .map(|key| self.unknown_key_warning(key))
+    }
+
+    fn unknown_key_warning(&self, key: &str) -> String {
+        let looks_like_word = key.len() <= 64
+            && key
+                .bytes()
+                .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
+        // An openrc file has no sections to suggest.
+        let sections: &[&str] = if self.is_openrc {
+            &[]
+        } else {
+            &["auth", "regions"]
+        };
+        let meant = nearest(key, KEYS.split(' ').chain(sections.iter().copied()));
+        let key = self.spell_key(key);
+        match meant.map(|meant| self.spell_key(meant)) {
+            Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
+            None if looks_like_word => format!("ignoring the unknown key {key:?}"),
+            None => "ignoring an unknown key".to_owned(),
+        }
     }
 
     /// The value of the first of these keys that is set.

@@ -1,5 +1,8 @@
 //! Reads one cloud's settings from `clouds.yaml` or from an `openrc` file. Like openstacksdk, it also reads
 //! `secure.yaml` and `clouds-public.yaml` from the same directory.
+//!
+//! `secure.yaml` holds further keys of the same clouds, usually their passwords. `clouds-public.yaml` defines profiles,
+//! which are sets of defaults that a cloud can name.
 
 mod cloud;
 mod openrc;
@@ -24,6 +27,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of cloud names listed in an error, and of unknown keys that are reported.
 const LISTED_MAX: usize = 12;
 
+/// The bit of a file's mode that lets all users read it.
 const READ_BY_OTHERS: u32 = 0o004;
 
 /// The keys whose values are secrets. A file that sets one must not be readable by all users.
@@ -57,7 +61,9 @@ pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), 
     if let Some(profile) = selected.get(&["profile"]) {
         match read_beside(path, "clouds-public")?.remove(&profile) {
             Some(defaults) => cloud = defaults,
-            None => warnings.push(format!("ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines")),
+            None => warnings.push(format!(
+                "ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines"
+            )),
         }
     }
     cloud.merge(selected.clone());

@@ -38,18 +38,27 @@ pub(super) fn variables(script: &str) -> Result<Variables, String> {
     let mut is_conditional = false;
     while reader.chars.peek().is_some() {
         let line = reader.line;
-        let (words, end) = reader
+        let command = reader
             .read_command()
             .ok_or(format!("line {line}: a quote or bracket is not closed"))?;
-        reader.apply_command(&words, line, is_conditional)?;
+        reader.apply_command(&command.words, line, is_conditional)?;
 
         // In `test -n "$X" && export A=1`, the second command may not run, so its assignments are unknown. Each `&` or
         // `|` ends a command here, so `&&` yields an empty command between its two characters, as does a line break
         // after it. Empty commands therefore pass the flag on to the next one.
-        let ends_with_operator = matches!(end, Some('&' | '|'));
-        is_conditional = ends_with_operator || (is_conditional && words.is_empty());
+        if command.ends_with_operator {
+            is_conditional = true;
+        } else if !command.words.is_empty() {
+            is_conditional = false;
+        }
     }
     Ok(reader.variables)
+}
+
+struct Command {
+    words: Vec<Word>,
+    /// Whether the command ends with `&` or `|`, rather than with a semicolon or the end of its line.
+    ends_with_operator: bool,
 }
 
 /// A word of a command, with its quotes removed and its variables expanded.
@@ -84,17 +93,17 @@ impl Reader<'_> {
         line: usize,
         is_conditional: bool,
     ) -> Result<(), String> {
-        let words = self.skip_keywords(words);
+        let words = self.track_leading_keywords(words);
         let [command, arguments @ ..] = words else {
             return Ok(());
         };
-        let is_certain = self.depth == 0 && !is_conditional;
+        let is_certain_to_run = self.depth == 0 && !is_conditional;
         match command.text.as_str() {
             "export" | "declare" | "typeset" | "readonly" => {
-                self.assign(arguments, line, is_certain)?;
+                self.assign(arguments, line, is_certain_to_run)?;
             }
-            text if text.contains('=') => self.assign(words, line, is_certain)?,
-            "unset" if is_certain => {
+            text if text.contains('=') => self.assign(words, line, is_certain_to_run)?,
+            "unset" if is_certain_to_run => {
                 for name in arguments {
                     self.variables.remove(&name.text);
                 }
@@ -111,7 +120,7 @@ impl Reader<'_> {
     }
 
     /// Returns the words after any leading keywords, function headers and `case` patterns, and tracks the nesting.
-    fn skip_keywords<'w>(&mut self, mut words: &'w [Word]) -> &'w [Word] {
+    fn track_leading_keywords<'w>(&mut self, mut words: &'w [Word]) -> &'w [Word] {
         while let [first, rest @ ..] = words {
             match first.text.as_str() {
                 "if" | "case" | "for" | "while" | "until" | "{" => self.depth += 1,
@@ -134,38 +143,40 @@ impl Reader<'_> {
         words
     }
 
-    /// Records the `NAME=value` words of a command. Unless the command `is_certain` to run, their values are unknown.
+    /// Records the `NAME=value` words of a command. Unless the command `is_certain_to_run`, their values are unknown.
     ///
     /// A stray word beside an `OS_` variable is an error, because it suggests an unquoted space in the assignment.
-    fn assign(&mut self, words: &[Word], line: usize, is_certain: bool) -> Result<(), String> {
+    fn assign(
+        &mut self,
+        words: &[Word],
+        line: usize,
+        is_certain_to_run: bool,
+    ) -> Result<(), String> {
+        let stray_word =
+            || format!("line {line}: write NAME='value', with no space outside the quotes");
         let is_os_word = |word: &Word| word.text.starts_with("OS_");
         let mut has_set_os_variable = false;
         for word in words {
-            let is_stray = match word.text.split_once('=') {
+            match word.text.split_once('=') {
                 Some((name, value)) if is_name(name) => {
-                    let is_known = is_certain && !word.is_uncertain;
+                    let is_known = is_certain_to_run && !word.is_uncertain;
                     let value = is_known.then(|| value.to_owned());
                     self.variables
                         .insert(name.to_owned(), Variable { line, value });
                     has_set_os_variable |= name.starts_with("OS_");
-                    false
                 }
                 // For example, the `=` in `export OS_PASSWORD = secret`.
-                Some(_) => has_set_os_variable || words.iter().any(is_os_word),
+                Some(_) if words.iter().any(is_os_word) => return Err(stray_word()),
                 // For example, `words` in `export OS_PASSWORD=two words`.
-                None => has_set_os_variable && !is_os_word(word),
-            };
-            if is_stray {
-                return Err(format!(
-                    "line {line}: write NAME='value', with no space outside the quotes"
-                ));
+                None if has_set_os_variable && !is_os_word(word) => return Err(stray_word()),
+                _ => {}
             }
         }
         Ok(())
     }
 
-    /// The words of the next command, and the character that ends it.
-    fn read_command(&mut self) -> Option<(Vec<Word>, Option<char>)> {
+    /// Reads the next command, including the character that ends it.
+    fn read_command(&mut self) -> Option<Command> {
         let mut words = Vec::new();
         loop {
             match self.chars.peek() {
@@ -173,7 +184,13 @@ impl Reader<'_> {
                     self.next_char();
                 }
                 Some('#') => self.skip_comment(),
-                None | Some('\n' | ';' | '&' | '|') => return Some((words, self.next_char())),
+                None | Some('\n' | ';' | '&' | '|') => {
+                    let ends_with_operator = matches!(self.next_char(), Some('&' | '|'));
+                    return Some(Command {
+                        words,
+                        ends_with_operator,
+                    });
+                }
                 Some(_) => {
                     let word = self.read_word()?;
                     if word.is_uncertain || !word.text.is_empty() {
