@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `world` | the hosts, Nova, Ceph, the collector and the daemon, and the invariants that every run must meet |
 //! | `scenario` | one timeline with its expectations, from a file |
+//! | `expectation` | parses and checks one expectation |
 //! | `vocabulary` | the facts that an expectation can name |
 //! | `fleet` | years of random faults |
 #![warn(clippy::from_iter_instead_of_collect)]
@@ -19,6 +20,7 @@
 )]
 #![forbid(unsafe_code)]
 
+mod expectation;
 pub mod fleet;
 pub mod scenario;
 mod vocabulary;

@@ -1,4 +1,20 @@
-//! Parses and runs one scenario file. `tests/fixtures/scenarios/README.md` describes the format.
+//! Parses and runs one scenario file: a cloud, the changes that happen to it, and what the decider must do about them.
+//!
+//! ```text
+//! cloud:
+//!   standard
+//! timeline:
+//!   10 n1 storage-cut
+//!   120 end
+//! expect:
+//!   once n1 power_off in 40..44
+//!   finally vm1 runs on n2
+//! log:
+//! ```
+//!
+//! Here the host `n1` loses its storage at second 10. It must be powered off between seconds 40 and 44, and its
+//! instance `vm1` must end up on `n2`. The section `log:` holds the journal of an earlier run, for comparison.
+//! `tests/fixtures/scenarios/README.md` describes the format in full.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -6,12 +22,13 @@ use std::{fs, io};
 
 use ha_decider_core::{Mode, NextCommand};
 
+use crate::expectation::{Expectation, Recording};
 use crate::vocabulary::Vocabulary;
 use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
 use crate::world::machine::Run;
 use crate::world::nova::{ComputeService, Instance};
-use crate::world::script::{panic_message, time, with_line};
+use crate::world::script::panic_message;
 use crate::world::trace::{Trace, starts_with_words};
 use crate::world::{Seconds, World};
 
@@ -21,12 +38,15 @@ pub const END_MAX: Seconds = 86_400;
 /// A parsed scenario file.
 #[derive(Debug, Default)]
 pub struct Scenario {
+    /// The script lines that build the cloud.
     pub cloud: Vec<String>,
+    /// The script lines that change it, each with its time.
     pub timeline: Vec<(Seconds, String)>,
     pub end: Seconds,
     pub expectations: Vec<String>,
     /// The file's text before the log section.
     pub head: String,
+    /// The text of the log section.
     pub log: String,
 }
 
@@ -113,62 +133,77 @@ impl Scenario {
         }
     }
 
+    /// Runs the scenario and checks its expectations.
+    ///
+    /// The simulated cloud is test code, and panics on a script line that it cannot run. Such a panic is caught here
+    /// and becomes the outcome's only problem, so that the caller still gets the log and can go on to the next file.
     pub fn run(&self) -> Outcome {
         let mut trace = Trace::default();
-        let result = catch_unwind(AssertUnwindSafe(|| {
-            let mut world = World::new(self.cloud.iter().map(String::as_str), &mut trace);
-            let mut vocabulary = Vocabulary::default();
-            vocabulary.learn(&world);
-            for (at, change) in &self.timeline {
-                world.schedule(*at, change);
-            }
-            world.run_until(self.end, &mut trace);
-            vocabulary.learn(&world);
-            let mut problems = self.find_problems(&world, &trace, &vocabulary);
-            problems.extend(refused_suggestions(&world));
-            problems
-        }));
+        let problems = match catch_unwind(AssertUnwindSafe(|| self.simulate_and_check(&mut trace)))
+        {
+            Ok(problems) => problems,
+            Err(panic) => vec![panic_message(&*panic).to_owned()],
+        };
         Outcome {
-            problems: result.unwrap_or_else(|panic| vec![panic_message(&*panic).to_owned()]),
+            problems,
             log: trace.text(),
         }
     }
 
-    /// The invariants and expectations that a finished run did not meet.
-    fn find_problems(&self, world: &World, trace: &Trace, vocabulary: &Vocabulary) -> Vec<String> {
-        let final_facts = final_facts(world);
-        // A broken invariant is no problem if the scenario expects it.
-        let is_expected = |violation: &String| {
-            self.expectations
-                .iter()
-                .any(|line| starts_with_words(violation, line))
+    /// Runs the timeline to its end, and returns the problems.
+    fn simulate_and_check(&self, trace: &mut Trace) -> Vec<String> {
+        let mut world = World::new(self.cloud.iter().map(String::as_str), trace);
+        // The timeline can add and delete instances, so their names are collected both before and after it.
+        let mut vocabulary = Vocabulary::default();
+        vocabulary.learn(&world);
+        for (at, change) in &self.timeline {
+            world.schedule(*at, change);
+        }
+        world.run_until(self.end, trace);
+        vocabulary.learn(&world);
+
+        let (expected_violations, mut problems): (Vec<_>, Vec<_>) = broken_invariants(&world)
+            .into_iter()
+            .partition(|violation| self.expects(violation));
+
+        let recording = Recording {
+            trace,
+            final_facts: &final_facts(&world),
+            expected_violations: &expected_violations,
         };
-        let (expected_violations, mut problems): (Vec<_>, Vec<_>) = world
-            .auditor
-            .violations
-            .iter()
-            .map(|(rule, problem)| format!("violates {rule:?} ({problem})"))
-            .partition(is_expected);
         for line in &self.expectations {
-            let result = with_line(line, || {
-                match line.split_once(' ').expect("it has no fact") {
-                    ("violates", _) => check_fact_exists(&expected_violations, line),
-                    ("finally", fact) => check_fact_exists(&final_facts, fact),
-                    ("order", facts) => check_order(trace, facts),
-                    (quantifier, rest) => {
-                        check_occurrences(trace, vocabulary, self.end, quantifier, rest)
-                    }
-                }
-            });
-            if let Err(found) = result {
+            let expectation = match Expectation::parse(line, &vocabulary, self.end) {
+                Ok(expectation) => expectation,
+                Err(mistake) => return vec![format!("cannot run `{line}`: {mistake}")],
+            };
+            if let Err(found) = expectation.check(&recording) {
                 problems.push(format!("expected `{line}`, found {found}"));
             }
         }
+
+        problems.extend(refused_suggestions(&world));
         problems
+    }
+
+    /// Whether a line such as `violates OneCopy` announces this broken invariant, which is then no problem.
+    fn expects(&self, violation: &str) -> bool {
+        self.expectations
+            .iter()
+            .any(|line| starts_with_words(violation, line))
     }
 }
 
-/// Tries each `recover` that an incident suggests in a copy of the world, and describes those that are refused.
+fn broken_invariants(world: &World) -> Vec<String> {
+    world
+        .auditor
+        .violations
+        .iter()
+        .map(|(rule, problem)| format!("violates {rule:?} ({problem})"))
+        .collect()
+}
+
+/// An open incident may suggest that the operator runs `compute-ha recover`. This tries each such suggestion, and
+/// describes those that the decider refuses.
 fn refused_suggestions(world: &World) -> Vec<String> {
     let mut refusals = Vec::new();
     for incident in world.database.stored.incidents.values() {
@@ -181,16 +216,25 @@ fn refused_suggestions(world: &World) -> Vec<String> {
             continue;
         };
         let line = recover.line(incident.id, &incident.host);
-        let mut copy = world.clone();
-        let mut trace = Trace::default();
-        copy.timeline.clear();
-        copy.run_line(&line.replace("compute-ha", "operator").replace("--", ""));
-        copy.tick(&mut trace);
-        if trace.has("command refused") {
+        if is_refused(world, &line) {
             refusals.push(format!("the suggested `{line}` is refused"));
         }
     }
     refusals
+}
+
+/// Whether the decider refuses an operator's command line. The command runs in a copy of the world.
+fn is_refused(world: &World, command_line: &str) -> bool {
+    // A script writes `compute-ha recover 1 --accept-disks` as `operator recover 1 accept-disks`.
+    let script_line = command_line
+        .replace("compute-ha", "operator")
+        .replace("--", "");
+    let mut copy = world.clone();
+    let mut trace = Trace::default();
+    copy.timeline.clear();
+    copy.run_line(&script_line);
+    copy.tick(&mut trace);
+    trace.has("command refused")
 }
 
 /// Removes a line's comment, and separates its words by single spaces.
@@ -212,7 +256,8 @@ fn split_time(line: &str) -> Option<(Seconds, &str)> {
     Some((at, change))
 }
 
-/// Describes the simulation's true state and the stored incidents at the end of a run.
+/// Describes the simulation's true state and the stored incidents at the end of a run, in short lines such as
+/// `vm1 runs on n2`. The expectations that start with `finally` are matched against these.
 pub fn final_facts(world: &World) -> Vec<String> {
     let nova = &world.cloud.nova;
     let mut facts = Vec::new();
@@ -291,77 +336,4 @@ fn instance_facts(cloud: &Cloud, id: &str, instance: &Instance) -> Vec<String> {
     let writing_on = cloud.hosts_writing(id);
     facts.push(format!("{id} writes on {}", writing_on.join(",")));
     facts
-}
-
-/// Checks that a fact starts with these words. Fails with the facts about the same subject.
-fn check_fact_exists(facts: &[String], words: &str) -> Result<(), String> {
-    if facts.iter().any(|fact| starts_with_words(fact, words)) {
-        return Ok(());
-    }
-    let subject = words.split(' ').next().unwrap();
-    let related: Vec<&String> = facts
-        .iter()
-        .filter(|fact| starts_with_words(fact, subject))
-        .collect();
-    Err(format!("{related:?}"))
-}
-
-/// Checks an expectation such as `order A < B < C` against the first occurrence of each fact.
-fn check_order(trace: &Trace, facts: &str) -> Result<(), String> {
-    let first_position = |words| {
-        trace
-            .facts
-            .iter()
-            .position(|(_, fact)| starts_with_words(fact, words))
-    };
-    let positions: Vec<Option<usize>> = facts.split(" < ").map(first_position).collect();
-    // None sorts first, so a missing fact would otherwise count as early.
-    if positions.is_sorted_by(|earlier, later| earlier.is_some() && earlier < later) {
-        Ok(())
-    } else {
-        Err(format!("them at positions {positions:?}"))
-    }
-}
-
-/// Checks an expectation of the form `QUANTIFIER FACT [in FROM..TO]`. `rest` is what follows the quantifier.
-fn check_occurrences(
-    trace: &Trace,
-    vocabulary: &Vocabulary,
-    end: Seconds,
-    quantifier: &str,
-    rest: &str,
-) -> Result<(), String> {
-    let (fact, range) = rest.split_once(" in ").unwrap_or((rest, "0.."));
-    let (from, to) = range.split_once("..").expect("its range is not FROM..TO");
-    let from = time(from);
-    let to = if to.is_empty() {
-        Seconds::MAX
-    } else {
-        time(to)
-    };
-    let range = from..=to;
-    assert!(!range.is_empty(), "its range ends before it begins");
-    assert!(from <= end, "its range begins after the end at {end} s");
-    if let Err(mistake) = vocabulary.check(fact) {
-        panic!("{mistake}");
-    }
-    let times = trace.times(fact);
-    let count = times.iter().filter(|at| range.contains(at)).count();
-    let is_met = match quantifier {
-        "never" => count == 0,
-        "seen" => count > 0,
-        "first" => times.first().is_some_and(|at| range.contains(at)),
-        "once" => count == 1 && times.iter().filter(|at| **at >= 0).count() == 1,
-        other => {
-            let number = other
-                .strip_suffix('x')
-                .expect("it does not start with a quantifier such as `seen`");
-            count == number.parse::<usize>().unwrap()
-        }
-    };
-    if is_met {
-        Ok(())
-    } else {
-        Err(format!("it at {times:?}"))
-    }
 }

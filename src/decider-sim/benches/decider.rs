@@ -1,8 +1,8 @@
 //! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
 //!
 //! `cargo bench --bench decider -- PART` runs only `step`, `lone`, `ordinary` or `hostile`.
-//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among seven kinds of cloud. `SITE` selects one:
-//! `outlets`, `bmc-only`, `converged`, `bmc-less`, `racks`, `two-hosts` or `three-hosts`.
+//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among seven kinds of cloud. `SITE` selects
+//! one: `outlets`, `bmc-only`, `converged`, `bmc-less`, `racks`, `two-hosts` or `three-hosts`.
 
 // A benchmark reads the clock, and the simulated cloud panics on errors as a test does.
 #![allow(
@@ -101,10 +101,10 @@ fn time_situation(name: &str, world: &mut World) -> f64 {
     let mut all = Vec::new();
     let mut with_listing = Vec::new();
     for _ in 0..SECONDS {
-        let (ms, has_listing) = timed_tick(world);
-        all.push(ms);
-        if has_listing {
-            with_listing.push(ms);
+        let step = timed_tick(world);
+        all.push(step.cpu_ms);
+        if step.has_service_listing {
+            with_listing.push(step.cpu_ms);
         }
     }
     all.sort_by(f64::total_cmp);
@@ -160,16 +160,23 @@ fn verify_all(world: &mut World) {
     daemons[0].discard();
 }
 
-/// Advances the simulation by one tick. Returns the step's CPU time in ms and whether the step received a service
-/// listing.
-fn timed_tick(world: &mut World) -> (f64, bool) {
-    let mut measured = (0.0, false);
+#[derive(Default)]
+struct TimedStep {
+    cpu_ms: f64,
+    /// Whether the step received Nova's list of all compute services.
+    has_service_listing: bool,
+}
+
+/// Advances the simulation by one second, and times the decider's step in it.
+fn timed_tick(world: &mut World) -> TimedStep {
+    let mut measured = TimedStep::default();
     world.tick_with(&mut Trace::default(), &mut |policy, state, facts, now| {
         let mut results = facts.replies.iter().map(|reply| &reply.result);
-        let has_listing = results.any(|result| matches!(result, Ok(Outcome::Services(_))));
+        measured.has_service_listing =
+            results.any(|result| matches!(result, Ok(Outcome::Services(_))));
         let start = cpu_time();
         let decision = step(policy, state, facts, now);
-        measured = ((cpu_time() - start).as_secs_f64() * 1e3, has_listing);
+        measured.cpu_ms = (cpu_time() - start).as_secs_f64() * 1e3;
         decision
     });
     measured

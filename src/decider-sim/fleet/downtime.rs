@@ -8,7 +8,7 @@
 //!   powered off.
 //! - **Late:** once there is a safe way to run a guest, it must run within 10 min.
 //! - **Slow:** after a *lone* fault, which nothing else coincides with, a guest that could be evacuated or restarted
-//!   must run within the limit that `mix.rs` gives for that kind of fault.
+//!   must run within the limit that `kinds.rs` gives for that kind of fault.
 //!
 //! An [`Excuse`] is an accepted reason for waiting, such as an outage of Nova. A second that has one counts against no
 //! rule, and restarts the clocks of Late and Slow.
@@ -19,7 +19,7 @@ use ha_decider_core::{Action, Migration};
 
 use super::excuses::{Excuse, History};
 use super::mix::Fault;
-use super::tally::Tally;
+use super::tally::{GuestTally, Tally};
 use super::truth;
 use crate::world::faults::{HostFault, InstanceFault};
 use crate::world::machine::{BOOT_TIME, Machine, Run};
@@ -69,7 +69,7 @@ struct GuestDowntime {
     /// The part of `with_decider - without_decider` that has an excuse.
     extra_excused: Seconds,
     /// The part of `with_decider - without_decider` that belongs to earlier outages.
-    extra_earlier: Seconds,
+    extra_in_earlier_outages: Seconds,
     /// For how long the guest has worked in both clouds.
     worked_in_both_for: Seconds,
     /// When the guest last died by a fault of its own, or was still down from that.
@@ -79,7 +79,7 @@ struct GuestDowntime {
     /// When it was launched again after it had died.
     restarts: BTreeSet<Seconds>,
     /// For how long it could have been evacuated or restarted, without an excuse.
-    could_move_for: Seconds,
+    movable_for: Seconds,
     /// The hosts on which it has been down.
     hosts_while_down: BTreeSet<String>,
     /// Extra time for the rule Worse: one boot of its host, if the decider had to switch that host off or on.
@@ -104,9 +104,9 @@ struct GuestDowntime {
 
 impl Downtime {
     pub(super) fn new(world: &World, faults: &[(Seconds, Fault)]) -> Self {
-        let fault_count = faults.iter().map(|(_, fault)| 1 + fault.acts).sum();
+        let fault_count = faults.iter().map(|(_, fault)| 1 + fault.act_count).sum();
         let lone_limit = match faults {
-            [(_, fault)] if fault.acts == 0 => fault.kind.limit,
+            [(_, fault)] if fault.act_count == 0 => fault.kind.downtime_limit,
             _ => None,
         };
         Downtime {
@@ -123,16 +123,21 @@ impl Downtime {
     pub(super) fn observe(&mut self, world: &World, trace: &Trace) {
         self.baseline.advance_cloud(&mut Trace::default());
         self.history.observe(world);
+        self.note_abandoned_incidents(trace);
+        self.allow_boots(world);
+        for (id, instance) in &world.cloud.nova.instances {
+            self.observe_guest(world, id, instance);
+        }
+    }
+
+    /// An operator who abandons an incident takes its host over from the decider.
+    fn note_abandoned_incidents(&mut self, trace: &Trace) {
         for (_, fact) in &trace.facts[self.facts_read..] {
             if let Some(host) = fact.strip_suffix(" closed abandoned") {
                 self.history.taken_over.insert(host.to_owned());
             }
         }
         self.facts_read = trace.facts.len();
-        self.allow_boots(world);
-        for (id, instance) in &world.cloud.nova.instances {
-            self.observe_guest(world, id, instance);
-        }
     }
 
     /// Compares one guest with its twin, which is the same instance in the baseline.
@@ -151,44 +156,40 @@ impl Downtime {
         if (is_down || is_twin_down) && !self.guests.contains_key(id) {
             self.guests.insert(id.to_owned(), GuestDowntime::default());
         }
-        let Some(account) = self.guests.get_mut(id) else {
+        let Some(guest) = self.guests.get_mut(id) else {
             return;
         };
         if is_twin_down {
-            account.without_decider += 1;
+            guest.without_decider += 1;
         }
-        account.note_restart(instance);
-        account.separate_outages(is_down || is_twin_down);
+        guest.note_restart(instance);
+        guest.separate_outages(is_down || is_twin_down);
         if !is_down {
-            account.stop_waiting();
+            guest.stop_waiting();
             return;
         }
+        guest.with_decider += 1;
+        guest.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
 
         let machine = &cloud.machines[instance.host()];
-        account.note_death(machine.crashed.contains_key(id), cloud.now);
-        let has_host_just_failed = account.note_host(&self.history, instance.host(), machine);
-        let has_host_failed_again = has_host_just_failed && account.waited > 0;
-        let has_failed_again = has_host_failed_again || account.has_used_its_restarts(world);
-        let mut excuse = self
-            .history
-            .excuse(world, instance, &account.hosts_while_down);
-        if excuse.is_none() && has_failed_again {
-            excuse = Some(Excuse::SecondFailure);
+        guest.note_death(machine.crashed.contains_key(id), cloud.now);
+        let has_just_arrived = !guest.hosts_while_down.contains(instance.host());
+        if has_just_arrived {
+            guest.hosts_while_down.insert(instance.host().to_owned());
         }
-        account.with_decider += 1;
-        account.has_failed_to_launch |= instance.faults.has(InstanceFault::LaunchFails);
+        let excuse = find_excuse(&self.history, world, instance, guest, has_just_arrived);
 
         // The rule Slow.
         if let Some(limit) = self.lone_limit {
             let can_move = truth::has_api(cloud, instance)
-                && (account.has_died() || truth::can_run_elsewhere(cloud, instance));
-            let limit = limit + hardware_delay(machine) + account.futile_boot_allowance;
-            account.check_slow(can_move && excuse.is_none(), limit, cloud.now);
+                && (guest.has_died() || truth::can_run_elsewhere(cloud, instance));
+            let limit = limit + hardware_delay(machine) + guest.futile_boot_allowance;
+            guest.check_slow(can_move && excuse.is_none(), limit, cloud.now);
         }
 
         // The rule Late. A host that boots more slowly than the standard `BOOT_TIME` gets the difference added.
         let limit = WAIT_MAX + machine.boot_time - BOOT_TIME;
-        account.check_late(
+        guest.check_late(
             truth::has_safe_way(cloud, instance),
             excuse,
             limit,
@@ -198,9 +199,9 @@ impl Downtime {
         // The rule Worse.
         if !is_twin_down {
             let excuse = excuse.or_else(|| {
-                excuse_for_falling_behind(&self.history, world, &self.baseline, id, account)
+                excuse_for_falling_behind(&self.history, world, &self.baseline, id, guest)
             });
-            account.check_worse(excuse, cloud.now);
+            guest.check_worse(excuse, cloud.now);
         }
     }
 
@@ -220,16 +221,16 @@ impl Downtime {
             } else if matches!(request.action, Action::PowerOn { .. }) {
                 let machine = &world.cloud.machines[&request.host];
                 for id in machine.guests.keys() {
-                    let Some(account) = self.guests.get_mut(id) else {
+                    let Some(guest) = self.guests.get_mut(id) else {
                         continue;
                     };
-                    if account.extra_excused > 0 {
-                        account.boot_allowance = machine.boot_time;
+                    if guest.extra_excused > 0 {
+                        guest.boot_allowance = machine.boot_time;
                     }
                     // The decider cannot distinguish a dead power feed from a dead BMC, and evacuates nothing while it
                     // waits for the boot.
                     if machine.faults.has(HostFault::FeedDead) {
-                        account.futile_boot_allowance = seconds(world.policy.domain_grace);
+                        guest.futile_boot_allowance = seconds(world.policy.domain_grace);
                     }
                 }
             }
@@ -244,9 +245,9 @@ impl Downtime {
         if scheduled.any(|line| *line == power_off) {
             self.history.taken_over.insert(host.to_owned());
         }
-        for (id, account) in &mut self.guests {
+        for (id, guest) in &mut self.guests {
             if world.cloud.nova.host_of(id) == Some(host) {
-                account.left_to_a_person = account.left_to_a_person.or(account.cause);
+                guest.left_to_a_person = guest.left_to_a_person.or(guest.cause);
             }
         }
     }
@@ -261,10 +262,15 @@ impl Downtime {
         tally: &mut Tally,
     ) {
         self.finish_baseline(repaired_at);
+        self.report_first_problem(world, trace, tally);
+        self.count_outages(world, &mut tally.guests);
+    }
+
+    fn report_first_problem(&self, world: &World, trace: &Trace, tally: &mut Tally) {
         let first_problem = self
             .guests
             .iter()
-            .find_map(|(id, account)| Some((id, account.problem.as_ref()?)));
+            .find_map(|(id, guest)| Some((id, guest.problem.as_ref()?)));
         if let Some((id, problem)) = first_problem {
             let text = format!("{problem}: {id}{}", describe_migrations(world, id));
             if self.fault_count > FAULTS_MAX {
@@ -273,26 +279,28 @@ impl Downtime {
                 tally.problem(text, trace);
             }
         }
-        let guests = &mut tally.guests;
-        for (id, account) in &self.guests {
-            if account.with_decider + account.without_decider == 0 {
+    }
+
+    fn count_outages(&self, world: &World, guests: &mut GuestTally) {
+        for (id, guest) in &self.guests {
+            if guest.with_decider + guest.without_decider == 0 {
                 continue;
             }
             guests.outages += 1;
-            guests.with_decider += account.with_decider;
-            guests.without_decider += account.without_decider;
+            guests.with_decider += guest.with_decider;
+            guests.without_decider += guest.without_decider;
             if is_down(&self.baseline, id) {
                 guests.left_without_decider += 1;
             }
-            let mut cause = account.left_to_a_person;
+            let mut cause = guest.left_to_a_person;
             if cause.is_none() && is_down(world, id) {
-                cause = account.cause;
+                cause = guest.cause;
             }
             if let Some(cause) = cause {
                 *guests.left_to_a_person.entry(cause).or_default() += 1;
             }
-            let longest = account.excuses.iter().max_by_key(|(_, seconds)| **seconds);
-            if account.is_over_a_limit
+            let longest = guest.excuses.iter().max_by_key(|(_, seconds)| **seconds);
+            if guest.is_over_a_limit
                 && let Some((excuse, _)) = longest
             {
                 *guests.excused.entry(excuse.name()).or_default() += 1;
@@ -317,13 +325,36 @@ impl Downtime {
                 repaired_at - self.baseline.now()
             };
             self.baseline.cloud.advance(seconds);
-            for (id, account) in &mut self.guests {
+            for (id, guest) in &mut self.guests {
                 if is_down(&self.baseline, id) {
-                    account.without_decider += seconds;
+                    guest.without_decider += seconds;
                 }
             }
         }
     }
+}
+
+/// Returns the excuse, if any, for a guest that is down in this second. `has_just_arrived` means that it has not been
+/// down on its current host before.
+fn find_excuse(
+    history: &History,
+    world: &World,
+    instance: &Instance,
+    guest: &GuestDowntime,
+    has_just_arrived: bool,
+) -> Option<Excuse> {
+    if let Some(excuse) = history.excuse(world, instance, &guest.hosts_while_down) {
+        return Some(excuse);
+    }
+    let host = instance.host();
+    // Nova shows the new host a second after the rebuild, by when that host may have failed.
+    let has_arrived_on_failed_host = has_just_arrived && !world.cloud.machines[host].is_working();
+    let has_host_just_failed = history.has_just_failed(host) || has_arrived_on_failed_host;
+    let has_host_failed_again = has_host_just_failed && guest.waited > 0;
+    if has_host_failed_again || guest.has_used_its_restarts(world) {
+        return Some(Excuse::SecondFailure);
+    }
+    None
 }
 
 /// Returns a further excuse that applies only to the rule Worse, for a guest that is down while its twin works.
@@ -332,7 +363,7 @@ fn excuse_for_falling_behind(
     world: &World,
     baseline: &World,
     id: &str,
-    account: &GuestDowntime,
+    guest: &GuestDowntime,
 ) -> Option<Excuse> {
     let instance = &world.cloud.nova.instances[id];
     // A request that Nova has lost cannot be told from a slow one for a while.
@@ -348,7 +379,7 @@ fn excuse_for_falling_behind(
         || baseline.auditor.strays.contains(id);
     let has_new_host_failed = has_moved && history.was_troubled(instance.host());
     // A guest that has died only in this cloud cannot be compared with its twin.
-    if has_new_host_failed || account.has_died() || account.has_failed_to_launch {
+    if has_new_host_failed || guest.has_died() || guest.has_failed_to_launch {
         return Some(Excuse::SecondFailure);
     }
     None
@@ -420,23 +451,14 @@ impl GuestDowntime {
         self.has_died() && self.restarts.len() >= world.policy.crash_restarts_per_hour as usize
     }
 
-    /// Records the host on which the guest is down. Returns whether that host has just failed.
-    fn note_host(&mut self, history: &History, host: &str, machine: &Machine) -> bool {
-        let has_arrived = !self.hosts_while_down.contains(host);
-        if has_arrived {
-            self.hosts_while_down.insert(host.to_owned());
-        }
-        // Nova shows the new host a second after the rebuild, by when that host may have failed.
-        history.has_just_failed(host) || (has_arrived && !machine.is_working())
-    }
-
     /// Counts a second in which the guest is not down.
     fn stop_waiting(&mut self) {
         self.waited = 0;
         self.waited_unexcused = 0;
-        self.could_move_for = 0;
+        self.movable_for = 0;
         self.cause = None;
     }
+
     /// Restarts the comparison with the baseline once an outage is over, so that one outage does not affect how the
     /// next is judged.
     fn separate_outages(&mut self, is_down_in_either: bool) {
@@ -446,15 +468,15 @@ impl GuestDowntime {
             self.worked_in_both_for + 1
         };
         if self.worked_in_both_for == OUTAGE_OVER_AFTER {
-            self.extra_earlier = self.with_decider - self.without_decider;
+            self.extra_in_earlier_outages = self.with_decider - self.without_decider;
             self.extra_excused = 0;
         }
     }
 
     /// Applies the rule Slow to a second in which the guest is down after a lone fault.
     fn check_slow(&mut self, can_move: bool, limit: Seconds, now: Seconds) {
-        self.could_move_for = if can_move { self.could_move_for + 1 } else { 0 };
-        if self.could_move_for > limit {
+        self.movable_for = if can_move { self.movable_for + 1 } else { 0 };
+        if self.movable_for > limit {
             self.problem.get_or_insert_with(|| {
                 format!("Slow: at {now}, a guest has waited for {limit} s after a lone fault")
             });
@@ -497,11 +519,13 @@ impl GuestDowntime {
             self.extra_excused += 1;
             *self.excuses.entry(excuse).or_default() += 1;
         }
-        let extra = self.with_decider - self.without_decider - self.extra_earlier;
+        let extra = self.with_decider - self.without_decider - self.extra_in_earlier_outages;
         let limit = EXTRA_MAX + self.boot_allowance;
         self.is_over_a_limit |= extra > limit;
         if extra - self.extra_excused > limit {
-            self.problem.get_or_insert_with(|| format!("Worse: at {now}, a guest is down for over {limit} s longer than without the decider"));
+            self.problem.get_or_insert_with(|| {
+                format!("Worse: at {now}, a guest is down for over {limit} s longer than without the decider")
+            });
         }
     }
 }

@@ -4,6 +4,9 @@
 //! Such a run is an *episode*, and has two parts. First the decider gets time to bring the guests back, while a
 //! simulated operator only answers its alerts. Then the operator repairs the hardware, and the episode runs until every
 //! host is in service again. An incident's `needs` are its alerts to the operator.
+//!
+//! The results go into a [`Tally`]. A *problem* there is a mistake of the decider, and fails the test. Each method
+//! named `judge_…` looks for one kind of mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +29,8 @@ use crate::world::{Seconds, World, seconds};
 const RECOVERY_DEADLINE: Seconds = 1800;
 /// How long the operator tries to repair the cloud.
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
+/// When the operator makes the first round of repairs. Further rounds follow every `operator::DELAY`.
+const FIRST_ROUND_AFTER: Seconds = 10;
 /// The minimum delay before the evidence shows the end of an outage.
 const DETECTION_LAG: Seconds = 3;
 /// A false crash entry in a BMC's log excuses an early fence only if it was written less than this long before the
@@ -67,10 +72,10 @@ impl<'a> Episode<'a> {
     pub(super) fn new(world: &'a mut World, faults: Vec<(Seconds, Fault)>) -> Self {
         let mut instances_of_failed_hosts = BTreeMap::new();
         for (at, fault) in &faults {
-            for (delay, line) in &fault.lines {
-                world.schedule(at + delay, line);
+            for line in &fault.lines {
+                world.schedule(at + line.delay, &line.text);
             }
-            for host in &fault.failed {
+            for host in &fault.failed_hosts {
                 let residents: Vec<String> = world
                     .cloud
                     .nova
@@ -103,7 +108,10 @@ impl<'a> Episode<'a> {
         self.earlier_problem_count = tally.problems.len();
         self.oracle.observe(self.world);
         self.await_recovery(tally);
-        let is_transient = self.faults.iter().all(|(_, fault)| fault.failed.is_empty());
+        let is_transient = self
+            .faults
+            .iter()
+            .all(|(_, fault)| fault.failed_hosts.is_empty());
         if is_transient && !self.operator.called.is_empty() {
             tally.outages_referred += 1;
         }
@@ -137,22 +145,21 @@ impl<'a> Episode<'a> {
     /// alert.
     fn await_recovery(&mut self, tally: &mut Tally) {
         let mut downtime = Downtime::new(self.world, &self.faults);
-        // `Seconds::MAX` means that there is no deadline yet. It is set once the last fault has ended.
-        let mut deadline = Seconds::MAX;
-        while self.world.now() < deadline {
-            for host in self.tick(tally) {
-                downtime.note_person(self.world, &host);
-            }
-            downtime.observe(self.world, &self.trace);
-            if deadline == Seconds::MAX && !self.is_disturbed() {
-                deadline = self.world.now() + RECOVERY_DEADLINE;
-            }
-            if !self.is_disturbed() && self.has_recovered() {
-                downtime.finish(self.world, deadline, &self.trace, tally);
-                return;
+        // The time limit starts once the last fault has ended.
+        loop {
+            self.tick_and_measure(&mut downtime, tally);
+            if !self.is_disturbed() {
+                break;
             }
         }
+        let deadline = self.world.now() + RECOVERY_DEADLINE;
+        while self.world.now() < deadline && !self.has_recovered() {
+            self.tick_and_measure(&mut downtime, tally);
+        }
         downtime.finish(self.world, deadline, &self.trace, tally);
+        if self.has_recovered() {
+            return;
+        }
         self.judge_guests(tally);
         if let Some(host) = self.host_awaiting_power_on() {
             let problem = format!("Unreturned: {host} is still off, and no operator is called");
@@ -160,8 +167,20 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Whether every guest is as its owner wants, and the decider has no evacuation or power-on left to finish.
+    /// Runs one second, and adds it to the guests' downtime.
+    fn tick_and_measure(&mut self, downtime: &mut Downtime, tally: &mut Tally) {
+        for host in self.tick(tally) {
+            downtime.note_person(self.world, &host);
+        }
+        downtime.observe(self.world, &self.trace);
+    }
+
+    /// Whether the faults are over, every guest is as its owner wants, and the decider has no evacuation or power-on
+    /// left to finish.
     fn has_recovered(&self) -> bool {
+        if self.is_disturbed() {
+            return false;
+        }
         let mut incidents = self.world.database.stored.incidents.values();
         let is_busy =
             |incident: &Incident| incident.phase == Phase::Evacuating && incident.needs.is_empty();
@@ -175,10 +194,10 @@ impl<'a> Episode<'a> {
         let [(_, fault)] = &self.faults[..] else {
             return None;
         };
-        if !fault.kind.ends_with_return || fault.acts > 0 {
+        if !fault.kind.must_host_return || fault.act_count > 0 {
             return None;
         }
-        fault.failed.iter().find(|host| {
+        fault.failed_hosts.iter().find(|host| {
             let incident = self.world.database.stored.incidents.get(*host);
             self.world.cloud.machines[*host].run == Run::Off
                 && incident.is_some_and(|incident| incident.needs.is_empty())
@@ -203,32 +222,42 @@ impl<'a> Episode<'a> {
                 return false;
             }
             if age >= REPAIR_DEADLINE {
-                self.judge_guests(tally);
-                let mut incidents = self.world.database.stored.incidents.values();
-                if incidents.any(|incident| !incident.needs.is_empty()) {
-                    tally.left_with_operator += 1;
-                } else {
-                    tally.problem(
-                        "Unnoticed: the cloud is not whole, and no operator is called".to_owned(),
-                        &self.trace,
-                    );
-                }
+                self.judge_unfinished_repair(tally);
                 return false;
             }
-            // The operator makes a round 10 s after the repair began and every `DELAY` after that, unless script lines
-            // are still to run.
-            if age % operator::DELAY == 10 && self.world.timeline.is_empty() {
-                let is_known = |id: &str| {
-                    self.oracle.is_known(self.world, &self.trace, id)
-                        || self.oracle.has_died_unseen(self.world, id)
-                };
-                let mut lines = operator::correct_guests(self.world, is_known);
-                lines.extend(operator::destroy_doubtful_copies(self.world, &self.trace));
-                Operator::bring_back(self.world, lines);
+            let is_round_due = age % operator::DELAY == FIRST_ROUND_AFTER;
+            if is_round_due && self.world.timeline.is_empty() {
+                self.make_repair_round();
             }
             self.tick(tally);
         }
         true
+    }
+
+    /// A cloud that is still damaged at the deadline is acceptable only if an alert is open.
+    fn judge_unfinished_repair(&self, tally: &mut Tally) {
+        self.judge_guests(tally);
+        let mut incidents = self.world.database.stored.incidents.values();
+        let has_open_alert = incidents.any(|incident| !incident.needs.is_empty());
+        if has_open_alert {
+            tally.left_with_operator += 1;
+        } else {
+            tally.problem(
+                "Unnoticed: the cloud is not whole, and no operator is called".to_owned(),
+                &self.trace,
+            );
+        }
+    }
+
+    /// Lets the operator correct the guests that are known to be wrong, and work on each host that is out of service.
+    fn make_repair_round(&mut self) {
+        let is_known = |id: &str| {
+            self.oracle.is_known(self.world, &self.trace, id)
+                || self.oracle.has_died_unseen(self.world, id)
+        };
+        let mut lines = operator::correct_guests(self.world, is_known);
+        lines.extend(operator::destroy_doubtful_copies(self.world, &self.trace));
+        Operator::bring_back(self.world, lines);
     }
 
     /// Whether script lines are still to run, or a decider is still crashed or stalled.
@@ -281,8 +310,7 @@ impl<'a> Episode<'a> {
     /// Returns the real failure that has hit a host so far, and its time.
     fn real_failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
         let has_hit = |(at, fault): &&(Seconds, Fault)| {
-            let (delay, _) = fault.lines[0];
-            at + delay <= self.world.now() && fault.failed.contains(host)
+            at + fault.lines[0].delay <= self.world.now() && fault.failed_hosts.contains(host)
         };
         self.faults.iter().find(has_hit)
     }
@@ -291,17 +319,20 @@ impl<'a> Episode<'a> {
     fn observe_outages(&mut self) {
         let now = self.world.now();
         for (host, machine) in &self.world.cloud.machines {
-            if !machine.is_working() || (machine.is_compute && machine.is_lost_and_idle()) {
-                match self.outages.get_mut(host) {
-                    Some(outage) if outage.last_second + 1 >= now => outage.last_second = now,
-                    _ => {
-                        let outage = Outage {
-                            first_second: now,
-                            last_second: now,
-                        };
-                        self.outages.insert(host.clone(), outage);
-                    }
-                }
+            let is_lost = machine.is_compute && machine.is_lost_and_idle();
+            if machine.is_working() && !is_lost {
+                continue;
+            }
+            if let Some(outage) = self.outages.get_mut(host)
+                && outage.last_second + 1 >= now
+            {
+                outage.last_second = now;
+            } else {
+                let outage = Outage {
+                    first_second: now,
+                    last_second: now,
+                };
+                self.outages.insert(host.clone(), outage);
             }
         }
     }
@@ -332,8 +363,8 @@ impl<'a> Episode<'a> {
             self.world.policy.grace
         };
         let has_outlasted_grace = |outage: &Outage| now + 1 - outage.first_second >= seconds(grace);
-        // Whether the host really had no power within the last 20 s. `None`, for never, compares as less than any time.
-        let was_just_off = self.world.cloud.machines[host].was_off_at >= Some(now - 20);
+        let was_off_at = self.world.cloud.machines[host].was_off_at;
+        let was_just_off = was_off_at.is_some_and(|at| now - at <= 20);
 
         if self.real_failure_of(host).is_some() || was_just_off {
             tally.fences_of_failed_hosts += 1;

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::{Migration, Queued};
+use ha_decider_core::{Migration, PastFence, Queued};
 
 use super::truth;
 use crate::world::cloud::Cloud;
@@ -129,7 +129,7 @@ impl History {
         nova.migrations[first..]
             .iter()
             .rev()
-            .filter(|row| row.instance == id && row.updated_at > Some(oldest))
+            .filter(|row| row.instance == id && row.updated_at.is_some_and(|at| at > oldest))
             .take_while(|row| !row.has_succeeded())
             .find_map(|row| {
                 let host = row.destination.as_ref()?;
@@ -162,7 +162,7 @@ impl History {
         let cloud = &world.cloud;
         let rows = cloud.nova.migrations[self.first_migration..].iter();
         let is_unreported = |row: &Migration| {
-            let reports = cloud.collector.guests("", &[&row.instance]);
+            let reports = cloud.collector.reports_of(&row.instance);
             reports
                 .iter()
                 .all(|guest| Some(&guest.host) != row.destination.as_ref())
@@ -211,7 +211,9 @@ impl History {
         // The end of the sessions proves something only if the decider has seen one since the host's last boot. It has
         // missed them if it has recorded none for this boot, and the last one was heard before a decider was ready.
         let was_missed = record.ceph_client_boot != record.boot_id
-            && Some(self.decider_ready_at) > machine.client_heard_at;
+            && machine
+                .client_heard_at
+                .is_none_or(|at| at < self.decider_ready_at);
         !was_missed
             && !self.without_agent.contains(host)
             && truth::has_visible_sessions(&world.cloud, machine)
@@ -244,20 +246,7 @@ impl History {
         let may_have_working_guests = machine.faults.has(HostFault::Hung)
             && (!is_witnessed_by_ceph || holds_a_quorum(world, host));
 
-        let others = || {
-            cloud
-                .machines
-                .iter()
-                .filter(|(name, _)| *name != host)
-                .map(|(_, other)| other)
-        };
-        let is_observed = others()
-            .filter(|other| other.is_observer)
-            .all(|observer| observer.is_working() && observer.is_connected());
-        let has_peer_in_nova = others().any(|other| other.is_compute && other.reaches_nova());
-        let lacks_witnesses = !is_observed || !has_peer_in_nova;
-
-        lacks_agent || may_have_working_guests || lacks_witnesses
+        lacks_agent || may_have_working_guests || lacks_witnesses(cloud, host)
     }
 
     /// Updates the history with the second that `world` has just run.
@@ -279,19 +268,12 @@ impl History {
 
     fn observe_host(&mut self, world: &World, host: &str, machine: &Machine) {
         let now = world.now();
-        // This reads `troubled_at` of the previous second, so it comes before that is updated.
-        if !machine.is_working() {
-            let has_worked = self.troubled_at.get(host) != Some(&(now - 1));
-            let has_lost_power =
-                machine.run == Run::Off && self.powered_at.get(host) == Some(&(now - 1));
-            let incident = world.database.stored.incidents.get(host);
-            let is_switched_off = incident.is_some_and(|incident| !incident.levels_off.is_empty());
-            if (has_worked || has_lost_power) && !is_switched_off {
-                self.just_failed.insert(host.to_owned());
-            }
-            if machine.run != Run::Off {
-                self.powered_at.insert(host.to_owned(), now);
-            }
+        // This looks at the previous second, so it comes before the updates below.
+        if self.is_new_failure(world, host, machine) {
+            self.just_failed.insert(host.to_owned());
+        }
+        if !machine.is_working() && machine.run != Run::Off {
+            self.powered_at.insert(host.to_owned(), now);
         }
         let is_in_contact = machine.sends_readings() || machine.reaches_nova();
         if !machine.is_working() || !is_in_contact || machine.storage_probes.loses_pings() {
@@ -310,6 +292,20 @@ impl History {
         } else if machine.reaches_nova() {
             self.without_agent.insert(host.to_owned());
         }
+    }
+
+    /// Whether the host has stopped working or lost its power in this second, and not because the decider fenced it.
+    fn is_new_failure(&self, world: &World, host: &str, machine: &Machine) -> bool {
+        if machine.is_working() {
+            return false;
+        }
+        let previous_second = world.now() - 1;
+        let was_working = self.troubled_at.get(host) != Some(&previous_second);
+        let had_power = self.powered_at.get(host) == Some(&previous_second);
+        let has_lost_power = had_power && machine.run == Run::Off;
+        let incident = world.database.stored.incidents.get(host);
+        let is_switched_off = incident.is_some_and(|incident| !incident.levels_off.is_empty());
+        (was_working || has_lost_power) && !is_switched_off
     }
 
     /// Postpones `decider_ready_at` while no decider can work, and after a jump of the clock.
@@ -350,11 +346,9 @@ impl History {
         let cloud = &world.cloud;
         let host = instance.host();
 
-        // The BMC shows the host as off for the first time, although it lost power earlier. This happens when its cord
-        // is plugged in again and it stays off, so someone may be working on it.
-        let is_found_off = self.seen_off_since.get(host) == Some(&cloud.now)
-            && self.powered_at.get(host) < Some(&(cloud.now - 1));
-        if is_found_off || homes.iter().any(|home| self.is_taken_over(world, home)) {
+        if self.is_newly_found_off(host, cloud.now)
+            || homes.iter().any(|home| self.is_taken_over(world, home))
+        {
             return Some(Excuse::Operator);
         }
 
@@ -364,10 +358,7 @@ impl History {
             return Some(Excuse::ControlPlane);
         }
 
-        let losses = self.lost_requests.get(&instance.server.id);
-        let is_lost_again =
-            instance.lost_at.is_some() && losses.is_some_and(|times| times.len() > 1);
-        if is_lost_again
+        if self.is_request_lost_again(instance)
             || risks_second_writer(world, instance)
             || self.awaits_a_destination(world, instance)
         {
@@ -404,49 +395,104 @@ impl History {
         None
     }
 
-    /// Whether the documented limits on mass failures, power-offs or one host's fences apply.
+    /// Whether the BMC shows the host as off for the first time, although it lost power earlier. This happens when its
+    /// cord is plugged in again and it stays off, so someone may be working on it.
+    fn is_newly_found_off(&self, host: &str, now: Seconds) -> bool {
+        let was_already_off = self.powered_at.get(host).is_none_or(|at| *at < now - 1);
+        self.seen_off_since.get(host) == Some(&now) && was_already_off
+    }
+
+    /// Whether Nova has lost the latest request to evacuate the instance, and an earlier one too.
+    fn is_request_lost_again(&self, instance: &Instance) -> bool {
+        let losses = self.lost_requests.get(&instance.server.id);
+        instance.lost_at.is_some() && losses.is_some_and(|times| times.len() > 1)
+    }
+
+    /// Whether one of the documented limits forbids fencing the host: the limit on mass failures, on power-offs per
+    /// hour, or on repeated fences of one host.
     fn is_over_a_limit(&self, world: &World, host: &str) -> bool {
-        let cloud = &world.cloud;
-        let policy = &world.policy;
-        let recent_fences = |host: &str, period: Seconds| {
-            let oldest = utc(cloud.now + self.clock_offset - period);
-            let record = world.database.stored.hosts.get(host);
-            record
-                .into_iter()
-                .flat_map(|record| &record.fences)
-                .filter(move |fence| fence.at > oldest)
-        };
-        let is_failed = |host: &&String| {
-            let troubled_at = self.troubled_at.get(*host);
-            let is_down = troubled_at.is_some_and(|at| cloud.now - at <= SAME_OUTAGE);
-            let was_fenced = recent_fences(host, RECENT_FENCE).any(|fence| !fence.was_off);
-            is_down && (was_fenced || !is_seen_off(&cloud.machines[*host]))
-        };
-        let host_count = cloud.nova.services.len();
-        let hosts_by_percent = host_count * policy.mass_failure_percent as usize / 100;
-        // How many hosts may fail before it is a mass failure: the larger of the two configured limits, but fewer than
-        // half of all hosts, and at least one.
-        let allowed = hosts_by_percent
-            .max(policy.mass_failure_hosts as usize)
-            .min((host_count - 1) / 2)
-            .max(1);
-        let powered_off = world
-            .leader()
-            .map_or(0, |index| world.daemons[index].powered_off.len());
-        let failed = cloud.nova.services.keys().filter(is_failed).count();
-        let machine = &cloud.machines[host];
-        let responds = machine.networks(cloud.now).contains(&true);
+        let machine = &world.cloud.machines[host];
+        let responds = machine.networks(world.now()).contains(&true);
         // A host is "gone" if it answers on no network and Ceph can show that its guests have stopped. Fencing it harms
         // nobody, so it is exempt from the hourly limit and, while most hosts work, from the limit on mass failures.
         let is_gone = !responds && self.has_visible_sessions(world, host);
-        let is_gone_in_a_minority = is_gone && 2 * failed < host_count;
-        let is_mass_failure = failed > allowed && !is_gone_in_a_minority;
-        let is_over_hourly_limit =
-            powered_off >= policy.power_offs_per_hour as usize && !is_gone && !is_seen_off(machine);
-        // A host is flapping if it still responds and has already been fenced twice within a day.
-        let is_flapping = responds && recent_fences(host, DAY).count() >= 2;
+
+        let services = &world.cloud.nova.services;
+        let failed_count = services
+            .keys()
+            .filter(|name| self.counts_as_failed(world, name))
+            .count();
+        let is_gone_in_a_minority = is_gone && 2 * failed_count < services.len();
+        let is_mass_failure = failed_count > failures_tolerated(world) && !is_gone_in_a_minority;
+
+        let is_harmless_to_power_off = is_gone || is_seen_off(machine);
+        let is_over_hourly_limit = has_used_hourly_power_offs(world) && !is_harmless_to_power_off;
+
+        let is_flapping = responds && self.fences_within(world, host, DAY).count() >= 2;
+
         is_mass_failure || is_over_hourly_limit || is_flapping
     }
+
+    /// Whether the host counts towards a mass failure. One that is known to be off counts only if the decider has
+    /// recently fenced it while it was on.
+    fn counts_as_failed(&self, world: &World, host: &str) -> bool {
+        let troubled_at = self.troubled_at.get(host);
+        let is_down = troubled_at.is_some_and(|at| world.now() - at <= SAME_OUTAGE);
+        let was_fenced = self
+            .fences_within(world, host, RECENT_FENCE)
+            .any(|fence| !fence.was_off);
+        is_down && (was_fenced || !is_seen_off(&world.cloud.machines[host]))
+    }
+
+    /// The host's fences in the last `period` seconds.
+    fn fences_within<'a>(
+        &self,
+        world: &'a World,
+        host: &str,
+        period: Seconds,
+    ) -> impl Iterator<Item = &'a PastFence> + use<'a> {
+        let oldest = utc(world.now() + self.clock_offset - period);
+        let record = world.database.stored.hosts.get(host);
+        record
+            .into_iter()
+            .flat_map(|record| &record.fences)
+            .filter(move |fence| fence.at > oldest)
+    }
+}
+
+/// How many hosts may fail before it is a mass failure: the larger of the two configured limits, but fewer than half of
+/// all hosts, and at least one.
+fn failures_tolerated(world: &World) -> usize {
+    let host_count = world.cloud.nova.services.len();
+    let hosts_by_percent = host_count * world.policy.mass_failure_percent as usize / 100;
+    hosts_by_percent
+        .max(world.policy.mass_failure_hosts as usize)
+        .min((host_count - 1) / 2)
+        .max(1)
+}
+
+fn has_used_hourly_power_offs(world: &World) -> bool {
+    let powered_off = world
+        .leader()
+        .map_or(0, |index| world.daemons[index].powered_off.len());
+    powered_off >= world.policy.power_offs_per_hour as usize
+}
+
+/// Whether too few other hosts can testify to this one's state: an observer is down, or no other compute host reaches
+/// Nova.
+fn lacks_witnesses(cloud: &Cloud, host: &str) -> bool {
+    let others = || {
+        cloud
+            .machines
+            .iter()
+            .filter(|(name, _)| *name != host)
+            .map(|(_, other)| other)
+    };
+    let are_observers_up = others()
+        .filter(|other| other.is_observer)
+        .all(|observer| observer.is_working() && observer.is_connected());
+    let has_peer_in_nova = others().any(|other| other.is_compute && other.reaches_nova());
+    !are_observers_up || !has_peer_in_nova
 }
 
 /// Whether the destination of an unsuccessful migration is neither fenced nor reporting.

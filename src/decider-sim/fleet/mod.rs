@@ -7,6 +7,7 @@
 mod downtime;
 mod episode;
 mod excuses;
+mod kinds;
 mod mix;
 mod operator;
 mod oracle;
@@ -19,8 +20,9 @@ use std::ops::RangeInclusive;
 use fastrand::Rng;
 
 use self::episode::Episode;
+use self::kinds::KINDS;
 pub use self::mix::Mix;
-use self::mix::{Fault, KINDS, whole_seconds};
+use self::mix::{Fault, whole_seconds};
 pub use self::tally::Tally;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
@@ -57,7 +59,7 @@ impl Site {
 
     /// Three racks, so the loss of one is a mass failure. Only these hosts are tagged with their rack.
     pub const RACKS: Site = Site {
-        hosts: 3 * mix::RACK,
+        hosts: 3 * mix::RACK_SIZE,
         ..Site::new("racks", &["ceph-level", "ceph-login", "domains rack=RACK"])
     };
 
@@ -133,7 +135,7 @@ pub fn simulate_each_kind(seed: u64, site: Site) -> Tally {
         let mut rng = rng.fork();
         let mut world = fresh.clone();
         let at = world.now() + rng.i64(LEAD_IN);
-        let fault = mix.fault_of(kind, &mut rng, &hosts, &world.cloud);
+        let fault = mix.draw_fault_of(kind, &mut rng, &hosts, &world.cloud);
         run_burst(&mut world, vec![(at, fault)], &mut rng, &mut tally);
     }
     tally
@@ -150,7 +152,10 @@ fn draw_burst(mix: &Mix, rng: &mut Rng, hosts: &[String], world: &World) -> Vec<
         at += rng.i64(0..=span);
         faults.push((at, mix.draw(rng, hosts, &world.cloud)));
     }
-    match faults.iter().position(|(_, fault)| fault.kind.is_alone) {
+    match faults
+        .iter()
+        .position(|(_, fault)| fault.kind.is_never_combined)
+    {
         Some(index) => vec![faults.swap_remove(index)],
         None => faults,
     }
@@ -194,17 +199,17 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
     world
 }
 
-/// Describes a compute host. Every seventh has a slow BMC, and every ninth a slow boot. Every fourth, and all of a small
-/// cloud, probe two storage paths. The BMCs have each restore policy in turn.
+/// Describes a compute host. Every seventh has a slow BMC, and every ninth a slow boot. Every fourth, and all of a
+/// small cloud, probe two storage paths. The BMCs have each restore policy in turn.
 fn host_lines(site: Site, index: usize, host: &str) -> Vec<String> {
     let mut lines = vec![format!("{host} compute")];
-    let rack = format!("r{}", index / mix::RACK + 1);
+    let rack = format!("r{}", index / mix::RACK_SIZE + 1);
     for property in site.host_properties {
         lines.push(format!("{host} {}", property.replace("RACK", &rack)));
     }
     lines.push(format!("{host} slots 3"));
     lines.push(format!("{host} cluster main"));
-    if index % 4 == 1 || site.hosts < mix::RACK {
+    if index % 4 == 1 || site.hosts < mix::RACK_SIZE {
         lines.push(format!("{host} probes iscsi://a:3260"));
         lines.push(format!("{host} probes iscsi://b:3260"));
     }

@@ -1,15 +1,20 @@
-//! Simulates an operator. The operator follows the runbook ten minutes after an alert, and repairs the hardware after a
-//! burst of faults.
+//! Simulates a human operator, who acts by scheduling script lines such as `n1 power-on`.
 //!
-//! The operator acts by scheduling script lines, often written as pairs of a delay in seconds and a line. An incident's
-//! `needs` are its alerts. A host's *queue* holds the requests that Nova has sent to it while it was down. The operator
-//! deletes it (`queue-purged`) so that the host does not start a guest that has since moved.
+//! While faults are active, the operator only answers the decider's alerts, ten minutes after each and as the runbook
+//! says ([`Operator::answer`]). Afterwards the operator repairs the hardware ([`Operator::repair`]), and works on the
+//! hosts until all are in service again ([`Operator::bring_back`]).
+//!
+//! - An incident's `needs` are its alerts, and its `ledger` lists the guests that the decider follows.
+//! - A host's *queue* holds the requests that Nova has sent to it while it was down. The operator deletes it
+//!   (`queue-purged`) so that the host does not start a guest that has since moved.
+//! - A *stray* is a guest that a failed migration has left on another host than Nova records.
 
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use ha_decider_core::{Incident, NeedCode, Phase};
 
+use super::mix::DelayedLine;
 use super::oracle::Oracle;
 use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
@@ -42,74 +47,50 @@ impl Operator {
     pub(super) fn answer(&mut self, world: &mut World, trace: &Trace) -> Vec<String> {
         let mut hosts = Vec::new();
         let now = world.now();
-        let mut lines = Vec::new();
-        // The decider's answer to `abandon` may tell the operator to run `delete_queue compute.HOST`. Look for such
-        // answers among this second's log lines, and obey them.
-        for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
-            if let Some(answer) = line.strip_prefix("> done: ")
-                && let Some((_, rest)) = answer.split_once("delete_queue compute.")
-                && let Some(host) = rest.split('`').next()
-            {
-                lines.push((1, format!("{host} queue-purged")));
-            }
-        }
+        let mut lines = requested_queue_purges(trace, now);
         for (host, incident) in &world.database.stored.incidents {
             for need in &incident.needs {
                 self.called.entry(host.clone()).or_insert(need.code);
-                let since = self
+                let waiting_since = self
                     .alert_times
                     .entry((incident.id, need.code))
                     .or_insert(now);
-                if now - *since >= DELAY {
-                    *since = now;
-                    let steps = runbook_steps(world, incident, need.code);
-                    if !steps.is_empty() {
-                        hosts.push(host.clone());
-                    }
-                    lines.extend(steps);
+                if now - *waiting_since < DELAY {
+                    continue;
                 }
+                *waiting_since = now;
+                let steps = runbook_steps(world, incident, need.code);
+                if !steps.is_empty() {
+                    hosts.push(host.clone());
+                }
+                lines.extend(steps);
             }
         }
-        for (delay, line) in lines {
-            world.schedule(now + delay, &line);
-        }
+        schedule_all(world, lines);
         hosts
     }
 
     /// Repairs the hardware defects. At random, the operator may also take a backup first, or return the evacuated
     /// hosts to service manually instead of through the decider.
     pub(super) fn repair(&mut self, world: &mut World, rng: &mut Rng) {
-        let now = world.now();
+        let mut lines = Vec::new();
+        for (host, machine) in &world.cloud.machines {
+            lines.extend(repair_lines(host, machine).map(|line| DelayedLine::after(2, line)));
+        }
         let incidents = &world.database.stored.incidents;
-        let is_evacuated = !incidents.is_empty()
+        let are_all_evacuated = !incidents.is_empty()
             && incidents
                 .values()
                 .all(|incident| incident.phase == Phase::Evacuated);
-        let mut lines = Vec::new();
-        for (host, machine) in &world.cloud.machines {
-            lines.extend(repair_lines(host, machine).map(|line| (2, line)));
-        }
-        if is_evacuated {
-            // One time in five, take a backup, which is restored after the repair. One time in five, pause the decider
-            // with its stop file and return the hosts by hand. Otherwise, leave their return to the decider.
+        if are_all_evacuated {
+            // Each variation has a chance of one in five. The backup is restored after the repair.
             match rng.u8(..5) {
-                0 => lines.push((1, "cloud backup".to_owned())),
-                1 => {
-                    lines.push((1, "cloud stop-file for 400".to_owned()));
-                    for (host, incident) in incidents {
-                        if let Some(line) = queue_purge_line(incident) {
-                            lines.push((3, line));
-                        }
-                        lines.push((5, format!("{host} power-on")));
-                        lines.push((300, format!("{host} admin-returns")));
-                    }
-                }
+                0 => lines.push(DelayedLine::after(1, "cloud backup")),
+                1 => lines.extend(manual_return_lines(world)),
                 _ => {}
             }
         }
-        for (delay, line) in lines {
-            world.schedule(now + delay, &line);
-        }
+        schedule_all(world, lines);
     }
 
     /// Schedules `lines` for the next second, together with the steps that repair each host and bring it closer to
@@ -149,6 +130,40 @@ impl Operator {
             }
         }
     }
+}
+
+fn schedule_all(world: &mut World, lines: Vec<DelayedLine>) {
+    for line in lines {
+        world.schedule(world.now() + line.delay, &line.text);
+    }
+}
+
+/// The decider's answer to `abandon` may tell the operator to run `delete_queue compute.HOST`. This looks for such
+/// answers among the current second's log lines, and returns the script lines that obey them.
+fn requested_queue_purges(trace: &Trace, now: Seconds) -> Vec<DelayedLine> {
+    let mut lines = Vec::new();
+    for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
+        if let Some(answer) = line.strip_prefix("> done: ")
+            && let Some((_, rest)) = answer.split_once("delete_queue compute.")
+            && let Some(host) = rest.split('`').next()
+        {
+            lines.push(DelayedLine::after(1, format!("{host} queue-purged")));
+        }
+    }
+    lines
+}
+
+/// Returns the script lines that pause the decider with its stop file, and return each incident's host by hand.
+fn manual_return_lines(world: &World) -> Vec<DelayedLine> {
+    let mut lines = vec![DelayedLine::after(1, "cloud stop-file for 400")];
+    for (host, incident) in &world.database.stored.incidents {
+        if let Some(line) = queue_purge_line(incident) {
+            lines.push(DelayedLine::after(3, line));
+        }
+        lines.push(DelayedLine::after(5, format!("{host} power-on")));
+        lines.push(DelayedLine::after(300, format!("{host} admin-returns")));
+    }
+    lines
 }
 
 /// Returns the script lines that end a host's hardware defects.
@@ -254,13 +269,7 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
             continue;
         }
         for host in hosts.into_iter().filter(|host| *host != instance.host()) {
-            let latest = cloud.nova.migrations.iter().rfind(|row| {
-                let ends = [row.source.as_deref(), row.destination.as_deref()];
-                row.instance == *id && ends.contains(&Some(host))
-            });
-            let is_in_doubt = latest.is_some_and(|row| {
-                !row.has_succeeded() || row.destination.as_deref() == Some(host)
-            });
+            let is_in_doubt = may_have_migrated_to(cloud, id, host);
             let was_notified = || trace.has(&format!("{host} event duplicate"));
             if is_alone || (is_in_doubt && was_notified()) {
                 lines.push(format!("{id} copy-on {host} is destroyed"));
@@ -273,6 +282,16 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
         }
     }
     lines
+}
+
+/// Whether a migration could explain a guest on this host: the instance's latest one from or to the host has not
+/// succeeded, or has led to it.
+fn may_have_migrated_to(cloud: &Cloud, id: &str, host: &str) -> bool {
+    let latest = cloud.nova.migrations.iter().rfind(|row| {
+        let ends = [row.source.as_deref(), row.destination.as_deref()];
+        row.instance == id && ends.contains(&Some(host))
+    });
+    latest.is_some_and(|row| !row.has_succeeded() || row.destination.as_deref() == Some(host))
 }
 
 /// Returns the script lines that correct Nova's record of the instances that a failed migration has left on another
@@ -305,7 +324,7 @@ fn stray_correction_lines(world: &World, source: Option<&String>) -> Vec<String>
 }
 
 /// Returns the script lines that respond to an alert, with their delays.
-fn runbook_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, String)> {
+fn runbook_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<DelayedLine> {
     let id = incident.id;
     let host = &incident.host;
     let machine = &world.cloud.machines[host];
@@ -316,25 +335,28 @@ fn runbook_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Sec
     }
     match code {
         NeedCode::QueuedRequest if incident.phase == Phase::Recovering => vec![
-            (1, format!("{host} queue-purged")),
-            (2, format!("operator recover {id} queue-purged")),
+            DelayedLine::after(1, format!("{host} queue-purged")),
+            DelayedLine::after(2, format!("operator recover {id} queue-purged")),
         ],
         // The queue is deleted once the host is repaired.
         NeedCode::QueuedRequest => Vec::new(),
         NeedCode::FenceFailed if incident.is_storage_fenced() => {
-            vec![(1, format!("{host} power-loss"))]
+            vec![DelayedLine::after(1, format!("{host} power-loss"))]
         }
         NeedCode::FenceFailed | NeedCode::NotFenced | NeedCode::Identity
             if !machine.is_working() =>
         {
             vec![
-                (1, format!("{host} power-loss")),
-                (10, format!("operator confirm-off {id}")),
+                DelayedLine::after(1, format!("{host} power-loss")),
+                DelayedLine::after(10, format!("operator confirm-off {id}")),
             ]
         }
         _ => {
             let lines = immediate_steps(world, incident, code);
-            lines.into_iter().map(|line| (1, line)).collect()
+            lines
+                .into_iter()
+                .map(|line| DelayedLine::after(1, line))
+                .collect()
         }
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::CRASH_AGE_MAX;
 
 use crate::world::faults::{CloudFault, HostFault};
+use crate::world::machine::Machine;
 use crate::world::tenant::Intent;
 use crate::world::trace::Trace;
 use crate::world::{World, seconds};
@@ -22,15 +23,24 @@ pub(super) struct Oracle {
     homes: BTreeMap<String, BTreeSet<String>>,
     /// The hosts that have been in maintenance during the episode.
     maintained: BTreeSet<String>,
-    /// The host of each guest that has crashed, and for how many seconds a decider could work since.
-    crashes: BTreeMap<String, (String, u32)>,
+    /// By instance, the crashes that happened while no decider could see their host.
+    hidden_crashes: BTreeMap<String, HiddenCrash>,
     /// The instances whose crash no decider could see before it was too old, someone moved them or their host failed.
     crashed_unseen: BTreeSet<String>,
     /// The strays (guests that run on another host than Nova records) that an agent has reported as running.
     reported_strays: BTreeSet<String>,
 }
 
+/// A guest's crash that a decider may never get the chance to notice.
+#[derive(Debug)]
+struct HiddenCrash {
+    host: String,
+    /// For how many seconds a decider could see the host since.
+    visible_for: u32,
+}
+
 impl Oracle {
+    /// Updates the record with the second that `world` has just run.
     pub(super) fn observe(&mut self, world: &World) {
         for (id, instance) in &world.cloud.nova.instances {
             // Looking first saves two allocations for each instance in each second.
@@ -45,10 +55,15 @@ impl Oracle {
                 self.maintained.insert(host.clone());
             }
         }
-        self.observe_crashes(world);
+        self.follow_hidden_crashes(world);
+        self.find_hidden_crashes(world);
+        self.find_reported_strays(world);
+    }
+
+    fn find_reported_strays(&mut self, world: &World) {
         for id in &world.auditor.strays {
             let hosts = world.cloud.hosts_running(id);
-            let reports = world.cloud.collector.guests("", &[id]);
+            let reports = world.cloud.collector.reports_of(id);
             if reports
                 .iter()
                 .any(|guest| guest.is_active() && hosts.contains(&guest.host.as_str()))
@@ -62,46 +77,44 @@ impl Oracle {
         self.maintained.contains(host)
     }
 
-    /// Finds the crashed guests that no decider had enough time to see, and adds them to `crashed_unseen`.
-    fn observe_crashes(&mut self, world: &World) {
+    /// Counts the seconds in which a decider could see each hidden crash. If the crash goes out of sight before there
+    /// were enough of them, the decider is not to blame for missing it.
+    fn follow_hidden_crashes(&mut self, world: &World) {
         let cloud = &world.cloud;
-        let outages = [
-            CloudFault::CollectorDown,
-            CloudFault::DatabaseDown,
-            CloudFault::CommitsFail,
-            CloudFault::EvidenceLags,
-        ];
-        let can_work = !cloud.faults.has_any(&outages) && world.leader().is_some();
-        let can_see = |host: &String| {
-            can_work
-                && !cloud.machines[host].faults.has(HostFault::LosesEvents)
-                && cloud.machines[host].sends_readings()
-        };
-        // For each tracked crash, count the seconds in which a decider could see it. If it goes out of sight before
-        // there were enough of them, the decider is not to blame for missing it.
-        self.crashes.retain(|id, (host, visible_for)| {
-            if can_see(host) {
-                *visible_for += 1;
+        for (id, crash) in &mut self.hidden_crashes {
+            let machine = &cloud.machines[&crash.host];
+            if can_decider_see(world, machine) {
+                crash.visible_for += 1;
             }
-            let machine = &cloud.machines[host];
             let crashed_at = machine.crashed.get(id);
-            let has_moved = cloud.nova.host_of(id).is_some_and(|home| home != host);
+            let has_moved = cloud
+                .nova
+                .host_of(id)
+                .is_some_and(|home| home != crash.host);
             let is_too_old = crashed_at.is_some_and(|at| cloud.now - at > seconds(CRASH_AGE_MAX));
             let is_out_of_sight = has_moved || is_too_old || !machine.runs_daemons();
-            if is_out_of_sight && *visible_for < LISTED_WITHIN {
+            if is_out_of_sight && crash.visible_for < LISTED_WITHIN {
                 self.crashed_unseen.insert(id.clone());
             }
-            crashed_at.is_some()
-        });
-        // Start tracking the recent crashes on hosts that no decider can see now. Other crashes need no tracking,
-        // because the decider has had its chance to notice them.
-        for (host, machine) in &cloud.machines {
-            if machine.crashed.is_empty() || can_see(host) {
+        }
+        self.hidden_crashes
+            .retain(|id, crash| cloud.machines[&crash.host].crashed.contains_key(id));
+    }
+
+    /// Starts following the recent crashes on hosts that no decider can see now. The decider has had its chance to
+    /// notice any other crash.
+    fn find_hidden_crashes(&mut self, world: &World) {
+        for (host, machine) in &world.cloud.machines {
+            if machine.crashed.is_empty() || can_decider_see(world, machine) {
                 continue;
             }
             for (id, at) in &machine.crashed {
-                if cloud.now - at < LISTED_WITHIN.into() {
-                    self.crashes.entry(id.clone()).or_insert((host.clone(), 0));
+                if world.now() - at < LISTED_WITHIN.into() {
+                    let crash = HiddenCrash {
+                        host: host.clone(),
+                        visible_for: 0,
+                    };
+                    self.hidden_crashes.entry(id.clone()).or_insert(crash);
                 }
             }
         }
@@ -134,16 +147,8 @@ impl Oracle {
     pub(super) fn problem(&self, world: &World, trace: &Trace) -> Option<String> {
         let cloud = &world.cloud;
         let is_unnoticed = |id: &&String| !self.is_known(world, trace, id);
-        let runs_nowhere = |id: &&String| {
-            !cloud.hosts_running(id).iter().any(|host| {
-                let instance = &cloud.nova.instances[*id];
-                let lacks_network = instance.host() == *host && !instance.has_network_on(host);
-                cloud.machines[*host].is_working() && !lacks_network
-            })
-        };
         let mut down = Self::down(world)
-            .filter(|id| !self.has_died_unseen(world, id))
-            .filter(runs_nowhere);
+            .filter(|id| !self.has_died_unseen(world, id) && !works_on_any_host(world, id));
         if let Some(id) = down.find(is_unnoticed) {
             return Some(format!(
                 "Unnoticed: {id} is down, and no operator is called"
@@ -200,6 +205,28 @@ impl Oracle {
             .any(|(_, line)| reports_giving_up(line, id))
             || homes().any(is_taken_over)
     }
+}
+
+/// Whether a decider works now, and would learn at once of a guest's crash on this host.
+fn can_decider_see(world: &World, machine: &Machine) -> bool {
+    let outages = [
+        CloudFault::CollectorDown,
+        CloudFault::DatabaseDown,
+        CloudFault::CommitsFail,
+        CloudFault::EvidenceLags,
+    ];
+    let can_work = !world.cloud.faults.has_any(&outages) && world.leader().is_some();
+    can_work && machine.sends_readings() && !machine.faults.has(HostFault::LosesEvents)
+}
+
+/// Whether the instance's guest runs on a working host. On the host that Nova records, it must also have its network.
+fn works_on_any_host(world: &World, id: &str) -> bool {
+    let cloud = &world.cloud;
+    let instance = &cloud.nova.instances[id];
+    cloud.hosts_running(id).into_iter().any(|host| {
+        let lacks_network = instance.host() == host && !instance.has_network_on(host);
+        cloud.machines[host].is_working() && !lacks_network
+    })
 }
 
 /// Whether a line of the log notifies that this instance has crashed and stays down.

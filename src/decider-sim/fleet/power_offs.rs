@@ -1,9 +1,10 @@
-//! Finds power-offs that the invariant `Healthy` misses. That invariant protects only a host that has worked for a
-//! minute, but two other kinds of power-off are wrong too:
+//! Checks each power-off that the simulated decider sends for two mistakes:
 //!
 //! - **Needless:** a fenced host is switched off again while it boots or after its repair, although it endangers no
 //!   disk and no guest is waiting.
 //! - **Mass:** a host is switched off without approval, although at least half of the hosts failed at once.
+//!
+//! The general invariant `Healthy` misses both, because it protects only a host that has worked for a minute.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ impl PowerOffs {
     /// Judges the power-offs that were sent in the second that `world` has just run.
     pub(super) fn observe(&mut self, world: &World, trace: &Trace, tally: &mut Tally) {
         let now = world.now();
-        if self.unsettled_at.is_none() || !is_settled(world) {
+        let is_first_second = self.unsettled_at.is_none();
+        if is_first_second || !is_settled(world) {
             self.unsettled_at = Some(now);
         }
         self.follow_outages(world, trace);
@@ -46,21 +48,48 @@ impl PowerOffs {
             if !machine.obeys(level) {
                 continue;
             }
-            let is_returning = matches!(machine.run, Run::Booting { .. }) || machine.is_working();
-            if incident.fenced_at.is_some() && is_returning {
-                tally.offs_of_returning_hosts += 1;
-                if self.unsettled_at < Some(now - SETTLE_TIME) && !endangers_a_disk(world, host) {
-                    let problem = format!("Needless: {host} is switched off as it returns");
-                    tally.problem(problem, trace);
-                }
+            if incident.fenced_at.is_some() {
+                self.judge_repeated_power_off(world, host, trace, tally);
+            } else if incident.approval.is_none() {
+                self.judge_unapproved_power_off(world, host, trace, tally);
             }
-            let is_automatic = incident.fenced_at.is_none()
-                && incident.approval.is_none()
-                && !endangers_a_disk_now(world, host);
-            if is_automatic && self.is_mass_failure(world, host) {
-                let problem = format!("Mass: {host} is switched off with half of the hosts down");
-                tally.problem(problem, trace);
-            }
+        }
+    }
+
+    /// Looks for the mistake Needless in the power-off of a host that has been fenced before.
+    fn judge_repeated_power_off(
+        &self,
+        world: &World,
+        host: &str,
+        trace: &Trace,
+        tally: &mut Tally,
+    ) {
+        let machine = &world.cloud.machines[host];
+        let is_returning = matches!(machine.run, Run::Booting { .. }) || machine.is_working();
+        if !is_returning {
+            return;
+        }
+        tally.offs_of_returning_hosts += 1;
+        let is_long_settled = self
+            .unsettled_at
+            .is_none_or(|at| world.now() - at > SETTLE_TIME);
+        if is_long_settled && !endangers_a_disk(world, host) {
+            let problem = format!("Needless: {host} is switched off as it returns");
+            tally.problem(problem, trace);
+        }
+    }
+
+    /// Looks for the mistake Mass in a host's first power-off, which no operator has approved.
+    fn judge_unapproved_power_off(
+        &self,
+        world: &World,
+        host: &str,
+        trace: &Trace,
+        tally: &mut Tally,
+    ) {
+        if self.is_mass_failure(world, host) && !runs_a_duplicated_guest(world, host) {
+            let problem = format!("Mass: {host} is switched off with half of the hosts down");
+            tally.problem(problem, trace);
         }
     }
 
@@ -111,8 +140,8 @@ fn is_settled(world: &World) -> bool {
         && Oracle::down(world).next().is_none()
 }
 
-/// Whether the host runs a guest that it should not.
-fn endangers_a_disk_now(world: &World, host: &str) -> bool {
+/// Whether the host runs a guest of which the test has started a second copy.
+fn runs_a_duplicated_guest(world: &World, host: &str) -> bool {
     let machine = &world.cloud.machines[host];
     let mut guests = machine.guests.keys();
     guests.any(|id| machine.may_run(id) && world.auditor.duplicated.contains(id))

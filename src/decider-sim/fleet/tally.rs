@@ -5,7 +5,7 @@ use std::fmt;
 
 use ha_decider_core::NeedCode;
 
-use super::mix::KINDS;
+use super::kinds::KINDS;
 use crate::world::Seconds;
 use crate::world::trace::Trace;
 

@@ -1,4 +1,8 @@
 //! Tells from the simulation's true state whether a guest works, and whether there is a safe way to run it.
+//!
+//! The decider sees only delayed evidence. These functions see everything, so the checks use them to find out what the
+//! decider could have achieved. A guest can run *at home*, on the host that Nova records for it, or *elsewhere* after
+//! an evacuation. An evacuation needs a fence first: a power-off, or an entry in Ceph's blocklist.
 
 use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault, InstanceFault};
@@ -38,6 +42,7 @@ pub(super) fn lacks_storage(cloud: &Cloud, machine: &Machine) -> bool {
     cloud.faults.has(CloudFault::StorageDown) || machine.faults.has(HostFault::StorageCut)
 }
 
+/// Whether the host could reach the instance's disks. Only those on Ceph depend on the storage network.
 pub(super) fn has_disks(cloud: &Cloud, machine: &Machine, instance: &Instance) -> bool {
     !lacks_storage(cloud, machine) || !instance.is_on_ceph()
 }
@@ -65,12 +70,12 @@ fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
         HostFault::ManagementCut,
         HostFault::NovaComputeStopped,
     ];
-    let has_bmc = !machine.devices.levels.is_empty() && machine.obeys("bmc");
+    let can_boot_by_bmc = !machine.devices.levels.is_empty() && machine.obeys("bmc");
     // A guest that has run on under a blocklist has lost its disks until its host reboots.
     let has_blocked_guests = cloud.is_blocklisted(instance.host()) && machine.runs_a_guest();
     let needs_boot = !machine.runs_daemons() || has_blocked_guests;
     let is_booting = matches!(machine.run, Run::Booting { .. });
-    let can_be_up = !needs_boot || is_booting || has_bmc;
+    let can_be_up = !needs_boot || is_booting || can_boot_by_bmc;
 
     let is_unresponsive = machine
         .faults
@@ -137,6 +142,7 @@ fn is_target(cloud: &Cloud, host: &str, instance: &Instance) -> bool {
     has_room && !has_leftover
 }
 
+/// Whether one of the host's power devices, its BMC or its PDU, is reachable and does what it is told.
 pub(super) fn has_power_control(machine: &Machine) -> bool {
     machine
         .devices
@@ -145,7 +151,7 @@ pub(super) fn has_power_control(machine: &Machine) -> bool {
         .any(|level| machine.obeys(level))
 }
 
-/// Whether the host has had monitor sessions whose end can be seen.
+/// Whether the host's guests have had sessions at Ceph's monitors, and the decider could see those sessions end.
 pub(super) fn has_visible_sessions(cloud: &Cloud, machine: &Machine) -> bool {
     let outages = [CloudFault::StorageDown, CloudFault::CephUnreachable];
     let has_had_sessions = machine.devices.storage.is_some() && machine.client_heard_at.is_some();

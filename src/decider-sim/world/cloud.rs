@@ -1,9 +1,11 @@
 //! Holds the simulated state of everything outside the decider, and performs the decider's actions in place of the real
 //! executor.
 //!
-//! Each action returns a [`Performed`]: its result and the number of seconds until that arrives. The `0` in the many
-//! pairs such as `(Ok(…), 0)` therefore means "without delay". A *fence level* is one way to fence a host, such as its
-//! BMC, its PDU outlets or Ceph's blocklist.
+//! [`Cloud::advance`] lets time pass. [`Cloud::perform`] runs one action against a fence device, Ceph or Nova, subject
+//! to the faults that the test has set. It returns the result and the number of seconds until that arrives.
+//!
+//! A *fence level* is one way to fence a host, such as its BMC, its PDU outlets or Ceph's blocklist. A *survey* reads
+//! what Nova and the agents know about one host's instances.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,6 +22,7 @@ use super::machine::Machine;
 use super::nova::Nova;
 use super::{Machines, Seconds, failure, seconds, utc};
 
+const NO_DELAY: Seconds = 0;
 /// How long a fence agent tries to reach a device.
 const CONNECT_TIMEOUT: Seconds = 5;
 /// How long each request to a slow BMC takes.
@@ -47,6 +50,21 @@ pub struct Cloud {
 
 /// The result of an action, and how long it takes to arrive.
 pub type Performed = (Result<Outcome, Failure>, Seconds);
+
+/// An action that has succeeded without delay.
+fn succeeded(outcome: Outcome) -> Performed {
+    (Ok(outcome), NO_DELAY)
+}
+
+/// An action that has failed without delay.
+fn failed(kind: FailureKind, message: &str) -> Performed {
+    (Err(failure(kind, message)), NO_DELAY)
+}
+
+/// An action that returns no data, and has succeeded or failed without delay.
+fn finished(result: Result<(), Failure>) -> Performed {
+    (result.map(|()| Outcome::Done), NO_DELAY)
+}
 
 impl Cloud {
     /// Advances the hosts and Nova, and returns the hosts that have booted.
@@ -76,12 +94,10 @@ impl Cloud {
     /// the Ceph pool, so it fails on a blocklisted host.
     fn reap_deleted(&mut self) {
         for machine in self.machines.values_mut() {
-            if machine.reaches_nova()
-                && machine.is_working()
-                && !machine
-                    .ips()
-                    .any(|address| self.blocklist.contains(&address))
-            {
+            let is_blocklisted = machine
+                .ips()
+                .any(|address| self.blocklist.contains(&address));
+            if machine.reaches_nova() && machine.is_working() && !is_blocklisted {
                 machine
                     .guests
                     .retain(|id, _| !self.nova.deleted.contains(id));
@@ -89,6 +105,7 @@ impl Cloud {
         }
     }
 
+    /// Lets the collector update the evidence from the hosts' current state.
     pub fn collect(&mut self) {
         self.collector.tick(&self.machines, &self.faults, self.now);
     }
@@ -123,19 +140,19 @@ impl Cloud {
         let host = &request.host;
         let now = self.now;
         let performed = match &request.action {
-            Action::HandOver => (Ok(Outcome::Done), 0),
+            Action::HandOver => succeeded(Outcome::Done),
             Action::AwaitKdump => {
                 let has_notice = self.machines[host].sends_kdump_notice(now);
                 if !has_notice && age < seconds(KDUMP_WAIT) {
                     return None;
                 }
-                (Ok(Outcome::Kdump(has_notice)), 0)
+                succeeded(Outcome::Kdump(has_notice))
             }
-            Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
+            Action::ListCrashes => succeeded(Outcome::Crashes(self.recent_crashes())),
             Action::ListDuplicates { .. } => {
-                (Ok(Outcome::Duplicates(self.collector.duplicates())), 0)
+                succeeded(Outcome::Duplicates(self.collector.duplicates()))
             }
-            Action::ListGuests => (Ok(Outcome::Guests(self.collector.guest_list(host))), 0),
+            Action::ListGuests => succeeded(Outcome::Guests(self.collector.guest_list(host))),
             Action::SetMaintenance { is_on } => {
                 let machine = self.machines.get_mut(host).unwrap();
                 machine.is_drained = *is_on;
@@ -143,7 +160,7 @@ impl Cloud {
                 // is cleared first.
                 machine.faults.clear(&[HostFault::Maintenance]);
                 machine.faults.set(HostFault::Maintenance, *is_on);
-                (Ok(Outcome::Done), 0)
+                succeeded(Outcome::Done)
             }
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
             Action::PowerStatus { level } => {
@@ -166,11 +183,11 @@ impl Cloud {
             | Action::Unblocklist { .. } => {
                 let result = self.call_ceph(&request.action);
                 self.has_blocklisted |= !self.blocklist.is_empty();
-                (result, 0)
+                (result, NO_DELAY)
             }
             Action::Survey {
                 nova_host: None, ..
-            } => (Ok(self.survey(request)), 0),
+            } => succeeded(self.survey(request)),
             _ => self.call_nova(policy, request),
         };
         Some(performed)
@@ -261,13 +278,10 @@ impl Cloud {
     /// Performs an action on OpenStack's APIs, unless an active fault rejects it.
     fn call_nova(&mut self, policy: &Policy, request: &Request) -> Performed {
         if let Some(failure) = self.injected_failure(&request.action) {
-            return (Err(failure), 0);
+            return (Err(failure), NO_DELAY);
         }
-        let failed_at_once = |kind, message| (Err(failure(kind, message)), 0);
-        let finished_at_once = |result: Result<(), Failure>| (result.map(|()| Outcome::Done), 0);
-        let has = |fault| self.faults.has(fault);
         // While the database of one of its cells hangs, Nova waits for it in every listing.
-        let cell_wait = if has(CloudFault::CellHangs) {
+        let cell_wait = if self.faults.has(CloudFault::CellHangs) {
             seconds(CELL_WAIT)
         } else {
             0
@@ -283,11 +297,9 @@ impl Cloud {
                 (Ok(Outcome::Services(services)), cell_wait)
             }
             Action::CheckRights { samples } => {
-                (Ok(Outcome::Preflight(self.check_rights(samples))), 0)
+                succeeded(Outcome::Preflight(self.check_rights(samples)))
             }
-            Action::Reboot { instance } => {
-                finished_at_once(self.nova.reboot(instance, &mut self.machines))
-            }
+            Action::Reboot { instance } => finished(self.nova.reboot(instance, &mut self.machines)),
             Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
             Action::FindQueued {
                 nova_host,
@@ -296,14 +308,14 @@ impl Cloud {
                 let found = departures
                     .keys()
                     .map(|id| (id.clone(), self.nova.queued(nova_host, id)));
-                (Ok(Outcome::Queued(found.collect())), 0)
+                succeeded(Outcome::Queued(found.collect()))
             }
             Action::Disable { service, reason } => {
                 self.set_disabled(policy, service, Some(reason.clone()))
             }
             Action::Enable { service } => self.set_disabled(policy, service, None),
             Action::ForceDown { service, is_down } => {
-                finished_at_once(self.nova.force_down(service, *is_down, self.now))
+                finished(self.nova.force_down(service, *is_down, self.now))
             }
             Action::Evacuate { instance, target } => {
                 self.move_instance(policy, instance, |cloud| {
@@ -319,57 +331,54 @@ impl Cloud {
                     .nova
                     .migrate(instance, target.clone(), *is_live, &cloud.machines)
             }),
-            Action::ConfirmMigration { instance } => finished_at_once(self.nova.confirm(instance)),
+            Action::ConfirmMigration { instance } => finished(self.nova.confirm(instance)),
             Action::ReadConnections { queries } => {
                 let read = |query: &ConnectionQuery| {
                     let connections = self.nova.connections(query, &self.faults);
                     (query.instance.clone(), connections)
                 };
                 let connections = queries.iter().map(read).collect();
-                (Ok(Outcome::Connections(connections)), 0)
-            }
-            Action::RemoveLeftovers { instance, .. } if has(CloudFault::OldAccessRules) => {
-                let why = format!("the clean-up of {instance} is incomplete: 401 Unauthorized");
-                (Ok(Outcome::Skipped(why)), 0)
+                succeeded(Outcome::Connections(connections))
             }
             Action::RemoveLeftovers {
                 instance,
                 is_running,
-            } => {
-                let has_service_role = !has(CloudFault::NoServiceRole);
-                finished_at_once(self.nova.remove_leftovers(
-                    instance,
-                    *is_running,
-                    has_service_role,
-                ))
-            }
-            Action::BindPorts { instance, host } => {
-                let is_agent_dead = self.machines[host].faults.has(HostFault::FailsEvacuations);
-                if is_agent_dead {
-                    failed_at_once(FailureKind::Refused, "the binding has failed")
-                } else {
-                    finished_at_once(self.nova.bind_ports(instance, host))
-                }
-            }
-
-            Action::ResetState { instance } => {
-                let server = self.nova.instances.get(instance).map(|found| &found.server);
-                let task = server.and_then(|server| server.task_state.as_ref());
-                if task.is_some_and(|task| task.starts_with("rebuild")) {
-                    finished_at_once(self.nova.reset_state(instance))
-                } else {
-                    failed_at_once(FailureKind::NotSent, "the instance is no longer rebuilding")
-                }
-            }
-            Action::MeasureRoom => (Ok(self.measure_room()), 0),
-            Action::Stop { instance } => {
-                finished_at_once(self.nova.stop(instance, &mut self.machines))
-            }
-            Action::Start { instance } => {
-                finished_at_once(self.nova.start(instance, &mut self.machines))
-            }
+            } => self.remove_leftovers(instance, *is_running),
+            Action::BindPorts { instance, host } => self.bind_ports(instance, host),
+            Action::ResetState { instance } => self.reset_if_rebuilding(instance),
+            Action::MeasureRoom => succeeded(self.measure_room()),
+            Action::Stop { instance } => finished(self.nova.stop(instance, &mut self.machines)),
+            Action::Start { instance } => finished(self.nova.start(instance, &mut self.machines)),
             other => panic!("{other:?} is not a call to Nova"),
         }
+    }
+
+    /// Removes what an interrupted move has left in Cinder, Neutron and Placement, as far as the credential may.
+    fn remove_leftovers(&mut self, id: &str, is_running: bool) -> Performed {
+        if self.faults.has(CloudFault::OldAccessRules) {
+            let why = format!("the clean-up of {id} is incomplete: 401 Unauthorized");
+            return succeeded(Outcome::Skipped(why));
+        }
+        let has_service_role = !self.faults.has(CloudFault::NoServiceRole);
+        finished(self.nova.remove_leftovers(id, is_running, has_service_role))
+    }
+
+    fn bind_ports(&mut self, id: &str, host: &str) -> Performed {
+        let is_network_agent_dead = self.machines[host].faults.has(HostFault::FailsEvacuations);
+        if is_network_agent_dead {
+            return failed(FailureKind::Refused, "the binding has failed");
+        }
+        finished(self.nova.bind_ports(id, host))
+    }
+
+    fn reset_if_rebuilding(&mut self, id: &str) -> Performed {
+        let instance = self.nova.instances.get(id);
+        let task = instance.and_then(|instance| instance.server.task_state.as_ref());
+        let is_rebuilding = task.is_some_and(|task| task.starts_with("rebuild"));
+        if !is_rebuilding {
+            return failed(FailureKind::NotSent, "the instance is no longer rebuilding");
+        }
+        finished(self.nova.reset_state(id))
     }
 
     /// Reports the free resources of each host. Every guest takes one CPU and 1 GiB.
@@ -396,7 +405,7 @@ impl Cloud {
         if self.nova.services[host].is_up(self.now) && !self.machines[host].reaches_nova() {
             return timed_out(policy);
         }
-        (Ok(Outcome::Done), 0)
+        succeeded(Outcome::Done)
     }
 
     /// Reports which rights the decider's credential has under the active faults, and the instances' server groups.
@@ -455,9 +464,9 @@ impl Cloud {
         };
         match result {
             Ok(()) if has(InstanceFault::ReplyLost) => {
-                (Err(failure(FailureKind::Unknown, "504 Gateway Timeout")), 0)
+                failed(FailureKind::Unknown, "504 Gateway Timeout")
             }
-            result => (result.map(|()| Outcome::Done), 0),
+            result => finished(result),
         }
     }
 
@@ -541,7 +550,7 @@ fn power_status(
         Some(power) if level == "bmc" && machine.faults.has(HostFault::BmcSlow) => {
             (Ok(power), SLOW_BMC - 1)
         }
-        Some(power) => (Ok(power), 0),
+        Some(power) => (Ok(power), NO_DELAY),
         None if level == "bmc" && machine.faults.has(HostFault::BmcHangs) => (
             fail("fence agent timed out"),
             seconds(policy.fence_timeout) - 1,

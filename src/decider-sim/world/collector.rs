@@ -51,14 +51,14 @@ pub struct Record {
     received_at: Seconds,
     /// The start of the host's current silence. This is the time of its last reading, or the last second in which no
     /// collector was receiving if that is later.
-    quiet_since: Seconds,
+    silent_since: Seconds,
     /// The host's boot counter in its last reading.
     boots: u32,
     /// The announced reboot or power-off, which applies until a reading shows that the host is back.
     announced: Option<(Excuse, Seconds)>,
     /// The number of consecutive polls that the host missed while other addresses replied. There is one count per entry
     /// of `evidence.probes`.
-    missed: Vec<Seconds>,
+    missed_pings: Vec<Seconds>,
     /// The reported state of each guest, and since when it has had that state.
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
@@ -72,7 +72,7 @@ pub struct Record {
     /// When the `interrupted` guests were found stopped; None once the host has an active guest again.
     idle_since: Option<Seconds>,
     /// When each guest's state last changed. For a stopped guest, that is when it stopped.
-    stopped_at: BTreeMap<String, Seconds>,
+    changed_at: BTreeMap<String, Seconds>,
     /// When each guest was last listed as active before its latest stop.
     ran_until: BTreeMap<String, UtcTime>,
 }
@@ -122,9 +122,16 @@ impl Collector {
                 Some(other) => &machines[other],
                 None => machine,
             };
-            record.update_heartbeat(machine, hypervisor, &inputs);
+            if inputs.is_collecting && machine.sends_readings() {
+                record.receive(machine, hypervisor, &inputs);
+            } else if !inputs.is_collecting || inputs.senders == 0 {
+                // The collector receives nothing from any host, so this second does not count as silence.
+                record.silent_since = now;
+            }
+            record.update_heartbeat(machine, &inputs);
+            record.update_excuse(machine, now);
             let others = observers.iter().filter(|(observer, _)| *observer != name);
-            for (index, (_, observer)) in others.enumerate().take(record.missed.len()) {
+            for (index, (_, observer)) in others.enumerate().take(record.missed_pings.len()) {
                 record.record_probe(index, observer, machine, &inputs);
             }
             record.note_lateness(&inputs);
@@ -156,6 +163,12 @@ impl Collector {
             }
         }
         reports
+    }
+
+    /// The reports of one instance, from whichever hosts.
+    pub(crate) fn reports_of(&self, instance: &str) -> Vec<Guest> {
+        let no_host = "";
+        self.guests(no_host, &[instance])
     }
 
     /// The instances that are reported as running on more than one host, with those hosts.
@@ -231,10 +244,10 @@ impl Record {
         }
         Record {
             received_at: inputs.now,
-            quiet_since: inputs.now,
+            silent_since: inputs.now,
             boots: 0,
             announced: None,
-            missed: vec![0; probes.len()],
+            missed_pings: vec![0; probes.len()],
             guests: BTreeMap::new(),
             are_guests_current: false,
             listed_at: inputs.now,
@@ -242,7 +255,7 @@ impl Record {
             crashed: BTreeSet::new(),
             interrupted: BTreeSet::new(),
             idle_since: None,
-            stopped_at: BTreeMap::new(),
+            changed_at: BTreeMap::new(),
             ran_until: BTreeMap::new(),
             evidence: Host {
                 read_at: utc(0),
@@ -271,23 +284,16 @@ impl Record {
         }
     }
 
-    /// Receives this second's readings if they arrive, and updates the host's heartbeat and its excuse for being
-    /// silent. `hypervisor` is the machine whose guests the agent reports.
-    fn update_heartbeat(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
+    /// Marks the host as silent once its readings have stopped, or its heartbeat as unusable if it proves nothing.
+    fn update_heartbeat(&mut self, machine: &Machine, inputs: &TickInputs) {
         let now = inputs.now;
         let unusable_heartbeat = |reason: &str| Heartbeat::Unusable {
             reason: reason.to_owned(),
         };
-        if inputs.is_collecting && machine.sends_readings() {
-            self.receive(machine, hypervisor, inputs);
-        } else if !inputs.is_collecting || inputs.senders == 0 {
-            // The collector receives nothing from any host, so this second does not count as silence.
-            self.quiet_since = now;
-        }
         if now - self.received_at >= DETECTION {
             self.forget_readings();
-            let since = inputs.clock.before((now - self.quiet_since) as f64);
-            if now - self.quiet_since < DETECTION {
+            let since = inputs.clock.before((now - self.silent_since) as f64);
+            if now - self.silent_since < DETECTION {
                 self.evidence.heartbeat = unusable_heartbeat("collector_deaf");
             } else if !matches!(self.evidence.heartbeat, Heartbeat::Silent { .. }) {
                 self.evidence.heartbeat = Heartbeat::Silent { since };
@@ -298,6 +304,10 @@ impl Record {
         } else if machine.faults.has(HostFault::ClockOff) {
             self.evidence.heartbeat = unusable_heartbeat("clock_off");
         }
+    }
+
+    /// Updates the reasons that the host has given for being silent: a stopped agent, a maintenance or an announcement.
+    fn update_excuse(&mut self, machine: &Machine, now: Seconds) {
         self.evidence.is_agent_stopped = machine.faults.has(HostFault::AgentStopped);
         self.announced = machine.announced.or(self.announced);
         self.evidence.excuse = if machine.faults.has(HostFault::Maintenance) {
@@ -319,7 +329,7 @@ impl Record {
             return;
         }
         // A host is late only since its last reply to any observer.
-        for (probe, missed) in self.evidence.probes.iter().zip(&self.missed) {
+        for (probe, missed) in self.evidence.probes.iter().zip(&self.missed_pings) {
             if probe.result == ProbeResult::Answers {
                 age = age.min(*missed);
             }
@@ -338,6 +348,7 @@ impl Record {
         }
     }
 
+    /// Stores the readings of one second. `hypervisor` is the machine whose guests the agent reports.
     fn receive(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
         if self.boots != machine.boots {
             // This reads the time of the previous boot's last reading, so it comes first.
@@ -347,7 +358,7 @@ impl Record {
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
         }
         self.received_at = inputs.now;
-        self.quiet_since = inputs.now;
+        self.silent_since = inputs.now;
         self.evidence.heartbeat = Heartbeat::Alive;
         self.announced = None;
         self.receive_addresses(machine);
@@ -355,20 +366,28 @@ impl Record {
             return;
         }
         self.measure_storage(machine, inputs);
-        let is_current = !machine.faults.has(HostFault::LibvirtHung);
-        // A state's `since` restarts after a gap that has outlasted its validity.
-        let has_expired = inputs.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
-        let was_current = std::mem::replace(&mut self.are_guests_current, is_current);
         self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
         self.evidence.hosting = machine.reported_hosting();
         self.evidence
             .instances_path
             .clone_from(&machine.instances_path);
+        self.receive_guests(machine, hypervisor, inputs);
+    }
+
+    /// Updates the guests, if the agent reports them in this second.
+    fn receive_guests(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
+        let is_after_gap = !self.are_guests_current;
+        self.are_guests_current = !machine.faults.has(HostFault::LibvirtHung);
+        if !self.are_guests_current {
+            return;
+        }
         // An agent reports changes of its guests as events, at once. If those are lost, a change shows only in the next
         // complete list: every `POLL_INTERVAL`, or right after a gap in the reports.
-        let is_polling = !was_current || inputs.now.rem_euclid(POLL_INTERVAL) == 0;
-        if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
-            self.list_guests(hypervisor, inputs, has_expired);
+        let sends_events = !machine.faults.has(HostFault::LosesEvents);
+        let sends_complete_list = is_after_gap || inputs.now.rem_euclid(POLL_INTERVAL) == 0;
+        if sends_events || sends_complete_list {
+            let have_states_expired = is_after_gap && inputs.now - self.listed_at > GUEST_VALIDITY;
+            self.copy_guests(hypervisor, inputs, have_states_expired);
         }
     }
 
@@ -388,7 +407,7 @@ impl Record {
         self.interrupted.clear();
         for (id, (state, _)) in &self.guests {
             let has_just_stopped = self
-                .stopped_at
+                .changed_at
                 .get(id)
                 .is_some_and(|at| *at >= shutdown_began);
             if *state != GuestState::Stopped || has_just_stopped {
@@ -414,8 +433,8 @@ impl Record {
         }
     }
 
-    /// Copies the guests' true states into the record. With `has_expired`, each state's `since` starts again.
-    fn list_guests(&mut self, machine: &Machine, inputs: &TickInputs, has_expired: bool) {
+    /// Copies the guests' true states into the record. If the stored states have expired, each counts as new.
+    fn copy_guests(&mut self, machine: &Machine, inputs: &TickInputs, have_states_expired: bool) {
         self.polled_at = inputs
             .clock
             .before(inputs.now.rem_euclid(POLL_INTERVAL) as f64);
@@ -430,7 +449,7 @@ impl Record {
             self.crashed = machine.crashed.keys().cloned().collect();
         }
         let reported = self.guests.iter().map(|(id, (state, _))| (id, state));
-        if !has_expired && reported.eq(&machine.guests) {
+        if !have_states_expired && reported.eq(&machine.guests) {
             return;
         }
         let previous = std::mem::take(&mut self.guests);
@@ -438,12 +457,12 @@ impl Record {
             let mut since = inputs.clock;
             if let Some((old_state, old_since)) = previous.get(id) {
                 if old_state != state {
-                    self.stopped_at.insert(id.clone(), inputs.now);
+                    self.changed_at.insert(id.clone(), inputs.now);
                     if *state == GuestState::Stopped {
                         self.ran_until
                             .insert(id.clone(), inputs.clock.before(gap as f64));
                     }
-                } else if !has_expired {
+                } else if !have_states_expired {
                     since = *old_since;
                 }
             }
@@ -503,7 +522,7 @@ impl Record {
         let is_reported = inputs.is_collecting && observer.sends_readings();
         let is_lost = matches!(self.evidence.storage, Storage::Lost { .. });
 
-        let missed = &mut self.missed[index];
+        let missed = &mut self.missed_pings[index];
         *missed = if answers || !is_witnessed {
             0
         } else {

@@ -52,8 +52,15 @@ pub struct Daemon {
     pub relied_on: BTreeSet<String>,
     /// When this process last powered each host off.
     pub powered_off: BTreeMap<String, Seconds>,
-    /// The time and clock offset of the daemon's last read of the evidence.
-    last_read: Option<(Seconds, Seconds)>,
+    last_read: Option<EvidenceRead>,
+}
+
+/// When a daemon has read the evidence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct EvidenceRead {
+    at: Seconds,
+    /// How far the database's clock was then ahead of the simulation's.
+    clock_offset: Seconds,
 }
 
 /// A step whose actions have not been started.
@@ -164,21 +171,23 @@ impl Daemon {
 
     /// Advances the time of the last read, so that skipped time does not look like a gap in the evidence.
     pub fn skip(&mut self, by: Seconds) {
-        if let Some((at, _)) = &mut self.last_read {
-            *at += by;
+        if let Some(read) = &mut self.last_read {
+            read.at += by;
         }
     }
 
     /// Renews the lease, or acquires it if it is free. Returns whether it was newly acquired.
     pub fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
-        if self.token != Some(database.token) {
+        let is_replaced = self.token != Some(database.token);
+        if is_replaced {
             self.token = None;
         }
         let is_acquiring =
             self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
         if is_acquiring {
             // An effect of the previous leader may still be under way after its lease has expired.
-            if database.token > 0 {
+            let had_leader = database.token > 0;
+            if had_leader {
                 database.settled_at = database.expires_at + seconds(policy.longest_effect());
             }
             database.token += 1;
@@ -214,16 +223,22 @@ impl Daemon {
             return;
         }
         // A missed second or a jump of the clock ends the continuous evidence.
-        let is_gap = self.last_read != Some((now - 1, offset));
-        if is_gap {
+        let is_continuous = self
+            .last_read
+            .is_some_and(|read| read.at == now - 1 && read.clock_offset == offset);
+        if !is_continuous {
             decider.continuous_since = clock;
             self.facts.hosts.clear();
         }
         decider.read_at = clock;
-        self.last_read = Some((now, offset));
+        self.last_read = Some(EvidenceRead {
+            at: now,
+            clock_offset: offset,
+        });
         self.read_hosts(cloud, clock);
     }
 
+    /// Copies each host's evidence into the facts. `read_at` advances only for the hosts that count as read.
     fn read_hosts(&mut self, cloud: &Cloud, clock: UtcTime) {
         for (name, record) in &cloud.collector.hosts {
             let Some(cached) = self.facts.hosts.get_mut(name) else {

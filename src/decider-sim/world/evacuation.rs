@@ -35,6 +35,13 @@ pub(super) struct Evacuation {
     stage: Stage,
 }
 
+impl Evacuation {
+    /// Whether the target has taken the request, and has not yet launched the guest.
+    fn is_being_rebuilt(&self) -> bool {
+        (Stage::Claimed..Stage::Launched).contains(&self.stage)
+    }
+}
+
 /// What has been done so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Stage {
@@ -119,8 +126,7 @@ impl Nova {
 
     /// Whether a target host has taken an evacuation of this instance, and has not yet launched the guest.
     pub(super) fn is_rebuilding(&self, id: &str) -> bool {
-        self.evacuations_of(id)
-            .any(|job| (Stage::Claimed..Stage::Launched).contains(&job.stage))
+        self.evacuations_of(id).any(Evacuation::is_being_rebuilt)
     }
 
     /// Whether a new request to evacuate the instance to `target` could launch its guest while a request in progress
@@ -161,9 +167,7 @@ impl Nova {
 
     /// Drops the requests that a host's nova-compute had taken. Those in its queue survive.
     pub(super) fn lose_rebuilds_on(&mut self, host: &str) {
-        let is_lost = |job: &mut Evacuation| {
-            job.host == host && (Stage::Claimed..Stage::Launched).contains(&job.stage)
-        };
+        let is_lost = |job: &mut Evacuation| job.host == host && job.is_being_rebuilt();
         let lost: Vec<Evacuation> = self.evacuations.extract_if(.., is_lost).collect();
         for job in lost {
             if let Some(instance) = self.instances.get_mut(&job.instance) {
@@ -202,23 +206,30 @@ impl Nova {
         }
         if job.stage == Stage::Accepted {
             let progress = self.run_conductor(job, machines);
-            if job.stage == Stage::Accepted || !matches!(progress, Progress::Continues) {
+            let has_reached_target =
+                job.stage == Stage::Scheduled && matches!(progress, Progress::Continues);
+            if !has_reached_target {
                 return progress;
             }
         }
         let machine = machines.get_mut(&job.host).unwrap();
-        let is_ready = machine.takes_requests();
+        let is_queued = job.stage == Stage::Scheduled;
+        // Once the target has taken the request from its queue, it exists only in that host's nova-compute.
+        let is_host_up = matches!(machine.run, Run::Up { .. });
+        if job.is_being_rebuilt() && !is_host_up {
+            return Progress::Lost;
+        }
+        let needs_target = is_queued || job.is_being_rebuilt();
+        if needs_target && !machine.takes_requests() {
+            return Progress::Continues;
+        }
         match job.stage {
-            Stage::Launched => self.finish_evacuation(job),
-            Stage::Accepted | Stage::Scheduled if is_ready => self.claim_on_target(job),
-            Stage::Accepted | Stage::Scheduled => Progress::Continues,
-            // In the remaining stages, the request has left the queue and exists only in the target's nova-compute.
-            _ if !matches!(machine.run, Run::Up { .. }) => Progress::Lost,
-            _ if !is_ready => Progress::Continues,
+            Stage::Accepted | Stage::Scheduled => self.claim_on_target(job),
             Stage::Claimed => self.bind_ports_to_target(job, machine),
             Stage::PortsBound => self.replace_attachments(job),
             Stage::Attaching => self.complete_attachments(job),
             Stage::Attached => self.spawn_guest(job, machine),
+            Stage::Launched => self.finish_evacuation(job),
         }
     }
 
@@ -375,16 +386,20 @@ impl Nova {
         if instance.is_in_shared_directory() {
             // A host whose storage the test has not described is taken to have every instance's storage. From now on,
             // its agent reports that.
-            let stores: BTreeSet<&String> = self
-                .instances
-                .values()
-                .flat_map(|other| other.disks.iter().flatten())
-                .collect();
-            machine.inferred_storage = stores.into_iter().cloned().collect();
+            machine.inferred_storage = self.storage_of_all_instances();
         }
         self.set_status(job, "done");
         job.stage = Stage::Launched;
         Progress::Continues
+    }
+
+    fn storage_of_all_instances(&self) -> Vec<String> {
+        let stores: BTreeSet<&String> = self
+            .instances
+            .values()
+            .flat_map(|instance| instance.disks.iter().flatten())
+            .collect();
+        stores.into_iter().cloned().collect()
     }
 
     /// Records the instance on its new host.
@@ -417,10 +432,7 @@ impl Nova {
     /// group policy fails.
     fn is_group_member_building(&self, id: &str) -> bool {
         let group = |id: &str| self.instances.get(id)?.group.as_ref();
-        let mut building = self
-            .evacuations
-            .iter()
-            .filter(|job| (Stage::Claimed..Stage::Launched).contains(&job.stage));
+        let mut building = self.evacuations.iter().filter(|job| job.is_being_rebuilt());
         group(id).is_some()
             && building.any(|job| job.instance != id && group(&job.instance) == group(id))
     }

@@ -1,4 +1,7 @@
-//! Models a BMC's IPMI event log.
+//! Models a BMC's IPMI system event log, in which the decider looks for evidence that a host has crashed.
+//!
+//! A test writes to the log with script lines such as `n1 bmc-log panic`. Each entry is a 16-byte record in IPMI's
+//! format, so the decider's real parser reads it.
 
 use ha_decider_core::{BmcLog, LogEntry};
 
@@ -11,6 +14,57 @@ const CAPACITY: usize = 8;
 const SYSTEM_EVENT_RECORD: u8 = 2;
 const MESSAGE_REVISION: u8 = 4;
 const SENSOR_NUMBER: u8 = 1;
+
+// Generator IDs: who has written a record.
+const BIOS: u8 = 0x01;
+const BMC: u8 = 0x20;
+const OPERATING_SYSTEM: u8 = 0x41;
+const REMOTE_CONSOLE: u8 = 0x81;
+const ENCLOSURE: u8 = 0x82;
+
+// Sensor types: what a record is about.
+const FAN: u8 = 0x04;
+const SYSTEM_RESTART: u8 = 0x1d;
+const OS_STOP: u8 = 0x20;
+const WATCHDOG: u8 = 0x23;
+
+// Event types: a sensor has crossed a threshold, or its own condition has begun or ended.
+const THRESHOLD: u8 = 0x01;
+const ASSERTED: u8 = 0x6f;
+const DEASSERTED: u8 = 0xef;
+
+/// The fields of a record that differ from event to event.
+struct Event {
+    generator: u8,
+    sensor_type: u8,
+    event_type: u8,
+    /// The first byte of event data. Its low four bits select one of the sensor's conditions.
+    data: u8,
+}
+
+impl Event {
+    /// Returns the event that a script line names.
+    fn named(name: &str) -> Event {
+        let event = |generator, sensor_type, event_type, data| Event {
+            generator,
+            sensor_type,
+            event_type,
+            data,
+        };
+        match name {
+            "panic" => event(OPERATING_SYSTEM, OS_STOP, ASSERTED, 0xa1),
+            "watchdog" => event(BMC, WATCHDOG, ASSERTED, 0xc1),
+            "reset" => event(BIOS, SYSTEM_RESTART, ASSERTED, 0x01),
+            "watchdog-warning" => event(BMC, WATCHDOG, ASSERTED, 0xc8),
+            "power-up" => event(BMC, SYSTEM_RESTART, ASSERTED, 0x00),
+            "deasserted-panic" => event(OPERATING_SYSTEM, OS_STOP, DEASSERTED, 0xa1),
+            "console-panic" => event(REMOTE_CONSOLE, OS_STOP, ASSERTED, 0xa1),
+            "enclosure-reset" => event(ENCLOSURE, SYSTEM_RESTART, ASSERTED, 0x01),
+            "fan" => event(BMC, FAN, THRESHOLD, 0x52),
+            _ => panic!("unknown event {name}"),
+        }
+    }
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct EventLog {
@@ -48,37 +102,27 @@ impl EventLog {
     }
 
     /// Appends a 16-byte IPMI system event record for the named event.
-    fn add(&mut self, event: &str, now: Seconds) {
-        let (source, sensor_type, event_type, data) = match event {
-            "panic" => (0x41, 0x20, 0x6f, 0xa1),
-            "watchdog" => (0x20, 0x23, 0x6f, 0xc1),
-            "reset" => (0x01, 0x1d, 0x6f, 0x01),
-            "watchdog-warning" => (0x20, 0x23, 0x6f, 0xc8),
-            "power-up" => (0x20, 0x1d, 0x6f, 0x00),
-            "deasserted-panic" => (0x41, 0x20, 0xef, 0xa1),
-            "console-panic" => (0x81, 0x20, 0x6f, 0xa1),
-            "enclosure-reset" => (0x82, 0x1d, 0x6f, 0x01),
-            "fan" => (0x20, 0x04, 0x01, 0x52),
-            _ => panic!("unknown event {event}"),
-        };
+    fn add(&mut self, name: &str, now: Seconds) {
+        let event = Event::named(name);
         // The record IDs 0 and 0xffff are reserved.
         self.last_id = self.last_id % 0xfffe + 1;
         let mut record = [0; 16];
         record[0..2].copy_from_slice(&self.last_id.to_le_bytes());
         record[2] = SYSTEM_EVENT_RECORD;
         record[3..7].copy_from_slice(&self.clock(now).to_le_bytes());
-        record[7] = source;
+        record[7] = event.generator;
         record[9] = MESSAGE_REVISION;
-        record[10] = sensor_type;
+        record[10] = event.sensor_type;
         record[11] = SENSOR_NUMBER;
-        record[12] = event_type;
-        record[13] = data;
+        record[12] = event.event_type;
+        record[13] = event.data;
         self.entries.push(LogEntry(record));
         if self.entries.len() > CAPACITY {
             self.entries.remove(0);
         }
     }
 
+    /// Returns the entries from the one with the ID `from` on; none if the log has no such entry.
     pub fn read(&self, from: u16, now: Seconds) -> BmcLog {
         let start = match from {
             LogEntry::FIRST => Some(0),

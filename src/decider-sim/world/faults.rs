@@ -1,22 +1,37 @@
-//! Lists the conditions that a test can impose on the cloud, a host or an instance.
+//! Lists the faults that a test can impose on the simulated cloud, a host or an instance.
+//!
+//! Each fault has a name for script lines: `n1 storage-cut` starts one, and `n1 storage-cut ends` ends it. The cloud,
+//! each host and each instance keep their active faults in a [`Faults`], which the rest of the simulation consults.
 
-/// Declares enums of faults, each with a function `parse` for the names that script lines use, as in `faults! {
-/// HostFault { Frozen = "frozen", } }`.
+/// Declares an enum of faults, and a function `parse` for their names. For example,
+///
+/// ```text
+/// faults! { HostFault { Frozen = "frozen", } }
+/// ```
+///
+/// declares `enum HostFault { Frozen }`, and `HostFault::parse("frozen")` returns `Some(HostFault::Frozen)`.
 macro_rules! faults {
-    ($($(#[$doc:meta])* $list:ident { $($(#[$about:meta])* $member:ident = $name:literal,)+ })+) => {$(
-        $(#[$doc])*
+    (
+        $(#[$enum_doc:meta])*
+        $enum_name:ident {
+            $($(#[$variant_doc:meta])* $variant:ident = $script_name:literal,)+
+        }
+    ) => {
+        $(#[$enum_doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $list { $($(#[$about])* $member,)+ }
+        pub enum $enum_name {
+            $($(#[$variant_doc])* $variant,)+
+        }
 
-        impl $list {
+        impl $enum_name {
             pub fn parse(name: &str) -> Option<Self> {
                 match name {
-                    $($name => Some($list::$member),)+
+                    $($script_name => Some(Self::$variant),)+
                     _ => None,
                 }
             }
         }
-    )+};
+    };
 }
 
 faults! {
@@ -35,7 +50,7 @@ faults! {
         /// Logins fail, and Nova answers an evacuation with 500.
         KeystoneDown = "keystone-down",
         /// Nova answers evacuations and listings of instances with 500.
-NeutronDown = "neutron-down",
+        NeutronDown = "neutron-down",
         /// Nova answers every evacuation with 503.
         NovaRefusesEvacuations = "nova-refuses-evacuations",
         NovaIgnoresHostFilter = "nova-ignores-host-filter",
@@ -67,7 +82,9 @@ NeutronDown = "neutron-down",
         NoCredentials = "no-credentials",
         StopFile = "stop-file",
     }
+}
 
+faults! {
     /// A condition of one host or its fence devices.
     HostFault {
         StorageCut = "storage-cut",
@@ -134,7 +151,9 @@ NeutronDown = "neutron-down",
         /// The agent reports the address from which it reaches the monitors.
         ReportsCephSource = "reports-ceph-source",
     }
+}
 
+faults! {
     /// A fault that affects the evacuations of one instance.
     InstanceFault {
         /// Nova answers 409.

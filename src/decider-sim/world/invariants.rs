@@ -57,9 +57,8 @@ pub enum Rule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Auditor {
     pub violations: BTreeMap<Rule, String>,
-    /// The latest evacuation request of each instance: how many migration records Nova had when it was sent, and its
-    /// target host, if it named one. A record of the instance from that index on shows that the request has arrived.
-    requested: BTreeMap<String, (usize, Option<String>)>,
+    /// The latest evacuation request of each instance.
+    requested: BTreeMap<String, SentEvacuation>,
     /// The lease token under which each incident was opened.
     opened_under: BTreeMap<u64, u64>,
     /// Each host's boot counter when it was first blocklisted.
@@ -68,6 +67,15 @@ pub struct Auditor {
     pub duplicated: BTreeSet<String>,
     /// The instances that run on a different host than the one recorded in Nova.
     pub strays: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct SentEvacuation {
+    /// How many migration records Nova had when the request was sent. A record of the instance from that index on shows
+    /// that the request has arrived.
+    migration_count: usize,
+    /// The target host, if the request named one.
+    target: Option<String>,
 }
 
 /// Round-trips a value through JSON, as the database does.
@@ -349,43 +357,58 @@ impl Auditor {
 
     /// Checks an effect when it reaches Nova.
     pub fn arriving(&mut self, cloud: &Cloud, request: &Request) {
-        if let Action::Evacuate { instance, .. }
-        | Action::Start { instance }
-        | Action::Reboot { instance } = &request.action
-        {
-            let is_start = matches!(request.action, Action::Start { .. });
-            let mut hosts = cloud.hosts_writing(instance);
-            // Ignore a `Start` for a guest that already runs on its own host, because Nova refuses that request.
-            if is_start {
-                let home = cloud.nova.host_of(instance);
-                hosts.retain(|host| Some(*host) != home);
+        match &request.action {
+            Action::Evacuate { instance, .. } => {
+                self.check_no_writer(request, &cloud.hosts_writing(instance));
+                self.check_cinder_is_usable(cloud, request, instance);
             }
-            self.require(hosts.is_empty(), Rule::OneCopy, || {
-                format!("{request:?} while it runs on {hosts:?}")
-            });
-            let has_volumes = cloud
-                .nova
-                .instances
-                .get(instance)
-                .is_some_and(|instance| !instance.server.volumes.is_empty());
-            let needs_cinder = has_volumes && !is_start;
-            let is_refused = cloud
-                .faults
-                .has_any(&[CloudFault::CinderDenies, CloudFault::CinderDown]);
-            self.require(!(needs_cinder && is_refused), Rule::Harm, || {
-                format!("{request:?} damages its volume")
-            });
+            Action::Reboot { instance } => {
+                self.check_no_writer(request, &cloud.hosts_writing(instance));
+                self.check_cinder_is_usable(cloud, request, instance);
+                self.check_volumes_are_at_home(cloud, request, instance);
+            }
+            Action::Start { instance } => {
+                // A guest that already runs on its own host is harmless, because Nova then refuses the start.
+                let home = cloud.nova.host_of(instance);
+                let mut writers = cloud.hosts_writing(instance);
+                writers.retain(|host| Some(*host) != home);
+                self.check_no_writer(request, &writers);
+                self.check_volumes_are_at_home(cloud, request, instance);
+            }
+            _ => {}
         }
-        if let Action::Start { instance } | Action::Reboot { instance } = &request.action
-            && let Some(instance) = cloud.nova.instances.get(instance)
-        {
-            self.require(instance.has_volumes_on(instance.host()), Rule::Harm, || {
-                format!(
-                    "{request:?} on volumes that are {:?}",
-                    instance.records.attachment
-                )
-            });
-        }
+    }
+
+    /// Checks that no host can write to the disks of the guest that the request launches.
+    fn check_no_writer(&mut self, request: &Request, writers: &[&str]) {
+        self.require(writers.is_empty(), Rule::OneCopy, || {
+            format!("{request:?} while it runs on {writers:?}")
+        });
+    }
+
+    /// Checks that an instance with volumes is evacuated or rebooted only while Cinder serves the request.
+    fn check_cinder_is_usable(&mut self, cloud: &Cloud, request: &Request, id: &str) {
+        let instance = cloud.nova.instances.get(id);
+        let has_no_volumes = instance.is_none_or(|instance| instance.server.volumes.is_empty());
+        let is_cinder_usable = !cloud
+            .faults
+            .has_any(&[CloudFault::CinderDenies, CloudFault::CinderDown]);
+        self.require(has_no_volumes || is_cinder_usable, Rule::Harm, || {
+            format!("{request:?} damages its volume")
+        });
+    }
+
+    /// Checks that the instance's volumes are prepared for the host on which its guest is launched.
+    fn check_volumes_are_at_home(&mut self, cloud: &Cloud, request: &Request, id: &str) {
+        let Some(instance) = cloud.nova.instances.get(id) else {
+            return;
+        };
+        self.require(instance.has_volumes_on(instance.host()), Rule::Harm, || {
+            format!(
+                "{request:?} on volumes that are {:?}",
+                instance.records.attachment
+            )
+        });
     }
 
     /// Checks a power-off request when it reaches its fence device.
@@ -431,11 +454,16 @@ impl Auditor {
         self.require(damaged.is_empty(), Rule::Harm, || {
             format!("a former host has damaged the disks of {damaged:?}")
         });
-        let mut seen = BTreeSet::new();
+        let mut written = BTreeSet::new();
         for (host, machine) in &cloud.machines {
-            let mut running = machine.guests.keys().filter(|id| cloud.may_write(host, id));
-            let second_writer =
-                running.find(|id| !seen.insert(*id) && !self.duplicated.contains(*id));
+            let mut second_writer = None;
+            for id in machine.guests.keys().filter(|id| cloud.may_write(host, id)) {
+                let is_first_writer = written.insert(id);
+                if !is_first_writer && !self.duplicated.contains(id) {
+                    second_writer = Some(id);
+                    break;
+                }
+            }
             self.require(second_writer.is_none(), Rule::OneCopy, || {
                 format!("{second_writer:?} runs twice")
             });
@@ -515,9 +543,11 @@ impl Auditor {
 
         let is_osd_up = machine.ceph_heard_at.is_some()
             && (machine.faults.has(HostFault::OsdStaysUp) || worked_for > OSD_GRACE);
-        self.require(!(is_first_fence && is_osd_up), Rule::Harm, || {
-            format!("{host} is blocklisted while its OSD is up")
-        });
+        if is_first_fence {
+            self.require(!is_osd_up, Rule::Harm, || {
+                format!("{host} is blocklisted while its OSD is up")
+            });
+        }
         self.blocklisted_in
             .entry(host.clone())
             .or_insert(machine.boots);
@@ -532,8 +562,10 @@ impl Auditor {
             machine.may_run(id) || machine.starts_on_boot(id) || is_evacuated_from(cloud, host, id)
         };
         let leftover = machine.guests.keys().filter(has_left).find(may_run);
-        // This also holds for a host that was never recorded as blocklisted, since `None` is less than any `Some`.
-        let has_rebooted = self.blocklisted_in.get(host) < Some(&machine.boots);
+        let has_rebooted = self
+            .blocklisted_in
+            .get(host)
+            .is_none_or(|boots| *boots < machine.boots);
         self.require(has_rebooted && leftover.is_none(), Rule::Fence, || {
             format!(
                 "{host} leaves the blocklist in boot {} with {leftover:?}",
@@ -552,14 +584,18 @@ impl Auditor {
         target: Option<&String>,
     ) {
         let rows = &cloud.nova.migrations;
-        let earlier = self
-            .requested
-            .insert(id.clone(), (rows.len(), target.cloned()));
+        let sent = SentEvacuation {
+            migration_count: rows.len(),
+            target: target.cloned(),
+        };
+        let earlier = self.requested.insert(id.clone(), sent);
         // An earlier request that has no migration record yet may still reach Nova. Repeating it is safe only if both
         // requests name the same target host.
-        let may_arrive_elsewhere = earlier.is_some_and(|(first, earlier_target)| {
-            let has_arrived = rows[first..].iter().any(|row| row.instance == *id);
-            let has_same_target = target.is_some() && target == earlier_target.as_ref();
+        let may_arrive_elsewhere = earlier.is_some_and(|earlier| {
+            let has_arrived = rows[earlier.migration_count..]
+                .iter()
+                .any(|row| row.instance == *id);
+            let has_same_target = target.is_some() && target == earlier.target.as_ref();
             !has_arrived && !has_same_target
         });
         let is_only_request = !may_arrive_elsewhere && !cloud.nova.could_launch_twice(id, target);

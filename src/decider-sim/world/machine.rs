@@ -101,11 +101,11 @@ pub struct Machine {
     /// Whether the host's PDU outlets are switched off.
     is_outlet_off: bool,
     /// Whether the last command to the BMC was `off`, regardless of its effect.
-    was_switched_off: bool,
+    was_last_command_off: bool,
     /// For how many more seconds a glitching BMC reports off.
-    glitch_left: Seconds,
+    glitch_seconds_left: Seconds,
     /// Whether the host was on when it last lost its mains.
-    was_on: bool,
+    was_on_before_mains_loss: bool,
 }
 
 impl Machine {
@@ -171,9 +171,9 @@ impl Machine {
             is_drained: false,
             is_nova_compute_starting: false,
             is_outlet_off: false,
-            was_switched_off: false,
-            glitch_left: 0,
-            was_on: true,
+            was_last_command_off: false,
+            glitch_seconds_left: 0,
+            was_on_before_mains_loss: true,
         }
     }
 
@@ -311,20 +311,11 @@ impl Machine {
 
     /// Advances one second, and returns whether the host has just booted.
     pub fn tick(&mut self, now: Seconds) -> bool {
-        self.glitch_left = (self.glitch_left - 1).max(0);
+        self.glitch_seconds_left = (self.glitch_seconds_left - 1).max(0);
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
         }
-        let reaches_ceph = self.is_working() || self.faults.has(OsdStaysUp);
-        if self.ceph_heard_at.is_some() && reaches_ceph {
-            self.ceph_heard_at = Some(now);
-        }
-        if self.is_working() {
-            if self.metadata_server_heard_at.is_some() {
-                self.metadata_server_heard_at = Some(now);
-            }
-            self.client_heard_at = self.has_active_domain().then_some(now);
-        }
+        self.update_ceph_contacts(now);
         self.crashed
             .retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
         match self.run {
@@ -340,6 +331,20 @@ impl Machine {
             _ => {}
         }
         false
+    }
+
+    /// Records which of the host's Ceph daemons and clients the cluster has heard from in this second.
+    fn update_ceph_contacts(&mut self, now: Seconds) {
+        let reaches_ceph = self.is_working() || self.faults.has(OsdStaysUp);
+        if self.ceph_heard_at.is_some() && reaches_ceph {
+            self.ceph_heard_at = Some(now);
+        }
+        if self.is_working() {
+            if self.metadata_server_heard_at.is_some() {
+                self.metadata_server_heard_at = Some(now);
+            }
+            self.client_heard_at = self.has_active_domain().then_some(now);
+        }
     }
 
     fn finish_boot(&mut self, now: Seconds) {
@@ -371,9 +376,11 @@ impl Machine {
             self.is_outlet_off
         } else if self.faults.has_any(&[BmcLies, BmcMiswired]) {
             // Such a BMC reports its last command, regardless of the host.
-            self.was_switched_off
+            self.was_last_command_off
         } else {
-            self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff) || self.glitch_left > 0
+            self.run == Run::Off
+                || self.faults.has(BmcAlwaysReportsOff)
+                || self.glitch_seconds_left > 0
         };
         Some(if is_off { Power::Off } else { Power::On })
     }
@@ -398,9 +405,9 @@ impl Machine {
             self.change_mains(now, |machine| machine.is_outlet_off = is_off);
             return;
         }
-        self.was_switched_off = is_off;
+        self.was_last_command_off = is_off;
         if is_off && self.faults.has(BmcGlitches) {
-            self.glitch_left = 2;
+            self.glitch_seconds_left = 2;
         }
         if !self.obeys(level) {
             return;
@@ -422,13 +429,13 @@ impl Machine {
         let had_mains = self.has_mains();
         change(self);
         if had_mains && !self.has_mains() {
-            self.was_on = self.run != Run::Off;
+            self.was_on_before_mains_loss = self.run != Run::Off;
             self.halt(Run::Off);
         }
         let starts_when_power_returns = match self.restore_policy {
             RestorePolicy::AlwaysOn => true,
             RestorePolicy::AlwaysOff => false,
-            RestorePolicy::Previous => self.was_on,
+            RestorePolicy::Previous => self.was_on_before_mains_loss,
         };
         if starts_when_power_returns && !had_mains {
             self.power_on(now);

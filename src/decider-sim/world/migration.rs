@@ -1,8 +1,13 @@
 //! Models Nova's live and cold migrations, including what the real cloud does when one of their hosts dies.
+//!
+//! A request adds a *row* to Nova's list of migrations, and starts a [`Transfer`]. In the next second the scheduler
+//! chooses a target host, and the copy begins. After [`COPY_TIME`] the guest moves, unless a fault or the loss of a
+//! host has ended the migration before.
 
 use ha_decider_core::{Failure, GuestState, Migration};
 
 use super::faults::InstanceFault;
+use super::machine::Machine;
 use super::nova::{Nova, not_found, refused};
 use super::{Machines, Seconds, utc};
 
@@ -21,9 +26,34 @@ pub(super) struct Transfer {
     /// The last second in which both hosts took part in the migration.
     connected_at: Seconds,
     /// The boot counter of the source when the migration was requested.
-    boots: u32,
+    source_boots: u32,
     /// Whether the requester confirms a cold migration at once.
     confirms_itself: bool,
+}
+
+impl Transfer {
+    /// Whether the source host still works on this migration. One that has rebooted has forgotten it.
+    fn is_known_to(&self, source: &Machine) -> bool {
+        source.reaches_nova() && source.boots == self.source_boots
+    }
+}
+
+/// What one second has done to a migration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Continues,
+    Ended,
+}
+
+/// The state of a migration's hosts and guest while the copy runs.
+#[derive(Debug, Clone, Copy)]
+struct CopyHealth {
+    is_source_alive: bool,
+    is_target_alive: bool,
+    /// Whether the fault `migration-breaks` applies, which leaves the instance in error.
+    is_broken: bool,
+    /// Whether the migration fails even if both hosts are alive.
+    is_failing: bool,
 }
 
 impl Nova {
@@ -45,7 +75,8 @@ impl Nova {
                 "409 Cannot migrate instance {id} in its state"
             )));
         }
-        self.begin_migration(id, target, is_live, machines, false);
+        let confirms_itself = false;
+        self.begin_migration(id, target, is_live, machines, confirms_itself);
         Ok(())
     }
 
@@ -59,7 +90,7 @@ impl Nova {
     ) {
         let now = self.now;
         let instance = self.instances.get_mut(id).unwrap();
-        let boots = machines[instance.host()].boots;
+        let source_boots = machines[instance.host()].boots;
         instance.server.task_state = Some("migrating".to_owned());
         instance.target = target;
         let kind = if is_live {
@@ -72,7 +103,7 @@ impl Nova {
             row: self.migrations.len() - 1,
             began_at: now,
             connected_at: now,
-            boots,
+            source_boots,
             confirms_itself,
         });
     }
@@ -89,87 +120,122 @@ impl Nova {
     }
 
     pub(super) fn advance_transfers(&mut self, machines: &mut Machines, now: Seconds) {
-        let mut transfers = std::mem::take(&mut self.transfers);
-        transfers.retain_mut(|transfer| self.advance_transfer(transfer, machines, now));
-        self.transfers = transfers;
+        for mut transfer in std::mem::take(&mut self.transfers) {
+            if self.advance_transfer(&mut transfer, machines, now) == Progress::Continues {
+                self.transfers.push(transfer);
+            }
+        }
     }
 
-    /// Advances one migration by a second. Returns whether it goes on.
+    /// Advances one migration by a second.
     fn advance_transfer(
         &mut self,
         transfer: &mut Transfer,
         machines: &mut Machines,
         now: Seconds,
-    ) -> bool {
+    ) -> Progress {
         let row = self.migrations[transfer.row].clone();
+        if self.has_fault(&row.instance, InstanceFault::MigrationAborted) {
+            self.migrations[transfer.row].status = "cancelled".to_owned();
+            return Progress::Ended;
+        }
+        if row.destination.is_none() {
+            return self.begin_copy(transfer, &row, machines);
+        }
+
+        let health = self.copy_health(transfer, &row, machines);
+        if health.is_source_alive && health.is_target_alive {
+            transfer.connected_at = now;
+        }
+        let has_timed_out = now - transfer.connected_at >= KEEPALIVE;
+        if health.is_failing || has_timed_out {
+            self.abort_copy(transfer, &row, health, machines);
+            return Progress::Ended;
+        }
+        let is_copied = now - transfer.began_at >= COPY_TIME;
+        if is_copied && health.is_source_alive && health.is_target_alive {
+            self.finish_copy(transfer, &row, machines);
+            return Progress::Ended;
+        }
+        Progress::Continues
+    }
+
+    fn has_fault(&self, id: &str, fault: InstanceFault) -> bool {
+        self.instances
+            .get(id)
+            .is_some_and(|instance| instance.faults.has(fault))
+    }
+
+    fn copy_health(&self, transfer: &Transfer, row: &Migration, machines: &Machines) -> CopyHealth {
         let id = &row.instance;
         let source = &machines[row.source.as_ref().unwrap()];
-        // A source that has rebooted has forgotten the migration.
-        let is_source_alive = source.reaches_nova() && source.boots == transfer.boots;
-        let is_live = is_live_migration(&row);
-        let instance = self.instances.get(id);
-        let has = |fault| instance.is_some_and(|instance| instance.faults.has(fault));
-        if has(InstanceFault::MigrationAborted) {
-            self.migrations[transfer.row].status = "cancelled".to_owned();
-            return false;
-        }
-        let Some(target) = &row.destination else {
-            if !is_source_alive {
-                return self.end_transfer(transfer, "error", None);
-            }
-            return self.begin_copy(transfer, &row, machines);
-        };
-
-        let is_target_alive =
-            machines[target].reaches_nova() && (!is_live || machines[target].incoming.contains(id));
-        let is_broken = is_live && has(InstanceFault::MigrationBreaks);
-        let has_died = is_live && is_source_alive && !source.may_run(id);
-        let fails_early = instance.is_none() || has(InstanceFault::FailsEarly);
-        let is_failing = is_broken || has_died || fails_early;
-        if is_source_alive && is_target_alive && !is_failing {
-            transfer.connected_at = now;
-            if now - transfer.began_at < COPY_TIME {
-                return true;
-            }
-            return self.finish_copy(transfer, &row, machines);
-        }
-        if !is_failing && now - transfer.connected_at < KEEPALIVE {
-            return true;
-        }
-        // The migration has failed, so the target discards its incomplete guest.
-        let machine = machines.get_mut(target).unwrap();
-        if machine.incoming.remove(id) {
-            machine.guests.remove(id);
-        }
-        if let Some(instance) = self.instances.get_mut(id) {
-            instance.records.has_second_host |= is_live && !(is_source_alive && is_target_alive);
-        }
-        match (is_source_alive, is_target_alive) {
-            (true, true) if is_broken => self.end_transfer(transfer, "error", Some("error")),
-            (true, true) => self.end_transfer(transfer, "failed", None),
-            // The rollback calls the dead target, and leaves the running instance in error.
-            (true, false) => self.end_transfer(transfer, "error", Some("error")),
-            // Only the source could end the migration.
-            (false, _) => false,
+        let target = &machines[row.destination.as_ref().unwrap()];
+        let is_live = is_live_migration(row);
+        let is_source_alive = transfer.is_known_to(source);
+        let has_target_lost_guest = is_live && !target.incoming.contains(id);
+        let is_broken = is_live && self.has_fault(id, InstanceFault::MigrationBreaks);
+        let has_guest_died = is_live && is_source_alive && !source.may_run(id);
+        let is_deleted = !self.instances.contains_key(id);
+        let fails_early = self.has_fault(id, InstanceFault::FailsEarly);
+        CopyHealth {
+            is_source_alive,
+            is_target_alive: target.reaches_nova() && !has_target_lost_guest,
+            is_broken,
+            is_failing: is_broken || has_guest_died || is_deleted || fails_early,
         }
     }
 
-    /// Has the scheduler choose a target, and starts the copy. Returns whether the migration goes on.
+    /// Rolls a failed migration back, as far as the hosts that are alive can.
+    fn abort_copy(
+        &mut self,
+        transfer: &Transfer,
+        row: &Migration,
+        health: CopyHealth,
+        machines: &mut Machines,
+    ) {
+        let id = &row.instance;
+        // The target discards its incomplete guest.
+        let target = machines.get_mut(row.destination.as_ref().unwrap()).unwrap();
+        if target.incoming.remove(id) {
+            target.guests.remove(id);
+        }
+        let are_both_alive = health.is_source_alive && health.is_target_alive;
+        if let Some(instance) = self.instances.get_mut(id) {
+            instance.records.has_second_host |= is_live_migration(row) && !are_both_alive;
+        }
+        // Only the source can end the migration, so its row stays open without it.
+        if !health.is_source_alive {
+            return;
+        }
+        // A rollback that calls a dead target leaves the running instance in error.
+        if health.is_broken || !health.is_target_alive {
+            self.end_transfer(transfer, "error", Some("error"));
+        } else {
+            self.end_transfer(transfer, "failed", None);
+        }
+    }
+
+    /// Has the scheduler choose a target, and starts the copy.
     fn begin_copy(
         &mut self,
         transfer: &Transfer,
         row: &Migration,
         machines: &mut Machines,
-    ) -> bool {
+    ) -> Progress {
         let id = &row.instance;
         let source = row.source.as_ref().unwrap();
+        if !transfer.is_known_to(&machines[source]) {
+            self.end_transfer(transfer, "error", None);
+            return Progress::Ended;
+        }
         let target = self
             .instances
             .get(id)
             .and_then(|instance| self.schedule(source, instance.target.as_ref(), machines))
             .filter(|target| target != source && machines[target].reaches_nova());
         let Some(target) = target else {
-            return self.end_transfer(transfer, "error", None);
+            self.end_transfer(transfer, "error", None);
+            return Progress::Ended;
         };
         if is_live_migration(row) {
             let machine = machines.get_mut(&target).unwrap();
@@ -179,16 +245,11 @@ impl Nova {
         let stored_row = &mut self.migrations[transfer.row];
         stored_row.status = "running".to_owned();
         stored_row.destination = Some(target);
-        true
+        Progress::Continues
     }
 
-    /// Moves the guest and its records to the target. Returns false, since the migration is over.
-    fn finish_copy(
-        &mut self,
-        transfer: &Transfer,
-        row: &Migration,
-        machines: &mut Machines,
-    ) -> bool {
+    /// Moves the guest and its records to the target.
+    fn finish_copy(&mut self, transfer: &Transfer, row: &Migration, machines: &mut Machines) {
         let id = &row.instance;
         let source = row.source.as_ref().unwrap();
         let target = row.destination.as_ref().unwrap();
@@ -202,17 +263,17 @@ impl Nova {
         instance.server.host = Some(target.clone());
         instance.records.move_to(target);
         if is_live_migration(row) {
-            self.end_transfer(transfer, "completed", None)
+            self.end_transfer(transfer, "completed", None);
         } else if transfer.confirms_itself {
-            self.end_transfer(transfer, "confirmed", None)
+            self.end_transfer(transfer, "confirmed", None);
         } else {
-            self.end_transfer(transfer, "finished", Some("resized"))
+            self.end_transfer(transfer, "finished", Some("resized"));
         }
     }
 
     /// Records the migration's final `status`. The instance gets the given `vm_state`, or keeps its own if that is
-    /// None. Always returns false, which tells the caller of `advance_transfer` that the migration is over.
-    fn end_transfer(&mut self, transfer: &Transfer, status: &str, vm_state: Option<&str>) -> bool {
+    /// None.
+    fn end_transfer(&mut self, transfer: &Transfer, status: &str, vm_state: Option<&str>) {
         let row = &mut self.migrations[transfer.row];
         row.status = status.to_owned();
         row.updated_at = Some(utc(self.now));
@@ -225,7 +286,6 @@ impl Nova {
                 instance.server.vm_state = state.to_owned();
             }
         }
-        false
     }
 }
 

@@ -229,17 +229,10 @@ impl World {
 
     fn decide_with(&mut self, trace: &mut Trace, step: Step<'_>) {
         let has_booted = self.advance_cloud(trace);
-        let now = self.now();
         self.advance_calls();
         self.cloud.collect();
-        // The audit visits every guest, so it runs only in seconds in which it could find something.
-        let has_launched_late = std::mem::take(&mut self.cloud.nova.has_launched_late);
-        let nova = &self.cloud.nova;
-        let has_new_guest = has_booted || has_launched_late || nova.has_just_launched();
-        let is_at_risk = !nova.is_idle() || !nova.damaged.is_empty() || self.cloud.has_blocklisted;
-        if has_new_guest || is_at_risk {
-            self.auditor.cloud(&self.cloud);
-        }
+        self.audit_disks_if_at_risk(has_booted);
+        let now = self.now();
         for index in 0..self.daemons.len() {
             let daemon = &mut self.daemons[index];
             if !self.cloud.machines[daemon.host()].runs_daemons() {
@@ -247,6 +240,18 @@ impl World {
             } else if daemon.is_working(&self.cloud) && daemon.pending.is_none() {
                 self.step_daemon(index, trace, step);
             }
+        }
+    }
+
+    /// Checks that no disk is damaged or has two writers. That visits every guest, so it runs only in seconds in which
+    /// it could find something.
+    fn audit_disks_if_at_risk(&mut self, has_a_host_booted: bool) {
+        let has_launched_late = std::mem::take(&mut self.cloud.nova.has_launched_late);
+        let nova = &self.cloud.nova;
+        let has_new_guest = has_a_host_booted || has_launched_late || nova.has_just_launched();
+        let is_at_risk = !nova.is_idle() || !nova.damaged.is_empty() || self.cloud.has_blocklisted;
+        if has_new_guest || is_at_risk {
+            self.auditor.cloud(&self.cloud);
         }
     }
 
@@ -284,7 +289,8 @@ impl World {
     /// Starts the committed actions. The executor checks the lease before each effect.
     pub fn act(&mut self, trace: &mut Trace) {
         let now = self.now();
-        for (index, daemon) in self.daemons.iter_mut().enumerate() {
+        for index in 0..self.daemons.len() {
+            let daemon = &mut self.daemons[index];
             if now < daemon.idle_until {
                 continue;
             }
@@ -292,36 +298,40 @@ impl World {
                 continue;
             };
             for request in pending.actions {
-                let mut result = None;
-                if request.action.is_effect() && !self.database.is_held_by(daemon.token, now) {
-                    result = Some(Err(failure(FailureKind::NotSent, "the lease has expired")));
-                } else {
-                    trace.action(now, &request);
-                }
-                // The leader releases the lease, and does not compete for it for a while, so that another daemon gets
-                // it.
-                if request.action == Action::HandOver {
-                    daemon.token = None;
-                    daemon.abstains_until = now + 3 * LEASE_TIME;
-                    self.database.expires_at = now;
-                } else if request.action.is_effect() && result.is_none() {
-                    self.auditor.sending(
-                        &self.policy,
-                        &self.cloud,
-                        &self.database.stored,
-                        &request,
-                    );
-                }
-                self.calls.push(Call {
-                    request,
-                    sender: Some((index, daemon.generation)),
-                    sent_at: now,
-                    due_at: now + 1,
-                    reply_delay: 0,
-                    result,
-                });
+                self.start_call(index, request, trace);
             }
         }
+    }
+
+    /// Sends one request of the daemon at `index`. An effect without the lease is not sent, and fails.
+    fn start_call(&mut self, index: usize, request: Request, trace: &mut Trace) {
+        let now = self.now();
+        let daemon = &mut self.daemons[index];
+        let is_effect = request.action.is_effect();
+        let is_forbidden = is_effect && !self.database.is_held_by(daemon.token, now);
+        let result = if is_forbidden {
+            Some(Err(failure(FailureKind::NotSent, "the lease has expired")))
+        } else {
+            trace.action(now, &request);
+            None
+        };
+        if request.action == Action::HandOver {
+            // The leader releases the lease, and does not compete for it for a while, so that another daemon gets it.
+            daemon.token = None;
+            daemon.abstains_until = now + 3 * LEASE_TIME;
+            self.database.expires_at = now;
+        } else if is_effect && !is_forbidden {
+            self.auditor
+                .sending(&self.policy, &self.cloud, &self.database.stored, &request);
+        }
+        self.calls.push(Call {
+            request,
+            sender: Some((index, daemon.generation)),
+            sent_at: now,
+            due_at: now + 1,
+            reply_delay: 0,
+            result,
+        });
     }
 
     /// Lets one daemon renew or acquire the lease and read the evidence. If it is the leader, it then takes a step.
@@ -399,36 +409,45 @@ impl World {
         let now = self.now();
         for mut call in std::mem::take(&mut self.calls) {
             if call.result.is_none() && call.due_at <= now {
-                self.auditor.arriving(&self.cloud, &call.request);
-                self.auditor
-                    .switching_off(&self.cloud, &self.database.stored, &call.request);
-                if let Some((result, delay)) =
-                    self.cloud
-                        .perform(&self.policy, &call.request, now - call.sent_at)
-                {
-                    self.auditor.performed(&call.request, &result);
-                    call.result = Some(result);
-                    call.due_at = now + delay + call.reply_delay;
-                }
+                self.perform_call(&mut call);
             }
-            let result = match call.result {
-                Some(result) if call.due_at <= now => result,
-                _ => {
-                    self.calls.push(call);
-                    continue;
-                }
-            };
-            if let Some((index, generation)) = call.sender
-                && self.daemons[index].generation == generation
+            if call.due_at <= now
+                && let Some(result) = call.result.take()
             {
-                let id = call.request.id;
-                self.daemons[index].facts.replies.push(Reply { id, result });
-            } else if let Action::Evacuate { instance, .. } = &call.request.action
-                && result.is_err()
-            {
-                // No decider will learn that this request has failed.
-                self.cloud.nova.leave_unanswered(instance);
+                self.deliver_reply(&call, result);
+            } else {
+                self.calls.push(call);
             }
+        }
+    }
+
+    /// Lets a call take effect, and stores its result with the time of its arrival. A call that is still waiting for
+    /// something gets no result yet.
+    fn perform_call(&mut self, call: &mut Call) {
+        let now = self.now();
+        self.auditor.arriving(&self.cloud, &call.request);
+        self.auditor
+            .switching_off(&self.cloud, &self.database.stored, &call.request);
+        let age = now - call.sent_at;
+        if let Some((result, delay)) = self.cloud.perform(&self.policy, &call.request, age) {
+            self.auditor.performed(&call.request, &result);
+            call.result = Some(result);
+            call.due_at = now + delay + call.reply_delay;
+        }
+    }
+
+    /// Passes a result to the daemon that sent the call, unless that daemon has discarded its state since.
+    fn deliver_reply(&mut self, call: &Call, result: Result<Outcome, Failure>) {
+        if let Some((index, generation)) = call.sender
+            && self.daemons[index].generation == generation
+        {
+            let id = call.request.id;
+            self.daemons[index].facts.replies.push(Reply { id, result });
+        } else if let Action::Evacuate { instance, .. } = &call.request.action
+            && result.is_err()
+        {
+            // No decider will learn that this request has failed.
+            self.cloud.nova.leave_unanswered(instance);
         }
     }
 }

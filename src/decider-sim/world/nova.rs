@@ -15,7 +15,7 @@ use super::evacuation::Evacuation;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
 use super::migration::Transfer;
-use super::queue::Cast;
+use super::queue::{Cast, Requester};
 use super::tenant::Owner;
 use super::{Machines, Seconds, failure, utc};
 
@@ -478,7 +478,7 @@ impl Nova {
         if !self.instances.contains_key(id) {
             return Err(not_found(id));
         }
-        self.cast(id, action, false);
+        self.cast(id, action, Requester::Admin);
         self.serve_queues(machines);
         Ok(())
     }

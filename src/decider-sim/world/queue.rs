@@ -1,5 +1,8 @@
 //! Models the message queue of each nova-compute. A request waits there until its host takes it, wherever the instance
 //! is by then. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
+//!
+//! So a host that returns after an evacuation may launch a second copy of a guest, or delete its disk. An operator
+//! prevents that by *purging* the queue. An instance's *task* is its `task_state`, which names the pending request.
 
 use ha_decider_core::{GuestState, Queued};
 
@@ -26,6 +29,14 @@ const DAMAGING_ACTIONS: [&str; 5] = [
     "detach_volume",
 ];
 
+/// Who has made a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Requester {
+    Owner,
+    /// The decider or an administrator.
+    Admin,
+}
+
 /// A request that its host has not taken from its queue. oslo.messaging calls such a one-way message a cast.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Cast {
@@ -33,24 +44,25 @@ pub(crate) struct Cast {
     pub instance: String,
     /// The name in the instance's action history.
     pub action: String,
-    is_from_owner: bool,
+    requester: Requester,
     /// Whether the broker has dropped the message. Nova's records do not show that.
     is_purged: bool,
 }
 
 impl Nova {
     /// Sets the instance's task, and queues a request for its host.
-    pub(super) fn cast(&mut self, id: &str, action: &str, is_from_owner: bool) {
+    pub(super) fn cast(&mut self, id: &str, action: &str, requester: Requester) {
         let instance = self.instances.get_mut(id).unwrap();
         // A detach changes the status of its volume instead.
-        if !(action == "detach_volume" && instance.records.is_detaching) {
+        let is_detach = action == "detach_volume" && instance.records.is_detaching;
+        if !is_detach {
             instance.server.task_state = Some(task_of(action).to_owned());
         }
         self.queues.push(Cast {
             host: instance.host().to_owned(),
             instance: id.to_owned(),
             action: action.to_owned(),
-            is_from_owner,
+            requester,
             is_purged: false,
         });
     }
@@ -93,10 +105,10 @@ impl Nova {
             };
             // A purged request for an instance that has left is not executed, but stays in the action history.
             let is_orphaned = cast.is_purged && instance.host() != cast.host;
-            if !machines[&cast.host].takes_requests() || is_orphaned {
-                self.queues.push(cast);
-            } else {
+            if machines[&cast.host].takes_requests() && !is_orphaned {
                 self.execute(&cast, machines);
+            } else {
+                self.queues.push(cast);
             }
         }
     }
@@ -109,10 +121,11 @@ impl Nova {
         let instance = self.instances.get_mut(id).unwrap();
         let machine = machines.get_mut(&cast.host).unwrap();
         let is_at_home = instance.host() == cast.host;
+        // Nova still expects the request if neither a move nor a later request has replaced it.
         let is_expected = is_at_home && instance.has_task(task_of(action));
         if is_expected {
             instance.server.task_state = None;
-            if cast.is_from_owner {
+            if cast.requester == Requester::Owner {
                 instance.owner.finish_request(action == "start", now);
             }
         }
@@ -124,6 +137,7 @@ impl Nova {
         if is_expected && (action == "reboot" || LAUNCHING_ACTIONS.contains(&action)) {
             instance.launch(machine, now);
         } else if LAUNCHING_ACTIONS.contains(&action) {
+            // The host launches the guest before it notices that the request is outdated.
             machine.guests.insert(id.clone(), GuestState::Running);
             self.has_launched_late = true;
         } else if DAMAGING_ACTIONS.contains(&action) && !is_at_home {

@@ -3,6 +3,8 @@
 //! A line names its subjects and what happens to them, as in `n1 power-loss`, `vm1,vm2 on n1` or `cloud nova-down for
 //! 60`. A subject that starts with `vm` is an instance. Any other is a host, except for `cloud`, `decider`, `operator`
 //! and `policy`.
+//!
+//! This is test code: a line that cannot be run is a mistake in the test, and panics with a message that quotes it.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -19,6 +21,7 @@ use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{LEVELS, Machine, RestorePolicy, Run};
 use super::nova::{ComputeService, Instance};
+use super::queue::Requester;
 use super::tenant::{Intent, Owner, SYNC_DELAY};
 use super::{Machines, Seconds, World, utc};
 
@@ -298,7 +301,7 @@ impl World {
                 instance.server.vm_state = "active".to_owned();
                 self.auditor.strays.remove(id);
             }
-            ["owner-requests", action] => nova.cast(id, action, true),
+            ["owner-requests", action] => nova.cast(id, action, Requester::Owner),
             ["admin-resets-state"] => nova.reset_state(id).unwrap(),
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
@@ -345,8 +348,8 @@ impl World {
         }
     }
 
-    /// A live migration fails after the guest has moved, and Nova still records the instance on its source host. Nothing
-    /// happens if no such migration could have begun.
+    /// A live migration fails after the guest has moved, and Nova still records the instance on its source host.
+    /// Nothing happens if no such migration could have begun.
     fn make_stray(&mut self, id: &str, host: &str) {
         let machines = &mut self.cloud.machines;
         let nova = &mut self.cloud.nova;
@@ -572,7 +575,7 @@ pub fn time(text: &str) -> Seconds {
 }
 
 /// Runs one line of a script, and adds that line to the message of any panic.
-pub(crate) fn with_line<T>(line: &str, run: impl FnOnce() -> T) -> T {
+fn with_line<T>(line: &str, run: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let message = format!("cannot run `{line}`: {}", panic_message(&*panic));
         resume_unwind(Box::new(message))

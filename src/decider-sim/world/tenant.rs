@@ -1,9 +1,14 @@
 //! Models what an instance's owner wants, and the owner's and administrator's ordinary requests to Nova.
+//!
+//! The owner's [`Intent`] is what the simulation holds the decider to: after a failure, a guest must run if and only if
+//! its owner wants that. Where no evidence could tell the decider what the owner wants, both outcomes are accepted.
 
 use ha_decider_core::GuestState;
 
 use super::faults::{HostFault, InstanceFault};
+use super::machine::Machine;
 use super::nova::{Instance, Nova};
+use super::queue::Requester;
 use super::{Machines, Seconds};
 
 /// How long Nova takes to mark an instance as stopped whose guest is down.
@@ -73,75 +78,163 @@ impl Instance {
             self.owner.intent = Intent::Either;
         }
     }
+
+    /// Whether Nova records this `vm_state`, and no request is in progress.
+    fn is_idle_in(&self, vm_state: &str) -> bool {
+        self.server.vm_state == vm_state && self.server.task_state.is_none()
+    }
+
+    /// Under the fault `launch-fails`, stops the guest shortly after its launch. A launch that the owner ordered is
+    /// spared, since the owner would see that failure.
+    fn end_failing_launch(&mut self, machines: &mut Machines, now: Seconds) {
+        let is_due = self.owner.launched_at == Some(now - FAILED_LAUNCH_RUNTIME);
+        let is_launched_by_owner = self.owner.started_at == self.owner.launched_at;
+        let is_failing =
+            is_due && !is_launched_by_owner && self.faults.has(InstanceFault::LaunchFails);
+        if !is_failing {
+            return;
+        }
+        let machine = machines.get_mut(self.host()).unwrap();
+        if machine.may_run(&self.server.id) {
+            machine
+                .guests
+                .insert(self.server.id.clone(), GuestState::Stopped);
+            self.owner.down_since = Some(now);
+        }
+    }
+
+    /// If the host fails right after the owner's start, its agent has not reported the guest. Nobody can then know what
+    /// the owner wants.
+    fn lose_unreported_start(&mut self, machines: &Machines, now: Seconds) {
+        let was_just_started = self.owner.started_at == Some(now - 1);
+        if was_just_started && !machines[self.host()].runs_daemons() {
+            self.owner.intent = Intent::Either;
+        }
+    }
+
+    /// Marks the instance as stopped once nova-compute has noticed that its guest is down.
+    fn notice_down_guest(&mut self, machines: &Machines, now: Seconds) {
+        let Some(down_since) = self.owner.down_since else {
+            return;
+        };
+        let machine = &machines[self.host()];
+        let is_noticed = machine.takes_requests()
+            && self.server.task_state.is_none()
+            && now - down_since >= SYNC_DELAY;
+        if !is_noticed {
+            return;
+        }
+        self.owner.down_since = None;
+        if self.server.vm_state == "active" && !machine.may_run(&self.server.id) {
+            self.server.vm_state = "stopped".to_owned();
+            self.server.is_stopped_by_user = Some(false);
+        }
+    }
 }
 
 impl Nova {
-    /// Runs a script line. It has no effect if Nova would refuse it. Returns false for an unknown verb.
+    /// Runs a script line such as `vm1 owner-stops`. It has no effect if Nova would refuse it. Returns false for an
+    /// unknown verb.
     pub(super) fn act_as_owner(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
-        let now = self.now;
-        let instance = self.instances.get_mut(id).unwrap();
+        let instance = &self.instances[id];
         let machine = machines.get_mut(instance.host()).unwrap();
-        let is_service_down = self
-            .services
-            .get(instance.host())
-            .is_some_and(|service| !service.is_up(now));
-        let Instance { server, owner, .. } = instance;
-        let is_idle_in = |state| server.vm_state == state && server.task_state.is_none();
-        let is_running = is_idle_in("active") && machine.may_run(id) && machine.is_working();
-        let working_since = machine
-            .troubled_at
-            .max(owner.launched_at.unwrap_or(Seconds::MIN));
-        let has_run_long_enough = now - working_since > UPTIME_MIN;
+        let is_running =
+            instance.is_idle_in("active") && machine.may_run(id) && machine.is_working();
         match verb {
-            "owner-stops" if is_idle_in("active") && !machine.crashed.contains_key(id) => {
-                server.is_stopped_by_user = Some(true);
-                owner.intent = Intent::Off;
-                owner.pending_since = Some(now);
-                self.cast(id, "stop", true);
-            }
-            "owner-starts" if is_idle_in("stopped") && owner.intent == Intent::Off => {
-                server.is_stopped_by_user = None;
-                owner.intent = Intent::Runs;
-                owner.pending_since = Some(now);
-                self.cast(id, "start", true);
-            }
-            "halts" if is_running && has_run_long_enough => {
-                machine.guests.insert(id.to_owned(), GuestState::Stopped);
-                owner.intent = Intent::Off;
-                owner.down_since = Some(now);
-            }
-            // The simulated agent polls once a second, and would miss a guest that dies as it starts.
-            "is-killed"
-                if is_running && machine.sends_readings() && owner.launched_at < Some(now - 1) =>
-            {
-                machine.guests.insert(id.to_owned(), GuestState::Stopped);
-                machine.crashed.insert(id.to_owned(), now);
-                owner.down_since = Some(now);
-            }
-            "owner-resizes" | "admin-migrates" if is_running || is_idle_in("stopped") => {
-                let is_live = verb == "admin-migrates" && is_running;
-                self.begin_migration(id, None, is_live, machines, true);
-            }
-            "owner-deletes"
-                if server.task_state.is_none() && (machine.reaches_nova() || is_service_down) =>
-            {
-                self.delete(id, machines);
-            }
-            // Nova accepts this until it sees the host's service as down.
-            "owner-detaches"
-                if is_idle_in("active") && !server.volumes.is_empty() && !is_service_down =>
-            {
-                if !instance.is_volume_busy() {
-                    instance.records.is_detaching = true;
-                    self.cast(id, "detach_volume", true);
+            "owner-stops" => self.stop_as_owner(id, machine),
+            "owner-starts" => self.start_as_owner(id),
+            "owner-detaches" => self.detach_as_owner(id),
+            "halts" => {
+                if is_running {
+                    self.shut_down_from_inside(id, machine);
                 }
             }
-            // The verb is known, but its condition above does not hold.
-            "owner-detaches" | "owner-stops" | "owner-starts" | "halts" | "is-killed"
-            | "owner-resizes" | "admin-migrates" | "owner-deletes" => {}
+            "is-killed" => {
+                if is_running {
+                    self.crash_guest(id, machine);
+                }
+            }
+            "owner-resizes" | "admin-migrates" => {
+                if is_running || instance.is_idle_in("stopped") {
+                    let is_live = verb == "admin-migrates" && is_running;
+                    let confirms_itself = true;
+                    self.begin_migration(id, None, is_live, machines, confirms_itself);
+                }
+            }
+            "owner-deletes" => {
+                let can_delete = machine.reaches_nova() || self.is_service_down(instance.host());
+                if can_delete && instance.server.task_state.is_none() {
+                    self.delete(id, machines);
+                }
+            }
             _ => return false,
         }
         true
+    }
+
+    fn is_service_down(&self, host: &str) -> bool {
+        self.services
+            .get(host)
+            .is_some_and(|service| !service.is_up(self.now))
+    }
+
+    fn stop_as_owner(&mut self, id: &str, machine: &Machine) {
+        let instance = self.instances.get_mut(id).unwrap();
+        if instance.is_idle_in("active") && !machine.crashed.contains_key(id) {
+            instance.server.is_stopped_by_user = Some(true);
+            instance.owner.intent = Intent::Off;
+            instance.owner.pending_since = Some(self.now);
+            self.cast(id, "stop", Requester::Owner);
+        }
+    }
+
+    fn start_as_owner(&mut self, id: &str) {
+        let instance = self.instances.get_mut(id).unwrap();
+        if instance.is_idle_in("stopped") && instance.owner.intent == Intent::Off {
+            instance.server.is_stopped_by_user = None;
+            instance.owner.intent = Intent::Runs;
+            instance.owner.pending_since = Some(self.now);
+            self.cast(id, "start", Requester::Owner);
+        }
+    }
+
+    /// Nova accepts a detach until it sees the host's service as down.
+    fn detach_as_owner(&mut self, id: &str) {
+        if self.is_service_down(self.instances[id].host()) {
+            return;
+        }
+        let instance = self.instances.get_mut(id).unwrap();
+        let has_free_volume = !instance.server.volumes.is_empty() && !instance.is_volume_busy();
+        if instance.is_idle_in("active") && has_free_volume {
+            instance.records.is_detaching = true;
+            self.cast(id, "detach_volume", Requester::Owner);
+        }
+    }
+
+    /// Shuts a running guest down without telling Nova, if it has worked for long enough.
+    fn shut_down_from_inside(&mut self, id: &str, machine: &mut Machine) {
+        let owner = &mut self.instances.get_mut(id).unwrap().owner;
+        let working_since = machine
+            .troubled_at
+            .max(owner.launched_at.unwrap_or(Seconds::MIN));
+        if self.now - working_since > UPTIME_MIN {
+            machine.guests.insert(id.to_owned(), GuestState::Stopped);
+            owner.intent = Intent::Off;
+            owner.down_since = Some(self.now);
+        }
+    }
+
+    /// Kills a running guest, unless its agent would miss that. The simulated agent polls once a second, and would
+    /// miss a guest that dies as it starts.
+    fn crash_guest(&mut self, id: &str, machine: &mut Machine) {
+        let now = self.now;
+        let owner = &mut self.instances.get_mut(id).unwrap().owner;
+        let has_just_launched = owner.launched_at.is_some_and(|at| now - at <= 1);
+        if machine.sends_readings() && !has_just_launched {
+            machine.guests.insert(id.to_owned(), GuestState::Stopped);
+            machine.crashed.insert(id.to_owned(), now);
+            owner.down_since = Some(now);
+        }
     }
 
     pub(super) fn delete(&mut self, id: &str, machines: &mut Machines) {
@@ -177,43 +270,13 @@ impl Nova {
         }
     }
 
-    /// Ends the guests whose launch fails, and lets each reachable host notice the guests that are down.
+    /// Advances each guest by a second: a failing launch ends, and a reachable host notices a guest that is down.
     pub(super) fn follow_guests(&mut self, machines: &mut Machines) {
         let now = self.now;
-        for (id, instance) in &mut self.instances {
-            // The fault `launch-fails` spares a launch that the owner ordered, since the owner would see that failure.
-            let has_just_started = instance.owner.launched_at == Some(now - FAILED_LAUNCH_RUNTIME)
-                && instance.owner.started_at != instance.owner.launched_at;
-            if has_just_started
-                && instance.faults.has(InstanceFault::LaunchFails)
-                && machines[instance.host()].may_run(id)
-            {
-                let machine = machines.get_mut(instance.host()).unwrap();
-                machine.guests.insert(id.clone(), GuestState::Stopped);
-                instance.owner.down_since = Some(now);
-            }
-            // The agent could not report this guest before its host failed.
-            if instance.owner.started_at == Some(now - 1)
-                && !machines[instance.host()].runs_daemons()
-            {
-                instance.owner.intent = Intent::Either;
-            }
-            let Some(down_since) = instance.owner.down_since else {
-                continue;
-            };
-            let machine = &machines[instance.host()];
-            let server = &mut instance.server;
-            let is_noticed = machine.takes_requests()
-                && server.task_state.is_none()
-                && now - down_since >= SYNC_DELAY;
-            if !is_noticed {
-                continue;
-            }
-            instance.owner.down_since = None;
-            if server.vm_state == "active" && !machine.may_run(id) {
-                server.vm_state = "stopped".to_owned();
-                server.is_stopped_by_user = Some(false);
-            }
+        for instance in self.instances.values_mut() {
+            instance.end_failing_launch(machines, now);
+            instance.lose_unreported_start(machines, now);
+            instance.notice_down_guest(machines, now);
         }
     }
 }
