@@ -1,5 +1,8 @@
-//! Keeps the items of `status` that earlier releases offered: their names, and the functions of a [`FleetView`], whose
-//! problems have no codes.
+//! Keeps the API of earlier releases working.
+//!
+//! Those releases gave each problem only a broad [`ProblemKind`]. The current code also needs an exact [`ProblemCode`],
+//! which the released [`FleetView`] does not hold. The functions here infer the codes, and then call their successors.
+//! The re-exports keep the former names of renamed items.
 //!
 //! Pure: no I/O and no clock.
 
@@ -26,12 +29,26 @@ pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {
 /// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
 /// columns wide.
 pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
-    render_with_details(view, &view.coded_problems(), &Details::new(), &[], options)
+    let open_incidents = &[];
+    render_with_details(
+        view,
+        &view.coded_problems(),
+        &Details::new(),
+        open_incidents,
+        options,
+    )
 }
 
 /// Renders only the problems, without the host table.
 pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
-    render_problems_with(view, &view.coded_problems(), &Details::new(), &[], options)
+    let open_incidents = &[];
+    render_problems_with(
+        view,
+        &view.coded_problems(),
+        &Details::new(),
+        open_incidents,
+        options,
+    )
 }
 
 impl FleetView {

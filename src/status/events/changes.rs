@@ -8,6 +8,9 @@
 //! the collectors are the likely cause, so the gaps are shown as a single collector outage. In a row, `observer` is the
 //! host that reported the value, and `volume` is the value itself.
 //!
+//! `events_from_changes` holds the main flow: pair the rows into one `HostEvent` per failure, add the failures that
+//! have no row yet, replace fleet-wide gaps with collector outages, and merge what is simultaneous.
+//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
@@ -207,14 +210,7 @@ fn events_from_changes<'v>(
                 }
             }
             ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf => {
-                events.push(Event {
-                    at: since,
-                    until: None,
-                    kind: EventKind::CollectorAway,
-                    hosts: Vec::new(),
-                    subject: problem.subject.clone(),
-                    words: problem.words.clone(),
-                });
+                events.push(ongoing_collector_outage(problem, since));
             }
             _ => {}
         }
@@ -270,6 +266,17 @@ fn ongoing_reporting_gap<'a>(
     }
 }
 
+fn ongoing_collector_outage(problem: &Problem, since: UtcTime) -> Event {
+    Event {
+        at: since,
+        until: None,
+        kind: EventKind::CollectorAway,
+        hosts: Vec::new(),
+        subject: problem.subject.clone(),
+        words: problem.words.clone(),
+    }
+}
+
 /// Drops gateway losses that coincide with a storage loss on the same host, because the storage loss event covers them.
 fn drop_gateway_losses_of_storage_losses(host_events: &mut Vec<HostEvent<'_>>) {
     let storage_losses = periods_of(EventKind::StorageLost, host_events);
@@ -308,24 +315,7 @@ fn find_collector_outages(
     changes: &[ChangeRow],
     known_hosts: &KnownHosts<'_>,
 ) -> Vec<(UtcTime, UtcTime)> {
-    let first_heartbeats: BTreeMap<&str, UtcTime> = changes
-        .iter()
-        .filter(|row| row.meter == meters::HEARTBEAT.name && row.before.is_none())
-        .map(|row| (row.observer.as_str(), row.since))
-        .collect();
-    // The first and last time that each host was seen. Between these times, the host was reporting except during its
-    // recorded gaps.
-    let mut seen_spans = BTreeMap::new();
-    for (&host, known_host) in known_hosts {
-        if let Some(last_seen) = known_host.last_seen_at {
-            // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
-            let first_seen = first_heartbeats
-                .get(host)
-                .copied()
-                .unwrap_or(UtcTime::from_unix_micros(0));
-            seen_spans.insert(host, (first_seen, last_seen));
-        }
-    }
+    let seen_spans = seen_spans(changes, known_hosts);
     if seen_spans.len() < OUTAGE_HOSTS_MIN {
         return Vec::new();
     }
@@ -353,6 +343,29 @@ fn find_collector_outages(
         }
     }
     periods_at_zero(steps)
+}
+
+/// Returns the first and the last time at which each host was seen. In between, the host was reporting except during
+/// its recorded gaps.
+fn seen_spans<'v>(
+    changes: &[ChangeRow],
+    known_hosts: &KnownHosts<'v>,
+) -> BTreeMap<&'v str, (UtcTime, UtcTime)> {
+    let first_heartbeats: BTreeMap<&str, UtcTime> = changes
+        .iter()
+        .filter(|row| row.meter == meters::HEARTBEAT.name && row.before.is_none())
+        .map(|row| (row.observer.as_str(), row.since))
+        .collect();
+    // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
+    let beginning = UtcTime::from_unix_micros(0);
+    let mut spans = BTreeMap::new();
+    for (&host, known_host) in known_hosts {
+        if let Some(last_seen) = known_host.last_seen_at {
+            let first_seen = first_heartbeats.get(host).copied().unwrap_or(beginning);
+            spans.insert(host, (first_seen, last_seen));
+        }
+    }
+    spans
 }
 
 /// Returns the start and end of each finished period in which the running total of the steps is zero. A step is a time,
@@ -546,68 +559,82 @@ fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<Ho
     let mut ongoing: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
     for row in changes {
         let key = (&*row.observer, &*row.meter, &*row.resource_id);
-        let ongoing_index = ongoing.remove(&key);
-        let is_same_failure = row.before.is_some_and(|(previous_volume, _)| {
-            event_started_by(row, previous_volume) == event_started_by(row, row.volume)
-        });
-        if let Some(index) = ongoing_index {
-            if is_same_failure {
-                // The failure continues. The row was stored only because readings resumed after a gap, or because a
-                // lost gateway went from one failure status to another.
-                ongoing.insert(key, index);
-                continue;
-            }
-            if let Some(event) = events.get_mut(index) {
-                event.until = Some(row.since);
-            }
+        if ongoing.contains_key(&key) && continues_failure(row) {
+            continue;
         }
 
-        let host_event = |kind, subject, at, until| HostEvent {
-            at,
-            until,
-            kind,
-            host: &row.observer,
-            resource: &row.resource_id,
-            subject,
-        };
-        if let Some((previous_volume, last_seen_at)) = row.before {
-            // A heartbeat row with a previous value means that the host has resumed reporting. The gap lasted from the
-            // previous heartbeat to this one.
-            if row.meter == meters::HEARTBEAT.name {
-                events.push(host_event(
-                    EventKind::HostUnheard,
-                    String::new(),
-                    last_seen_at,
-                    Some(row.since),
-                ));
-                continue;
-            }
-            // This row ends a failure whose first row is not in `changes`, so the event starts with the range.
-            if ongoing_index.is_none()
-                && let Some((kind, subject)) = event_started_by(row, previous_volume)
-                && kind != EventKind::InstanceChanged
-            {
-                events.push(host_event(kind, subject, from, Some(row.since)));
-            }
+        let ongoing_index = ongoing.remove(&key);
+        if let Some(event) = ongoing_index.and_then(|index| events.get_mut(index)) {
+            event.until = Some(row.since);
+        }
+        if let Some(gap) = reporting_gap_ended_by(row) {
+            events.push(gap);
+            continue;
+        }
+        if ongoing_index.is_none() {
+            events.extend(earlier_failure_ended_by(row, from));
         }
 
         let Some((kind, subject)) = event_started_by(row, row.volume) else {
             continue;
         };
-        if kind == EventKind::InstanceChanged {
-            // An instance's first reading is not a state change.
-            let has_changed = row
-                .before
-                .is_some_and(|(previous_volume, _)| previous_volume != row.volume);
-            if !has_changed {
-                continue;
-            }
-        } else {
+        let event = HostEvent::starting_with(row, kind, subject);
+        if kind != EventKind::InstanceChanged {
             ongoing.insert(key, events.len());
+            events.push(event);
+        } else if changes_value(row) {
+            events.push(event);
         }
-        events.push(host_event(kind, subject, row.since, None));
     }
     events
+}
+
+/// Whether a row shows the same failure as the one before it. Such a row was stored only because readings resumed after
+/// a gap, or because a lost gateway went from one failure status to another.
+fn continues_failure(row: &ChangeRow) -> bool {
+    row.before.is_some_and(|(previous_volume, _)| {
+        event_started_by(row, previous_volume) == event_started_by(row, row.volume)
+    })
+}
+
+/// Whether a row replaces a different value. A first reading does not.
+fn changes_value(row: &ChangeRow) -> bool {
+    row.before
+        .is_some_and(|(previous_volume, _)| previous_volume != row.volume)
+}
+
+/// A heartbeat row with a previous value means that the host has resumed reporting. Returns the gap between the two
+/// heartbeats.
+fn reporting_gap_ended_by(row: &ChangeRow) -> Option<HostEvent<'_>> {
+    if row.meter != meters::HEARTBEAT.name {
+        return None;
+    }
+    let (_, last_seen_at) = row.before?;
+    Some(HostEvent {
+        at: last_seen_at,
+        until: Some(row.since),
+        kind: EventKind::HostUnheard,
+        host: &row.observer,
+        resource: &row.resource_id,
+        subject: String::new(),
+    })
+}
+
+/// Returns the failure that a row's previous value shows. Its start is unknown, so it is shown as beginning at `from`.
+fn earlier_failure_ended_by(row: &ChangeRow, from: UtcTime) -> Option<HostEvent<'_>> {
+    let (previous_volume, _) = row.before?;
+    let (kind, subject) = event_started_by(row, previous_volume)?;
+    if kind == EventKind::InstanceChanged {
+        return None;
+    }
+    Some(HostEvent {
+        at: from,
+        until: Some(row.since),
+        kind,
+        host: &row.observer,
+        resource: &row.resource_id,
+        subject,
+    })
 }
 
 /// Returns the kind and subject of the event that this value starts, or `None` if the value is healthy.
@@ -635,7 +662,18 @@ fn event_started_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)>
     None
 }
 
-impl HostEvent<'_> {
+impl<'a> HostEvent<'a> {
+    fn starting_with(row: &'a ChangeRow, kind: EventKind, subject: String) -> Self {
+        HostEvent {
+            at: row.since,
+            until: None,
+            kind,
+            host: &row.observer,
+            resource: &row.resource_id,
+            subject,
+        }
+    }
+
     /// Whether any part of the event lies in the range.
     fn overlaps(&self, from: UtcTime, to: UtcTime) -> bool {
         let ended_earlier = match self.until {

@@ -103,9 +103,16 @@ struct History<'a> {
     losses: Vec<(UtcTime, &'a str)>,
     /// The status changes of services and paths with their times, oldest first.
     statuses: Vec<(UtcTime, ProbeStatus<'a>)>,
-    /// The instances that have a state change in the range. The value is the time at which the instance arrived on the
-    /// host, or `None` if the changes don't include its arrival.
-    arrivals: BTreeMap<&'a str, Option<UtcTime>>,
+    /// By UUID, the instances that have a state change in the range.
+    arrivals: BTreeMap<&'a str, Arrival>,
+}
+
+/// When an instance came to a host.
+#[derive(Clone, Copy)]
+enum Arrival {
+    /// Before the first of its changes in the range.
+    Earlier,
+    At(UtcTime),
 }
 
 /// The new status of a service or path probe.
@@ -122,7 +129,10 @@ impl<'a> History<'a> {
             self.losses.push((row.since, &row.resource_id));
         } else if row.meter == meters::INSTANCE_STATE.name {
             // A change without a previous value is the instance's first reading on this host.
-            let arrival = row.before.is_none().then_some(row.since);
+            let arrival = match row.before {
+                None => Arrival::At(row.since),
+                Some(_) => Arrival::Earlier,
+            };
             self.arrivals.entry(&row.resource_id).or_insert(arrival);
         } else if row.meter == meters::GATEWAY_STATUS.name
             && let Some((_, name)) = row.resource_id.split_once('/')
@@ -189,9 +199,8 @@ impl<'a> History<'a> {
     /// Whether the instance was on the host at some time during the event.
     fn was_present(&self, resident: &Resident, event: &Event, end: UtcTime) -> bool {
         let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
-            Some(Some(arrival)) => event.until.is_none_or(|until| *arrival <= until),
-            // The instance was already on the host before its first change in the range.
-            Some(None) => true,
+            Some(Arrival::At(arrival)) => event.until.is_none_or(|until| *arrival <= until),
+            Some(Arrival::Earlier) => true,
             // The instance has no state change in the range, so it arrived on the host either before the range or after
             // it.
             None => resident.since < end || event.until.is_none(),

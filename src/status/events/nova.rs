@@ -1,6 +1,9 @@
 //! Converts Nova notifications into events.
 //!
-//! Simultaneous operations on several instances are merged, as are versioned and legacy copies of a notification.
+//! A notification reports either an *operation* on an instance, such as a migration, or an *update* of a compute
+//! service, such as its being disabled. Simultaneous operations on several instances are merged into one event, as are
+//! the two copies, versioned and legacy, in which Nova may send a notification. An update becomes an event only if it
+//! differs from the service's previous one.
 //!
 //! Pure: no I/O and no clock.
 
@@ -108,19 +111,31 @@ impl<'a> Service<'a> {
 
     /// The message keys for the differences from an earlier state.
     fn change_keys(self, before: Self) -> Vec<&'static str> {
-        let forced = match (before.is_forced_down, self.is_forced_down) {
-            (false, true) => Some("nova-forced-down"),
-            (true, false) => Some("nova-forced-down-cleared"),
-            _ => None,
-        };
-        let disabled = match (before.is_disabled, self.is_disabled, self.reason) {
-            (false, true, None) => Some("nova-disabled"),
-            (false, true, Some(_)) => Some("nova-disabled-because"),
-            (true, true, Some(_)) if self.reason != before.reason => Some("nova-still-disabled"),
-            (true, false, _) => Some("nova-enabled"),
-            _ => None,
-        };
-        forced.into_iter().chain(disabled).collect()
+        let mut keys = Vec::new();
+        if self.is_forced_down != before.is_forced_down {
+            keys.push(if self.is_forced_down {
+                "nova-forced-down"
+            } else {
+                "nova-forced-down-cleared"
+            });
+        }
+        keys.extend(self.status_change_key(before));
+        keys
+    }
+
+    /// The message key if the service was enabled or disabled, or stays disabled for a new reason.
+    fn status_change_key(self, before: Self) -> Option<&'static str> {
+        if !self.is_disabled {
+            return before.is_disabled.then_some("nova-enabled");
+        }
+        if before.is_disabled {
+            let has_new_reason = self.reason.is_some() && self.reason != before.reason;
+            return has_new_reason.then_some("nova-still-disabled");
+        }
+        match self.reason {
+            Some(_) => Some("nova-disabled-because"),
+            None => Some("nova-disabled"),
+        }
     }
 }
 
@@ -178,7 +193,21 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
     }
     let count = names.len().max(1);
     let name_list = language.short_list(names.into_values(), NAMED_MAX);
-    let key = match first.event {
+    let key = operation_key(first)?;
+    let words = tr!(
+        language,
+        key,
+        instances = tr!(language, "nova-instances", count = count, names = name_list),
+        count = count,
+        host = host_name(language, first.host.as_deref()),
+        destination = host_name(language, first.destination.as_deref())
+    );
+    Some(notification_event(first, words))
+}
+
+/// Returns the message key that describes an operation, or `None` for the update of a service.
+fn operation_key(change: &NovaChange) -> Option<&'static str> {
+    let key = match change.event {
         Kind::ResizeConfirmed => "nova-resize-confirmed",
         Kind::ResizeReverted => "nova-resize-reverted",
         Kind::ResizeFailed => "nova-resize-failed",
@@ -189,9 +218,9 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
         Kind::LiveMigrated => "nova-live-migrated",
         Kind::Migrated => "nova-migrated",
         Kind::Evacuated => "nova-evacuated",
-        Kind::Deleted if first.host.is_none() => "nova-deleted-without-host",
+        Kind::Deleted if change.host.is_none() => "nova-deleted-without-host",
         Kind::Deleted => "nova-deleted",
-        Kind::CreateFailed if first.host.is_some() => "nova-build-failed",
+        Kind::CreateFailed if change.host.is_some() => "nova-build-failed",
         Kind::CreateFailed | Kind::CreateRefused => "nova-create-failed",
         Kind::LiveMigrationFailed | Kind::MigrateRefused => "nova-migrate-failed",
         Kind::RebuildFailed | Kind::RebuildRefused => "nova-rebuild-failed",
@@ -201,15 +230,7 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
         | Kind::ForcedDownAndDisabled
         | Kind::ServiceDeleted => return None,
     };
-    let words = tr!(
-        language,
-        key,
-        instances = tr!(language, "nova-instances", count = count, names = name_list),
-        count = count,
-        host = host_name(language, first.host.as_deref()),
-        destination = host_name(language, first.destination.as_deref())
-    );
-    Some(notification_event(first, words))
+    Some(key)
 }
 
 fn notification_event(first: &NovaChange, words: String) -> Event {

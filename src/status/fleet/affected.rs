@@ -1,5 +1,9 @@
 //! Identifies the instances that depend on failed storage.
 //!
+//! An agent names each disk by its storage, such as `rbd:vms` or `nfs:filer:/export`. What a host has lost is a list of
+//! patterns for such names, such as `rbd:`, or `*` for all shared storage. An instance is affected if one of its disks
+//! matches, or if it has I/O errors during the loss.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
@@ -131,14 +135,12 @@ impl Impact {
             return impact;
         }
         let host = printable(rows.host);
-        for resident in Resident::all_on_host(rows).filter(|resident| resident.gone_after.is_none())
-        {
-            match resident.affected_by(&host, &impact.lost_storage, None) {
-                Some(affected) => impact.affected_instances.push(affected),
-                None if resident.has_unknown_disks() => {
-                    impact.possibly_affected.push(resident.uuid.clone());
-                }
-                None => {}
+        let present = Resident::all_on_host(rows).filter(|resident| resident.gone_after.is_none());
+        for resident in present {
+            if let Some(affected) = resident.affected_by(&host, &impact.lost_storage, None) {
+                impact.affected_instances.push(affected);
+            } else if resident.has_unknown_disks() {
+                impact.possibly_affected.push(resident.uuid.clone());
             }
         }
         impact
@@ -206,12 +208,12 @@ pub(crate) fn describe_instances<'a>(
         .clone()
         .filter(|instance| instance.io_error)
         .count();
-    let mut names = instances
-        .map(|instance| instance.label().to_owned())
-        .peekable();
-    // Without any instance, there is no clause.
-    names.peek()?;
-    let names = language.short_list(names, NAMED_MAX);
+    let is_empty = instances.clone().next().is_none();
+    if is_empty {
+        return None;
+    }
+    let labels = instances.map(|instance| instance.label().to_owned());
+    let names = language.short_list(labels, NAMED_MAX);
     if paused == 0 {
         Some(tr!(language, "evidence-affected", names = names))
     } else {

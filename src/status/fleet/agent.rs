@@ -1,5 +1,8 @@
 //! Derives the part of the fleet status that depends on one agent's rows alone.
 //!
+//! An agent can have two roles: it monitors its own compute *host*, and it is an *observer* that pings other hosts. The
+//! results of those pings are the *external probes*, each an [`OutsideView`].
+//!
 //! Pure: no I/O and no clock.
 
 use super::details::HostDetails;
@@ -69,7 +72,8 @@ impl AgentStatus {
         }
     }
 
-    /// Whether the agent is in an abnormal condition. Such a condition can end without a change in any reading's value.
+    /// Whether the agent is in an abnormal condition. Such a condition can end without a change in any reading's value,
+    /// so a caller that follows only the changes must read this agent again.
     pub(super) fn is_unsettled(&self) -> bool {
         self.host.as_ref().is_some_and(is_host_unsettled)
             || self.observer.as_ref().is_some_and(is_observer_unsettled)

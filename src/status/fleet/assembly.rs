@@ -1,5 +1,9 @@
 //! Builds the fleet view: groups rows by reporting host and sorts hosts by severity.
 //!
+//! Each agent's rows become an `AgentStatus`. `assemble` then combines these, and `with_problems` adds each host's
+//! liveness and the list of problems. An *observer* is an agent that pings other hosts. The results of those *external
+//! probes* are filed under the probed host, in its field `outside`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,15 +79,7 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     let mut fleet = before.clone();
     fleet.advance_ages(updates.now.seconds_since(before.now));
     fleet.now = updates.now;
-    for collector in &mut fleet.collectors {
-        let update = updates
-            .collectors
-            .iter()
-            .find(|row| printable(&row.collector) == collector.collector);
-        if let Some(row) = update {
-            collector.age_seconds = row.age_seconds;
-        }
-    }
+    update_collector_ages(&mut fleet, updates);
 
     let updated_hosts: BTreeSet<String> = updates
         .states
@@ -104,11 +100,33 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     fleet.instances.extend(updated.view.instances);
     sort_by_uuid(&mut fleet.instances);
 
-    let mut new_views: BTreeMap<String, HostView> = updated
-        .view
-        .hosts
+    replace_hosts(&mut fleet, updated.view.hosts, &updated_hosts);
+
+    let status = FleetStatus {
+        view: fleet,
+        problems: Vec::new(),
+        host_details: renewed_details(before, updated.host_details),
+    };
+    status.with_problems(None).view
+}
+
+fn update_collector_ages(fleet: &mut FleetView, updates: &Fleet) {
+    for collector in &mut fleet.collectors {
+        let update = updates
+            .collectors
+            .iter()
+            .find(|row| printable(&row.collector) == collector.collector);
+        if let Some(row) = update {
+            collector.age_seconds = row.age_seconds;
+        }
+    }
+}
+
+/// Replaces the views of the named hosts, but keeps the results of the external probes of them.
+fn replace_hosts(fleet: &mut FleetView, views: Vec<HostView>, names: &BTreeSet<String>) {
+    let mut new_views: BTreeMap<String, HostView> = views
         .into_iter()
-        .filter(|host| updated_hosts.contains(&host.host))
+        .filter(|host| names.contains(&host.host))
         .map(|host| (host.host.clone(), host))
         .collect();
     for host in &mut fleet.hosts {
@@ -122,13 +140,6 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     }
     // The remaining hosts were not in the earlier view.
     fleet.hosts.extend(new_views.into_values());
-
-    let status = FleetStatus {
-        view: fleet,
-        problems: Vec::new(),
-        host_details: renewed_details(before, updated.host_details),
-    };
-    status.with_problems(None).view
 }
 
 /// Returns the details for [`renewed`]. A view holds no details, so agents that were not updated get the defaults.

@@ -1,5 +1,9 @@
 //! Detects instances that are active on two hosts.
 //!
+//! Each host's report that it runs an instance is a `Claim`. Two claims of one instance are normal just after a
+//! migration, because the old host's last report is still valid. The instance is *contested* only if the claims
+//! overlap in time, and may then have two writers on its disks.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,10 +54,8 @@ impl Duplicates {
         keys.sort_unstable();
         let all: InstanceKeys = keys
             .chunk_by(u64::eq)
-            .filter_map(|equal_keys| match equal_keys {
-                [key, _, ..] => Some(*key),
-                _ => None,
-            })
+            .filter(|equal_keys| equal_keys.len() > 1)
+            .filter_map(|equal_keys| equal_keys.first().copied())
             .collect();
 
         let mut rivals: BTreeMap<u64, Vec<&Claim>> = BTreeMap::new();

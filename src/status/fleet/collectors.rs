@@ -118,33 +118,57 @@ pub(super) fn collector_views<'a>(
         .collect()
 }
 
+/// What a collector receives from the agents that report to it.
+struct Reception {
+    /// For each agent that has stopped reporting, the reason.
+    silence_reasons: Vec<UnknownReason>,
+    /// Whether any agent's readings still get through.
+    is_receiving: bool,
+    /// Seconds since any agent was last seen.
+    heard_seconds: Option<f64>,
+}
+
+impl Reception {
+    fn of(row: &CollectorRow, assigned: &[&Contact]) -> Self {
+        let machine = match row.collector.rsplit_once(':') {
+            Some((machine, _port)) => machine,
+            None => &row.collector,
+        };
+        let is_local = |contact: &Contact| is_same_host(&contact.agent.observer, machine);
+        let has_remote_agent = assigned.iter().any(|contact| !is_local(contact));
+
+        let mut ages = Vec::new();
+        let mut silence_reasons = Vec::new();
+        let mut is_receiving = false;
+        for contact in assigned {
+            let Some(liveness) = contact.liveness else {
+                continue;
+            };
+            if let Some(reason) = silence_reason(liveness) {
+                silence_reasons.push(reason);
+            } else if has_remote_agent && is_local(contact) {
+                // Readings from the collector's own machine do not prove that it can receive from the network.
+                continue;
+            } else {
+                is_receiving = true;
+            }
+            ages.push(contact.agent.age_seconds);
+        }
+        Reception {
+            silence_reasons,
+            is_receiving,
+            heard_seconds: ages.into_iter().reduce(f64::min),
+        }
+    }
+}
+
 /// Derives a collector's health from the agents that report to it.
 fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
-    let machine = match row.collector.rsplit_once(':') {
-        Some((machine, _port)) => machine,
-        None => &row.collector,
-    };
-    let is_remote = |contact: &Contact| !is_same_host(&contact.agent.observer, machine);
-    let has_remote_agent = assigned.iter().any(|contact| is_remote(contact));
-
-    // Collect how long ago each agent was last seen, why each silent agent is silent, and whether any agent's readings
-    // still get through.
-    let mut ages = Vec::new();
-    let mut silence_reasons = Vec::new();
-    let mut is_receiving = false;
-    for contact in assigned {
-        let Some(liveness) = contact.liveness else {
-            continue;
-        };
-        match silence_reason(liveness) {
-            Some(reason) => silence_reasons.push(reason),
-            // Readings from the collector's own machine do not prove that the collector can receive from the network.
-            None if has_remote_agent && !is_remote(contact) => continue,
-            None => is_receiving = true,
-        }
-        ages.push(contact.agent.age_seconds);
-    }
-
+    let Reception {
+        silence_reasons,
+        is_receiving,
+        heard_seconds,
+    } = Reception::of(row, assigned);
     let unknown_hosts = silence_reasons
         .iter()
         .filter(|reason| reason.is_of_collector())
@@ -162,7 +186,7 @@ fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
     CollectorView {
         collector: printable(&row.collector),
         age_seconds: row.age_seconds,
-        heard_seconds: ages.into_iter().reduce(f64::min),
+        heard_seconds,
         hosts: row.hosts,
         lag_seconds: row.lag_seconds,
         refused: row.refused.clone(),

@@ -1,5 +1,8 @@
 //! Derives summary states from the views of a host, its gateways and its pollster failures.
 //!
+//! A *pollster* is the part of an agent that takes one kind of reading. A host's `paths` are the routes by which its
+//! readings arrive. Methods named `…words` return text for the operator.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::storage_probe::{INSTANCES_PATH, is_ping};
@@ -84,20 +87,19 @@ impl FailureView {
     /// Describes the failure's reason and detail.
     pub(crate) fn words(&self, language: Language) -> String {
         let reason = language.reported("failure", &self.reason);
+        let Some(detail) = &self.detail else {
+            return reason;
+        };
         let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
-        match &self.detail {
-            // The standard reason texts are worded for pings, so use the agent's detail message for service and path
-            // probes.
-            Some(detail) if target.is_some_and(|name| !is_ping(name)) => {
-                if self.reason.code == Some(FailReason::NeverAnswered.code()) {
-                    tr!(language, "reply-never", detail = detail)
-                } else {
-                    detail.clone()
-                }
-            }
-            Some(detail) if self.pollster == INSTANCES_PATH => detail.clone(),
-            Some(detail) => format!("{reason} ({detail})"),
-            None => reason,
+        let is_service_or_path = target.is_some_and(|name| !is_ping(name));
+        let has_never_answered = self.reason.code == Some(FailReason::NeverAnswered.code());
+        // The standard reason texts are worded for pings, so services and paths get only the agent's detail message.
+        if is_service_or_path && has_never_answered {
+            tr!(language, "reply-never", detail = detail)
+        } else if is_service_or_path || self.pollster == INSTANCES_PATH {
+            detail.clone()
+        } else {
+            format!("{reason} ({detail})")
         }
     }
 }

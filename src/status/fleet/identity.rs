@@ -1,5 +1,8 @@
 //! Matches the spellings of host names, and describes name conflicts and clock skew.
 //!
+//! An observer, which pings other hosts, may spell a host's name differently from that host's own agent, for example
+//! without the domain. Such a spelling is an *alias* if it fits one agent, and *ambiguous* if it fits several.
+//!
 //! When two agents use one host name, their readings cannot be told apart and none of them is trusted.
 //!
 //! Pure: no I/O and no clock.
@@ -19,13 +22,14 @@ use crate::text::i18n::{Language, tr};
 pub const CLOCK_OFF_SECONDS: f64 = 1.0;
 
 /// Files external probe results under the host name that the probed host's agent reports. Also records aliases and
-/// ambiguous names.
+/// ambiguous names. `outside` holds the results by the name that the observers use.
 pub(super) fn match_names<'a>(
     agents: impl Iterator<Item = &'a str> + Clone,
     outside: &mut BTreeMap<&'a str, Vec<OutsideView>>,
     details: &mut Details,
 ) {
     let names: HostNames<'a> = agents.clone().collect();
+    // Pairs of an agent and a name that could mean either it or another host.
     let mut ambiguous = Vec::new();
     for (name, resolved) in names.resolve_all(outside.keys().copied()) {
         match resolved {

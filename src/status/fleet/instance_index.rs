@@ -1,5 +1,8 @@
 //! Finds hosts by the UUIDs and names of their instances, using about 60 bytes per instance.
 //!
+//! The index lets a caller find out which few hosts to read, instead of reading every instance of the fleet. Its
+//! *digests* are hashes by which the caller notices that some instance has changed.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeSet, BinaryHeap};
@@ -101,23 +104,8 @@ impl InstanceIndex {
     /// The hosts of the first `count` instances whose UUIDs sort after `after`.
     pub fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
         let is_later = |uuid: &&str| after.is_empty() || *uuid > after;
-        // A max-heap keeps the `count` smallest UUIDs, so that the UUIDs of the whole fleet need not be sorted.
-        let mut page = BinaryHeap::new();
-        for uuid in self
-            .0
-            .iter()
-            .flat_map(|index| index.all_uuids())
-            .filter(is_later)
-        {
-            if page.len() < count {
-                page.push(uuid);
-            } else if let Some(mut largest) = page.peek_mut()
-                && uuid < *largest
-            {
-                *largest = uuid;
-            }
-        }
-        let Some(&last) = page.peek() else {
+        let all_uuids = self.0.iter().flat_map(|index| index.all_uuids());
+        let Some(last) = last_of_first(count, all_uuids.filter(is_later)) else {
             return BTreeSet::new();
         };
         self.hosts_where(|index| index.all_uuids().filter(is_later).any(|uuid| uuid <= last))
@@ -157,4 +145,20 @@ impl InstanceIndex {
             .map(|index| index.host.as_str())
             .collect()
     }
+}
+
+/// Returns the last of the first `count` UUIDs in sorted order, without sorting them all.
+fn last_of_first<'a>(count: usize, uuids: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    // This max-heap keeps the `count` smallest UUIDs so far.
+    let mut smallest = BinaryHeap::new();
+    for uuid in uuids {
+        if smallest.len() < count {
+            smallest.push(uuid);
+        } else if let Some(mut largest) = smallest.peek_mut()
+            && uuid < *largest
+        {
+            *largest = uuid;
+        }
+    }
+    smallest.pop()
 }

@@ -1,4 +1,8 @@
-//! Lists each host's instances.
+//! Lists each host's instances, and finds those that have a fault.
+//!
+//! In each poll, called a *round*, the agent sends one reading per instance and one with their number. The reading's
+//! `volume` is libvirt's state code. The database gives each instance a [`Place`]: it is on the host (`There`), a
+//! complete round has lacked it (`Gone`), or only a round with lost readings has (`Unconfirmed`).
 //!
 //! Pure: no I/O and no clock.
 
@@ -58,7 +62,7 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
         .map(|row| state_name(row.volume).unwrap_or("unknown"));
     let mut troubled: Vec<InstanceView> = present
         .iter()
-        .filter(|row| fault_of(rows, row).is_some())
+        .filter(|row| trouble_across_hosts(rows, row).is_some())
         .map(|row| instance_view(rows, row))
         .collect();
     // Sort by fault first, because the problem list groups neighbours with the same fault.
@@ -100,7 +104,7 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
         project: metadata_text(row, "project"),
         state: CodeView::new(row.volume, lookup_code, None),
         reason: metadata_text(row, "reason"),
-        trouble: fault_of(rows, row),
+        trouble: trouble_across_hosts(rows, row),
         age_seconds: row.age_seconds,
         held_seconds: rows.held_seconds(row),
         confirmed_age_seconds: row.confirmed_age_seconds,
@@ -108,7 +112,7 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
 }
 
 /// Like [`trouble_of`], but running on two hosts takes precedence over any other fault.
-fn fault_of(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
+fn trouble_across_hosts(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
     if rows.on_two_hosts.contains(row.resource_id.as_str()) {
         Some(Trouble::TwoHosts)
     } else {

@@ -1,6 +1,9 @@
 //! Describes the service and path probes, which are listed among a host's gateways. Also compares their results with
 //! the host's ping results.
 //!
+//! A probe's name shows its kind: a plain address is a ping, `SCHEME://HOST:PORT` a service, and `path:PATH` a mounted
+//! directory. The API calls all three a gateway, so each is a [`GatewayView`].
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::GatewayStatus;
@@ -46,7 +49,8 @@ impl HostView {
     /// Finds a service or path probe that responds although pings to the gateway `lost` fail. The probe must be for the
     /// same server. If no ping is answered at all, any responding probe qualifies.
     pub(crate) fn find_contradicting_probe(&self, lost: &GatewayView) -> Option<&GatewayView> {
-        if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != StorageState::Reachable {
+        let is_failed_ping = lost.is_ping() && lost.is_lost();
+        if !is_failed_ping || self.storage.verdict != StorageState::Reachable {
             return None;
         }
         let responding = || self.gateways.iter().filter(|probe| probe.answers);

@@ -1,5 +1,8 @@
 //! Indexes one agent's current-state rows by meter and resource.
 //!
+//! The database keeps the latest reading of each meter and resource as a row. In a row, `observer` is the agent that
+//! reported it, `volume` is the value, and `verdict` tells whether the reading is still valid. A *round* is one poll.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,8 @@
 //! Builds the status of selected hosts with all their instances, from rows that are read in chunks.
 //!
+//! A caller creates a [`Selection`], and adds one chunk of agents after another, so that it never holds all rows at
+//! once. It then calls `into_fleet` if it has read every agent, or `into_hosts` if it has read only some.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,15 +15,23 @@ use super::collectors::{Contact, collector_views};
 use super::details::{FleetStatus, set_liveness};
 use super::rows::group_by_observer;
 use super::summary::Contested;
+use super::view::HostView;
 
-/// Accumulates the agents read so far. Each is stored with the time at which it was read, because its ages are relative
-/// to that time.
+/// Accumulates the agents read so far.
 #[derive(Debug)]
 pub struct Selection {
+    /// The time at which the latest chunk was read.
     now: UtcTime,
-    agents: BTreeMap<String, (UtcTime, AgentStatus)>,
-    contacts: Vec<(UtcTime, Contact)>,
+    agents: BTreeMap<String, Timed<AgentStatus>>,
+    contacts: Vec<Timed<Contact>>,
     collectors: Vec<CollectorRow>,
+}
+
+/// A value whose ages are relative to the time at which its chunk was read.
+#[derive(Debug)]
+struct Timed<T> {
+    read_at: UtcTime,
+    value: T,
 }
 
 impl Selection {
@@ -33,15 +44,25 @@ impl Selection {
         }
     }
 
-    /// Adds the agents in a chunk. The chunk must hold all rows of those agents.
+    /// Adds the agents in a chunk. The chunk must hold all rows of those agents. `contested` names the instances that
+    /// run on two hosts, which one chunk alone cannot show.
     pub fn add(&mut self, chunk: &Fleet, contested: &Contested) {
         for (name, mut rows) in group_by_observer(chunk) {
             rows.mark_contested(&contested.0);
             let agent = AgentStatus::with_instances(&rows);
-            self.agents.insert(name.to_owned(), (chunk.now, agent));
+            self.agents.insert(
+                name.to_owned(),
+                Timed {
+                    read_at: chunk.now,
+                    value: agent,
+                },
+            );
         }
         for contact in Contact::all_in_fleet(chunk) {
-            self.contacts.push((chunk.now, contact));
+            self.contacts.push(Timed {
+                read_at: chunk.now,
+                value: contact,
+            });
         }
         self.now = chunk.now;
         self.collectors.clone_from(&chunk.collectors);
@@ -61,35 +82,13 @@ impl Selection {
         fleet: &FleetStatus,
         liveness: Option<LivenessRows>,
     ) -> FleetStatus {
-        for (_, agent) in self.agents.values_mut() {
-            agent.probes.clear();
+        for agent in self.agents.values_mut() {
+            agent.value.probes.clear();
         }
         let mut status = self.into_status();
-        let mut fresh_hosts: BTreeMap<_, _> = std::mem::take(&mut status.view.hosts)
-            .into_iter()
-            .map(|host| (host.host.clone(), host))
-            .collect();
-        for earlier_view in fleet
-            .hosts
-            .iter()
-            .filter(|view| names.contains(view.host.as_str()))
-        {
-            let mut host = earlier_view.clone();
-            host.advance_ages(status.now.seconds_since(fleet.now));
-            if let Some(mut fresh) = fresh_hosts.remove(&host.host) {
-                fresh.outside = host.outside;
-                host = fresh;
-            }
-            status.view.hosts.push(host);
-        }
-        for (name, details) in &mut status.host_details {
-            if let Some(earlier_details) = fleet.host_details.get(name) {
-                details.aliases.clone_from(&earlier_details.aliases);
-                details
-                    .ambiguous_names
-                    .clone_from(&earlier_details.ambiguous_names);
-            }
-        }
+        let fresh_hosts = std::mem::take(&mut status.view.hosts);
+        status.view.hosts = merge_hosts(names, fleet, fresh_hosts, status.view.now);
+        copy_other_names(fleet, &mut status);
         status.view.observers.clear();
         status.view.collectors.clone_from(&fleet.collectors);
         set_liveness(&mut status.host_details, &status.view, liveness);
@@ -100,20 +99,62 @@ impl Selection {
     fn into_status(mut self) -> FleetStatus {
         let now = self.now;
         // The chunks were read at different times, so bring all ages to the time of the last one.
-        for (at, contact) in &mut self.contacts {
-            contact.advance_ages(now.seconds_since(*at));
+        for contact in &mut self.contacts {
+            contact
+                .value
+                .advance_ages(now.seconds_since(contact.read_at));
         }
-        let contacts = self.contacts.iter().map(|(_, contact)| contact);
+        let contacts = self.contacts.iter().map(|contact| &contact.value);
         let collectors = collector_views(&self.collectors, contacts);
         let names: Vec<String> = self.agents.keys().cloned().collect();
-        let agents = self.agents.into_values().map(|(at, mut agent)| {
-            agent.advance_ages(now.seconds_since(at));
-            agent
+        let agents = self.agents.into_values().map(|mut agent| {
+            agent.value.advance_ages(now.seconds_since(agent.read_at));
+            agent.value
         });
         assemble(
             now,
             names.iter().map(String::as_str).zip(agents),
             collectors,
         )
+    }
+}
+
+/// Returns the views of the named hosts, in the order of `earlier`. Each is the host's fresh view with its earlier
+/// external probes (`outside`). A host without a fresh view keeps its earlier one.
+fn merge_hosts(
+    names: &BTreeSet<&str>,
+    earlier: &FleetStatus,
+    fresh: Vec<HostView>,
+    now: UtcTime,
+) -> Vec<HostView> {
+    let mut fresh: BTreeMap<String, HostView> = fresh
+        .into_iter()
+        .map(|view| (view.host.clone(), view))
+        .collect();
+    let mut merged = Vec::new();
+    for view in &earlier.hosts {
+        if !names.contains(view.host.as_str()) {
+            continue;
+        }
+        let mut view = view.clone();
+        view.advance_ages(now.seconds_since(earlier.now));
+        if let Some(mut fresh_view) = fresh.remove(&view.host) {
+            fresh_view.outside = view.outside;
+            view = fresh_view;
+        }
+        merged.push(view);
+    }
+    merged
+}
+
+/// Copies each host's aliases and ambiguous names, which only a comparison of all hosts' names can find.
+fn copy_other_names(earlier: &FleetStatus, status: &mut FleetStatus) {
+    for (name, details) in &mut status.host_details {
+        if let Some(earlier_details) = earlier.host_details.get(name) {
+            details.aliases.clone_from(&earlier_details.aliases);
+            details
+                .ambiguous_names
+                .clone_from(&earlier_details.ambiguous_names);
+        }
     }
 }

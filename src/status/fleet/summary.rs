@@ -1,5 +1,12 @@
 //! Keeps a summary of each agent, so that the fleet status can be rebuilt without reading every agent again.
 //!
+//! The caller reads the rows of the agents that have changed, and passes them to [`FleetSummary::update`]. The other
+//! summaries only grow older. `update_contact`, `compare_instances` and `unsettled` tell the caller which further
+//! agents to read.
+//!
+//! A *contact* records when a collector last received from an agent. A *claim* is a host's report that it runs an
+//! instance, and the instance is *contested* if two hosts ran it at the same time.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -71,6 +78,7 @@ impl FleetSummary {
         let Some(contact) = &mut summary.contact else {
             return true;
         };
+        // An epoch is one run of the agent, and `seq` counts the readings within it.
         let has_reported = contact.agent.seq != agent.seq;
         let has_restarted = contact.agent.epoch != agent.epoch;
         let has_resumed = has_reported && !contact.is_current();
@@ -112,7 +120,7 @@ impl FleetSummary {
         Contested(self.duplicates.contested.clone())
     }
 
-    /// The agents whose status is likely to change without a row in `ha_change`.
+    /// The agents whose status is likely to change without a row in the table of changes, `ha_change`.
     pub fn unsettled(&self) -> impl Iterator<Item = &str> {
         self.agents
             .iter()

@@ -1,4 +1,7 @@
-//! The catalogue of problems: each exact code with its released kind, its meaning and its remedy.
+//! The catalogue of problems: each code with its kind, its meaning and its remedy.
+//!
+//! A [`ProblemKind`] is a broad category, and part of the released API. A [`ProblemCode`] is more exact. By default, a
+//! code is described with the sentence and the advice of its kind. The texts are in the Fluent files in `locales/`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -9,18 +12,17 @@ use serde::Serialize;
 use super::problem::{Problem, ProblemKind};
 use crate::text::i18n::{Language, code_name};
 
-/// Generates `ProblemCode`. Each entry has its meaning as a one-line doc comment, and then its code and its
-/// [`ProblemKind`]. An entry may name the Fluent keys of a sentence and a remedy that replace those of the kind. For
-/// example:
+/// Generates the enum `ProblemCode`. Each entry has its meaning as a one-line doc comment, and then its code and its
+/// [`ProblemKind`]. For example:
 ///
 /// ```text
 /// catalogue! {
 ///     /// A storage path fails on a host that still has its storage.
-///     PathLost: GatewayLost, sentence "problem-probe-lost", remedy "reply-advice-path";
+///     PathLost: GatewayLost;
 /// }
 /// ```
 macro_rules! catalogue {
-    ($(#[doc = $meaning:literal] $code:ident: $kind:ident $(, sentence $sentence:literal)? $(, remedy $remedy:literal)?;)+) => {
+    ($(#[doc = $meaning:literal] $code:ident: $kind:ident;)+) => {
         /// The exact problem. Later releases may add codes; see docs/reference/codes.md.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, utoipa::ToSchema)]
         #[serde(rename_all = "snake_case")]
@@ -34,15 +36,6 @@ macro_rules! catalogue {
             pub fn kind(self) -> ProblemKind {
                 match self { $(ProblemCode::$code => ProblemKind::$kind),+ }
             }
-
-            // Each arm expands to `None.or(Some(KEY))` if the entry names a key, and to `None` otherwise.
-            fn sentence_override(self) -> Option<&'static str> {
-                match self { $(ProblemCode::$code => None$(.or(Some($sentence)))?),+ }
-            }
-
-            fn remedy_override(self) -> Option<&'static str> {
-                match self { $(ProblemCode::$code => None$(.or(Some($remedy)))?),+ }
-            }
         }
     };
 }
@@ -53,21 +46,21 @@ catalogue! {
     /// A collector receives no readings or has only just started, so the state of its hosts is unknown.
     CollectorDeaf: CollectorDeaf;
     /// A collector accepts no readings, and rejects messages.
-    CollectorRejecting: CollectorDeaf, remedy "remedy-rejected";
+    CollectorRejecting: CollectorDeaf;
     /// A gateway answers none of the hosts that ping it, and at least two do.
     GatewayDead: GatewayDead;
     /// A storage service fails for all hosts that probe it, and at least two do.
-    ServiceDead: GatewayDead, sentence "problem-probe-dead", remedy "reply-advice-service";
+    ServiceDead: GatewayDead;
     /// A storage path fails on all hosts that read it, and at least two do.
-    PathDead: GatewayDead, sentence "problem-probe-dead", remedy "reply-advice-path";
+    PathDead: GatewayDead;
     /// An instance is active on two hosts and is not migrating.
     InstanceTwice: InstanceTwice;
     /// A host has lost its storage, because too few gateways answer its pings.
     StorageLost: StorageLost;
     /// A host has lost its storage, and a storage service fails.
-    StorageServiceLost: StorageLost, remedy "reply-advice-service";
+    StorageServiceLost: StorageLost;
     /// A host has lost its storage, and a storage path cannot be read.
-    StoragePathLost: StorageLost, remedy "reply-advice-path";
+    StoragePathLost: StorageLost;
     /// A host neither reports nor replies to external probes, and is neither in maintenance nor rebooting.
     HostDead: HostDead;
     /// A host has stopped reporting.
@@ -75,23 +68,23 @@ catalogue! {
     /// Two agents use the same host name.
     IdentityConflict: IdentityConflict;
     /// The name in `subject` could refer to either this host or another host.
-    NameAmbiguous: IdentityConflict, sentence "problem-ambiguous-name";
+    NameAmbiguous: IdentityConflict;
     /// A host's storage state is unknown, but the host is not known to be silent.
     StorageUnknown: StorageUnknown;
     /// A host's storage state is unknown, because its messages are rejected or delayed.
-    ReadingsUnusable: StorageUnknown, remedy "remedy-rejected";
+    ReadingsUnusable: StorageUnknown;
     /// A host's storage state is unknown, because a clock is wrong or went back.
-    ReadingsMistimed: StorageUnknown, remedy "remedy-clock";
+    ReadingsMistimed: StorageUnknown;
     /// A gateway does not answer a host's pings, while other hosts reach it or do not probe it.
     GatewayLost: GatewayLost;
     /// A storage service fails for a host that still has its storage.
-    ServiceLost: GatewayLost, sentence "problem-probe-lost", remedy "reply-advice-service";
+    ServiceLost: GatewayLost;
     /// A storage path fails on a host that still has its storage.
-    PathLost: GatewayLost, sentence "problem-probe-lost", remedy "reply-advice-path";
+    PathLost: GatewayLost;
     /// A gateway does not answer a host's pings, although a service or path responds.
-    PingFiltered: GatewayLost, remedy "reply-advice-icmp";
+    PingFiltered: GatewayLost;
     /// A gateway answers a host's small pings, but not those of the full MTU.
-    LargePacketsLost: GatewayLost, remedy "remedy-mtu";
+    LargePacketsLost: GatewayLost;
     /// libvirt is not responding.
     HypervisorSilent: HypervisorSilent;
     /// Instances have crashed or were paused by a fault.
@@ -103,7 +96,7 @@ catalogue! {
     /// An observer runs, but its probes of other hosts are outdated.
     ObserverStale: ProbeFailed;
     /// An observer's messages are rejected or delayed.
-    ObserverUnusable: ProbeFailed, remedy "remedy-rejected";
+    ObserverUnusable: ProbeFailed;
     /// One of a host's publishers delivers no readings while another does.
     PublisherQuiet: PublisherQuiet;
     /// A collector's heartbeat has stopped, but other collectors cover its hosts.
@@ -116,6 +109,33 @@ impl ProblemCode {
         match self.sentence_override() {
             Some(key) => key.to_owned(),
             None => format!("problem-{}", code_name(self.kind())),
+        }
+    }
+
+    /// The key of a sentence that replaces that of the code's kind.
+    fn sentence_override(self) -> Option<&'static str> {
+        match self {
+            Self::ServiceDead | Self::PathDead => Some("problem-probe-dead"),
+            Self::NameAmbiguous => Some("problem-ambiguous-name"),
+            Self::ServiceLost | Self::PathLost => Some("problem-probe-lost"),
+            _ => None,
+        }
+    }
+
+    /// The key of a remedy that replaces the advice for the code's kind.
+    fn remedy_override(self) -> Option<&'static str> {
+        match self {
+            Self::CollectorRejecting | Self::ReadingsUnusable | Self::ObserverUnusable => {
+                Some("remedy-rejected")
+            }
+            Self::ServiceDead | Self::StorageServiceLost | Self::ServiceLost => {
+                Some("reply-advice-service")
+            }
+            Self::PathDead | Self::StoragePathLost | Self::PathLost => Some("reply-advice-path"),
+            Self::ReadingsMistimed => Some("remedy-clock"),
+            Self::PingFiltered => Some("reply-advice-icmp"),
+            Self::LargePacketsLost => Some("remedy-mtu"),
+            _ => None,
         }
     }
 

@@ -32,10 +32,58 @@ use crate::text::i18n::{Language, code_name, tr};
 /// than that.
 const COLLECTOR_GONE_SECONDS: f64 = 15.0;
 
-/// The `subject` argument for a problem that concerns the host as a whole.
-const NO_SUBJECT: &str = "";
-/// The `evidence` argument for a problem that needs no further explanation.
-const NO_EVIDENCE: &str = "";
+/// A problem that was detected, before it is attributed to a host and described.
+struct Finding<'a> {
+    code: ProblemCode,
+    is_urgent: bool,
+    /// Empty if the problem concerns the host as a whole.
+    subject: &'a str,
+    since: Option<UtcTime>,
+    /// The clauses of the evidence.
+    evidence: Vec<String>,
+}
+
+impl<'a> Finding<'a> {
+    /// A problem with its kind's default urgency, and without a subject, a start or evidence.
+    fn new(code: ProblemCode) -> Self {
+        Finding {
+            code,
+            is_urgent: code.kind().is_urgent(),
+            subject: "",
+            since: None,
+            evidence: Vec::new(),
+        }
+    }
+
+    fn urgent_if(self, is_urgent: bool) -> Self {
+        Finding { is_urgent, ..self }
+    }
+
+    fn urgent(self) -> Self {
+        self.urgent_if(true)
+    }
+
+    fn not_urgent(self) -> Self {
+        self.urgent_if(false)
+    }
+
+    fn subject(self, subject: &'a str) -> Self {
+        Finding { subject, ..self }
+    }
+
+    fn since(mut self, since: impl Into<Option<UtcTime>>) -> Self {
+        self.since = since.into();
+        self
+    }
+
+    /// Appends a clause to the evidence, unless it is `None` or empty.
+    fn evidence(mut self, clause: impl Into<Option<String>>) -> Self {
+        let clause: Option<String> = clause.into();
+        self.evidence
+            .extend(clause.filter(|clause| !clause.is_empty()));
+        self
+    }
+}
 
 /// Collects problems. Each added problem is attributed to the host that is currently set in this struct.
 struct ProblemListBuilder<'a> {
@@ -98,17 +146,9 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     }
 
     let mut problems = builder.problems;
-    for coded in &mut problems {
-        coded.problem.words = describe_problem(language, coded, fleet.now);
-        let problem = &mut coded.problem;
-        if problem.kind == ProblemKind::StorageLost {
-            append_affected(
-                language,
-                &mut problem.words,
-                problem.host.as_slice(),
-                &fleet.host_details,
-            );
-        }
+    for problem in &mut problems {
+        let words = describe_with_instances(language, problem, fleet);
+        problem.problem.words = words;
     }
     problems.sort_by(|a, b| {
         let newest = b.since.cmp(&a.since);
@@ -120,42 +160,39 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     problems
 }
 
-impl ProblemListBuilder<'_> {
-    /// Adds a problem that has lasted `held_seconds`, with its kind's default urgency. An empty subject or evidence is
-    /// omitted.
-    fn add(
-        &mut self,
-        code: ProblemCode,
-        subject: &str,
-        held_seconds: impl Into<Option<f64>>,
-        evidence: impl Into<String>,
-    ) {
-        let since = held_seconds.into().map(|seconds| self.now.before(seconds));
-        self.add_with_urgency(
-            code,
-            code.kind().is_urgent(),
-            subject,
-            since,
-            [Some(evidence.into())],
+/// Describes a problem in a sentence. That of a storage loss also names the affected instances.
+fn describe_with_instances(
+    language: Language,
+    problem: &CodedProblem,
+    fleet: &FleetStatus,
+) -> String {
+    let mut words = describe_problem(language, problem, fleet.now);
+    if problem.kind == ProblemKind::StorageLost {
+        append_affected(
+            language,
+            &mut words,
+            problem.host.as_slice(),
+            &fleet.host_details,
         );
     }
+    words
+}
 
-    /// Adds a problem. If the host is in maintenance, the problem is not marked urgent unless it risks disk corruption.
-    /// The pieces of `evidence` that are present and not empty are joined into one text.
-    fn add_with_urgency(
-        &mut self,
-        code: ProblemCode,
-        is_urgent: bool,
-        subject: &str,
-        since: Option<UtcTime>,
-        evidence: impl IntoIterator<Item = Option<String>>,
-    ) {
+impl ProblemListBuilder<'_> {
+    /// Adds a problem of the current host. If the host is in maintenance, the problem is not marked urgent unless it
+    /// risks disk corruption.
+    fn add(&mut self, finding: Finding<'_>) {
+        let Finding {
+            code,
+            is_urgent,
+            subject,
+            since,
+            evidence: mut clauses,
+        } = finding;
         let is_muted = self.details.maintenance.is_some() && code != ProblemCode::InstanceTwice;
-        let mut clauses: Vec<String> = evidence.into_iter().flatten().collect();
         if is_muted {
             clauses.push(self.language.text("evidence-maintenance"));
         }
-        clauses.retain(|clause| !clause.is_empty());
         let evidence = if clauses.is_empty() {
             None
         } else {
@@ -175,50 +212,49 @@ impl ProblemListBuilder<'_> {
         self.problems.push(CodedProblem { code, problem });
     }
 
+    /// The start of a condition that has lasted this many seconds, if that number is known.
+    fn ago(&self, seconds: impl Into<Option<f64>>) -> Option<UtcTime> {
+        seconds.into().map(|seconds| self.now.before(seconds))
+    }
+
     fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
         let Some((mut code, held_seconds)) = collector_problem(collector, fleet) else {
             return;
         };
-        let mut evidence = Vec::new();
-        if collector.unknown_hosts > 0 {
-            evidence.push(Some(tr!(
-                self.language,
+        let language = self.language;
+        let unknown_hosts = (collector.unknown_hosts > 0).then(|| {
+            tr!(
+                language,
                 "evidence-unknown-hosts",
                 count = collector.unknown_hosts
-            )));
-        }
-        // A collector that gets no readings (`CollectorDeaf`) may in fact be rejecting them, for example because the
-        // secrets differ. Its rejection counts add up since its start, so they may be old. They are taken as the cause
-        // only if no host is known at all, or if some host's messages are unusable right now.
-        let rejections_matter = fleet.hosts.is_empty()
-            || fleet
-                .host_details
-                .values()
-                .any(|details| details.unusable.is_some());
-        if code == ProblemCode::CollectorDeaf && !collector.refused.is_empty() && rejections_matter
-        {
+            )
+        });
+        let mut rejections = None;
+        if code == ProblemCode::CollectorDeaf && is_rejecting(collector, fleet) {
             code = ProblemCode::CollectorRejecting;
-            evidence.push(Some(tr!(
-                self.language,
+            rejections = Some(tr!(
+                language,
                 "evidence-refusing",
                 refusals = collector.refusals()
-            )));
+            ));
         }
-        let since = held_seconds.map(|seconds| self.now.before(seconds));
-        self.add_with_urgency(
-            code,
-            code.kind().is_urgent(),
-            &collector.collector,
-            since,
-            evidence,
+        self.add(
+            Finding::new(code)
+                .subject(&collector.collector)
+                .since(self.ago(held_seconds))
+                .evidence(unknown_hosts)
+                .evidence(rejections),
         );
     }
 
     /// Adds a problem for each name that could refer to either this host or another host.
     fn add_ambiguous_names(&mut self) {
         for name in &self.details.ambiguous_names {
-            let is_urgent = false;
-            self.add_with_urgency(ProblemCode::NameAmbiguous, is_urgent, name, None, []);
+            self.add(
+                Finding::new(ProblemCode::NameAmbiguous)
+                    .not_urgent()
+                    .subject(name),
+            );
         }
     }
 
@@ -261,10 +297,10 @@ impl ProblemListBuilder<'_> {
                 .map(|gateway| gateway.held_seconds)
                 .reduce(f64::min);
             self.add(
-                ProblemCode::of_dead_gateway(address),
-                address,
-                held,
-                evidence,
+                Finding::new(ProblemCode::of_dead_gateway(address))
+                    .subject(address)
+                    .since(self.ago(held))
+                    .evidence(evidence),
             );
         }
         probed.into_keys().collect()
@@ -286,18 +322,16 @@ impl ProblemListBuilder<'_> {
                 .mtu
                 .map_or_else(|| "?".to_owned(), |mtu| mtu.to_string());
             let evidence = tr!(self.language, "evidence-mtu", mtu = mtu);
-            let is_urgent = false;
-            self.add_with_urgency(
-                ProblemCode::LargePacketsLost,
-                is_urgent,
-                &failure.gateway,
-                Some(failure.since),
-                [Some(evidence)],
+            self.add(
+                Finding::new(ProblemCode::LargePacketsLost)
+                    .subject(&failure.gateway)
+                    .since(failure.since)
+                    .evidence(evidence),
             );
         }
         if let Some(hypervisor) = host.dead_hypervisor() {
             let held = hypervisor.held_seconds;
-            self.add(ProblemCode::HypervisorSilent, NO_SUBJECT, held, NO_EVIDENCE);
+            self.add(Finding::new(ProblemCode::HypervisorSilent).since(self.ago(held)));
         }
         self.add_instance_problems(host);
         self.add_lost_networks(&host.outside);
@@ -320,9 +354,13 @@ impl ProblemListBuilder<'_> {
                 .find_contradicting_probe(gateway)
                 .map(|probe| tr!(self.language, "evidence-ping-vetoed", name = &probe.address));
             let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
-            let evidence = [Some(gateway.status_words(self.language)), caveat];
-            let is_urgent = false;
-            self.add_with_urgency(code, is_urgent, &gateway.address, since, evidence);
+            self.add(
+                Finding::new(code)
+                    .subject(&gateway.address)
+                    .since(since)
+                    .evidence(gateway.status_words(self.language))
+                    .evidence(caveat),
+            );
         }
     }
 
@@ -332,7 +370,7 @@ impl ProblemListBuilder<'_> {
         let held = host.storage.verdict_seconds;
         let since = held.map(|seconds| self.now.before(seconds));
         if host.conflict.is_some() {
-            self.add(ProblemCode::IdentityConflict, NO_SUBJECT, held, NO_EVIDENCE);
+            self.add(Finding::new(ProblemCode::IdentityConflict).since(self.ago(held)));
         } else if self.details.is_missing() {
             self.add_silent_host(&host.outside, since);
         } else if let Some(reason) = host.storage.reason {
@@ -353,18 +391,12 @@ impl ProblemListBuilder<'_> {
                 paths = paths.join(", ")
             ))
         };
-        let evidence = [
-            host.describe_failed_probes(self.language),
-            Some(describe_lost_gateways(self.language, &host.gateways)),
-            caveat,
-        ];
-        let is_urgent = true;
-        self.add_with_urgency(
-            ProblemCode::of_lost_storage(host),
-            is_urgent,
-            NO_SUBJECT,
-            since,
-            evidence,
+        self.add(
+            Finding::new(ProblemCode::of_lost_storage(host))
+                .since(since)
+                .evidence(host.describe_failed_probes(self.language))
+                .evidence(describe_lost_gateways(self.language, &host.gateways))
+                .evidence(caveat),
         );
     }
 
@@ -387,13 +419,11 @@ impl ProblemListBuilder<'_> {
         }
 
         if let Some(evidence) = self.details.unusable_words(self.language) {
-            let is_urgent = true;
-            self.add_with_urgency(
-                ProblemCode::ReadingsUnusable,
-                is_urgent,
-                NO_SUBJECT,
-                since,
-                [Some(evidence)],
+            self.add(
+                Finding::new(ProblemCode::ReadingsUnusable)
+                    .urgent()
+                    .since(since)
+                    .evidence(evidence),
             );
             return;
         }
@@ -405,27 +435,25 @@ impl ProblemListBuilder<'_> {
         // An unknown state is normally not urgent. There are two exceptions. A clock problem is urgent if the state of
         // every host is unknown. A collector problem is urgent once the host's heartbeat has been missing for so long
         // that a working collector would have reported the host as silent.
-        let evidence = [Some(describe_unknown_reason(self.language, host, reason))];
+        let evidence = describe_unknown_reason(self.language, host, reason);
         if matches!(
             reason,
             UnknownReason::ClockOff | UnknownReason::ClockWentBack
         ) {
             let is_urgent = self.is_whole_fleet_unknown;
-            self.add_with_urgency(
-                ProblemCode::ReadingsMistimed,
-                is_urgent,
-                NO_SUBJECT,
-                since,
-                evidence,
+            self.add(
+                Finding::new(ProblemCode::ReadingsMistimed)
+                    .urgent_if(is_urgent)
+                    .since(since)
+                    .evidence(evidence),
             );
         } else {
             let is_urgent = reason.is_of_collector() && is_long_overdue(host);
-            self.add_with_urgency(
-                ProblemCode::StorageUnknown,
-                is_urgent,
-                NO_SUBJECT,
-                since,
-                evidence,
+            self.add(
+                Finding::new(ProblemCode::StorageUnknown)
+                    .urgent_if(is_urgent)
+                    .since(since)
+                    .evidence(evidence),
             );
         }
     }
@@ -435,45 +463,21 @@ impl ProblemListBuilder<'_> {
     fn add_silent_host(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
         let details = self.details;
         let language = self.language;
-        // Lists the observers whose pings the host answers (`true`) or does not answer (`false`). An observer without a
-        // valid result is in neither list.
-        let observers_where = |answers| -> Vec<&str> {
-            outside
-                .iter()
-                .filter(|view| view.answers == Some(answers))
-                .map(|view| view.observer.as_str())
-                .collect()
-        };
-        let answered = observers_where(true);
-        let unanswered = observers_where(false);
-        let probes = if !answered.is_empty() {
-            Some(tr!(
-                language,
-                "evidence-ping",
-                observers = answered.join(", ")
-            ))
-        } else if details.ignores_pings {
-            // This host did not answer pings even while it was healthy and reporting, so unanswered pings do not show
-            // that it is down.
-            Some(language.text("evidence-ignored-pings"))
-        } else if !unanswered.is_empty() {
-            Some(tr!(
-                language,
-                "evidence-no-ping",
-                observers = unanswered.join(", ")
-            ))
-        } else {
-            None
-        };
+        let probes = describe_pings(language, outside, details);
         let code = match details.liveness {
             Liveness::Dead => ProblemCode::HostDead,
             _ => ProblemCode::HostSilent,
         };
-        let evidence = [details.shutdown_words(language), probes];
         let since = details.since.or(last_seen);
         // A silence is excused if maintenance or an announced shutdown explains it.
         let is_urgent = !details.excused;
-        self.add_with_urgency(code, is_urgent, NO_SUBJECT, since, evidence);
+        self.add(
+            Finding::new(code)
+                .urgent_if(is_urgent)
+                .since(since)
+                .evidence(details.shutdown_words(language))
+                .evidence(probes),
+        );
     }
 
     /// Adds one problem for each kind of fault among the host's instances. Stale instance data is ignored.
@@ -500,15 +504,28 @@ impl ProblemListBuilder<'_> {
                 .reduce(f64::max);
             match same_fault.first().and_then(|instance| instance.trouble) {
                 Some(Trouble::TwoHosts) => {
-                    self.add(ProblemCode::InstanceTwice, NO_SUBJECT, held, evidence);
+                    self.add(
+                        Finding::new(ProblemCode::InstanceTwice)
+                            .since(self.ago(held))
+                            .evidence(evidence),
+                    );
                 }
                 Some(fault) => {
                     let subject = self
                         .language
                         .code("fault", &code_name(fault), fault.words());
-                    self.add(ProblemCode::InstanceTrouble, &subject, held, evidence);
+                    self.add(
+                        Finding::new(ProblemCode::InstanceTrouble)
+                            .subject(&subject)
+                            .since(self.ago(held))
+                            .evidence(evidence),
+                    );
                 }
-                None => self.add(ProblemCode::InstanceTrouble, NO_SUBJECT, held, evidence),
+                None => self.add(
+                    Finding::new(ProblemCode::InstanceTrouble)
+                        .since(self.ago(held))
+                        .evidence(evidence),
+                ),
             }
         }
     }
@@ -538,13 +555,12 @@ impl ProblemListBuilder<'_> {
                 .ignores_pings
                 .then(|| self.language.text("evidence-ignores-pings"));
             let since = Some(self.now.before(held));
-            let is_urgent = false;
-            self.add_with_urgency(
-                ProblemCode::NetworkLost,
-                is_urgent,
-                network,
-                since,
-                [Some(evidence), caveat],
+            self.add(
+                Finding::new(ProblemCode::NetworkLost)
+                    .subject(network)
+                    .since(since)
+                    .evidence(evidence)
+                    .evidence(caveat),
             );
         }
     }
@@ -552,10 +568,10 @@ impl ProblemListBuilder<'_> {
     fn add_failed_pollsters<'f>(&mut self, failures: impl Iterator<Item = &'f FailureView>) {
         for failure in failures {
             self.add(
-                ProblemCode::ProbeFailed,
-                &failure.pollster,
-                failure.held_seconds,
-                failure.words(self.language),
+                Finding::new(ProblemCode::ProbeFailed)
+                    .subject(&failure.pollster)
+                    .since(self.ago(failure.held_seconds))
+                    .evidence(failure.words(self.language)),
             );
         }
     }
@@ -568,10 +584,9 @@ impl ProblemListBuilder<'_> {
         }
         for path in paths.iter().filter(|path| !path.fresh) {
             self.add(
-                ProblemCode::PublisherQuiet,
-                &path.path,
-                path.age_seconds,
-                NO_EVIDENCE,
+                Finding::new(ProblemCode::PublisherQuiet)
+                    .subject(&path.path)
+                    .since(self.ago(path.age_seconds)),
             );
         }
     }
@@ -583,7 +598,7 @@ impl ProblemListBuilder<'_> {
         // If the observer is also a host, these problems were already added for the host.
         if !observer.is_host {
             if observer.conflict.is_some() {
-                self.add(ProblemCode::IdentityConflict, NO_SUBJECT, None, NO_EVIDENCE);
+                self.add(Finding::new(ProblemCode::IdentityConflict));
                 return;
             }
             self.add_ambiguous_names();
@@ -593,7 +608,12 @@ impl ProblemListBuilder<'_> {
             }
             if let Some(evidence) = self.details.unusable_words(self.language) {
                 let subject = self.language.text("evidence-other-hosts");
-                self.add(ProblemCode::ObserverUnusable, &subject, age, evidence);
+                self.add(
+                    Finding::new(ProblemCode::ObserverUnusable)
+                        .subject(&subject)
+                        .since(self.ago(age))
+                        .evidence(evidence),
+                );
                 return;
             }
             self.add_lost_networks(&observer.outside);
@@ -604,7 +624,12 @@ impl ProblemListBuilder<'_> {
         if observer.stale && is_running {
             let evidence = self.language.text("evidence-stale");
             let subject = self.language.text("evidence-other-hosts");
-            self.add(ProblemCode::ObserverStale, &subject, age, evidence);
+            self.add(
+                Finding::new(ProblemCode::ObserverStale)
+                    .subject(&subject)
+                    .since(self.ago(age))
+                    .evidence(evidence),
+            );
         }
     }
 }
@@ -638,6 +663,15 @@ fn collector_problem(
     }
 }
 
+/// Whether a collector that gets no readings is in fact rejecting them, for example because the secrets differ. Its
+/// rejection counts add up since its start, so they may be old. They are taken as the cause only if no host is known at
+/// all, or if some host's messages are unusable right now.
+fn is_rejecting(collector: &CollectorView, fleet: &FleetStatus) -> bool {
+    let mut details = fleet.host_details.values();
+    let is_recent = fleet.hosts.is_empty() || details.any(|details| details.unusable.is_some());
+    is_recent && !collector.refused.is_empty()
+}
+
 /// Returns how long each duplicate instance has been active on two hosts, counted from when the second copy started.
 fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     let instances = hosts.iter().flat_map(|host| &host.instances);
@@ -648,6 +682,44 @@ fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
         *held = held.min(instance.held_seconds);
     }
     seconds
+}
+
+/// Describes whether a silent host still answers the observers' pings.
+fn describe_pings(
+    language: Language,
+    outside: &[OutsideView],
+    details: &HostDetails,
+) -> Option<String> {
+    // Lists the observers whose pings the host answers (`true`) or does not answer (`false`). An observer without a
+    // valid result is in neither list.
+    let observers_where = |answers| -> Vec<&str> {
+        outside
+            .iter()
+            .filter(|view| view.answers == Some(answers))
+            .map(|view| view.observer.as_str())
+            .collect()
+    };
+    let answered = observers_where(true);
+    let unanswered = observers_where(false);
+    if !answered.is_empty() {
+        Some(tr!(
+            language,
+            "evidence-ping",
+            observers = answered.join(", ")
+        ))
+    } else if details.ignores_pings {
+        // This host did not answer pings even while it was healthy and reporting, so unanswered pings do not show
+        // that it is down.
+        Some(language.text("evidence-ignored-pings"))
+    } else if !unanswered.is_empty() {
+        Some(tr!(
+            language,
+            "evidence-no-ping",
+            observers = unanswered.join(", ")
+        ))
+    } else {
+        None
+    }
 }
 
 /// Describes how many pinged gateways are down and why. If their statuses differ, gives a count per status. Returns an

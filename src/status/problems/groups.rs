@@ -198,21 +198,7 @@ fn summarize_group(
     count: usize,
     now: UtcTime,
 ) -> Option<String> {
-    let starts = problems.iter().filter_map(|problem| problem.since);
-    let longest = starts
-        .clone()
-        .min()
-        .map(|since| age(now.seconds_since(since)));
-    let shortest = starts.max().map(|since| age(now.seconds_since(since)));
-    // If the oldest and the newest problem have the same age after rounding, give that age. Otherwise, give the age of
-    // the oldest as an upper limit.
-    let duration_text = match longest {
-        Some(longest) if shortest.as_ref() == Some(&longest) => {
-            tr!(language, "duration-exact", age = longest)
-        }
-        Some(longest) => tr!(language, "duration-up-to", age = longest),
-        None => String::new(),
-    };
+    let duration_text = describe_duration(language, problems, now);
     let subjects: BTreeSet<String> = problems
         .iter()
         .filter_map(|problem| problem.subject.clone())
@@ -227,6 +213,23 @@ fn summarize_group(
         subject = subject,
         duration = duration_text
     ))
+}
+
+/// If the oldest and the newest problem have the same age after rounding, gives that age. Otherwise, gives the age of
+/// the oldest as an upper limit. Returns an empty string if no start is known.
+fn describe_duration(language: Language, problems: &[&CodedProblem], now: UtcTime) -> String {
+    let starts = problems.iter().filter_map(|problem| problem.since);
+    let Some(oldest) = starts.clone().min() else {
+        return String::new();
+    };
+    let newest = starts.max().unwrap_or(oldest);
+    let longest = age(now.seconds_since(oldest));
+    let shortest = age(now.seconds_since(newest));
+    if longest == shortest {
+        tr!(language, "duration-exact", age = longest)
+    } else {
+        tr!(language, "duration-up-to", age = longest)
+    }
 }
 
 /// Lists the hosts, such as `all 12 hosts of cluster rack-a, node-7 and 3 more`.

@@ -14,68 +14,75 @@ pub struct Column {
     pub heading: Option<&'static str>,
 }
 
-/// Builds a list of columns. Each is `"name" => "Heading"`, or just `"name"` if tables omit it. For example:
-/// `columns!["unit" => "Unit", "source"]`. The rules that start with `@` are internal, and turn the optional heading
-/// into an `Option`.
-macro_rules! columns {
-    ($($name:literal $(=> $heading:literal)?),+ $(,)?) => {
-        &[$(Column { name: $name, heading: columns!(@ $($heading)?) }),+]
-    };
-    (@) => { None };
-    (@ $heading:literal) => { Some($heading) };
+impl Column {
+    /// A column of every output format.
+    const fn new(name: &'static str, heading: &'static str) -> Self {
+        Column {
+            name,
+            heading: Some(heading),
+        }
+    }
+
+    /// A column that only JSON and CSV have.
+    const fn not_in_tables(name: &'static str) -> Self {
+        Column {
+            name,
+            heading: None,
+        }
+    }
 }
 
 /// The columns of a sample, as in Ceilometer's `/v2/meters/NAME`.
-pub const SAMPLES: &[Column] = columns![
-    "resource_id" => "Resource ID",
-    "counter_name" => "Name",
-    "counter_type" => "Type",
-    "counter_volume" => "Volume",
-    "counter_unit" => "Unit",
-    "timestamp" => "Timestamp",
-    "recorded_at",
-    "user_id",
-    "project_id",
-    "source",
-    "message_id",
-    "resource_metadata",
+pub const SAMPLES: &[Column] = &[
+    Column::new("resource_id", "Resource ID"),
+    Column::new("counter_name", "Name"),
+    Column::new("counter_type", "Type"),
+    Column::new("counter_volume", "Volume"),
+    Column::new("counter_unit", "Unit"),
+    Column::new("timestamp", "Timestamp"),
+    Column::not_in_tables("recorded_at"),
+    Column::not_in_tables("user_id"),
+    Column::not_in_tables("project_id"),
+    Column::not_in_tables("source"),
+    Column::not_in_tables("message_id"),
+    Column::not_in_tables("resource_metadata"),
 ];
 
 /// The columns of a resource's meter.
-pub const METERS: &[Column] = columns![
-    "name" => "Name",
-    "type" => "Type",
-    "unit" => "Unit",
-    "resource_id" => "Resource ID",
-    "user_id" => "User ID",
-    "project_id" => "Project ID",
-    "source",
+pub const METERS: &[Column] = &[
+    Column::new("name", "Name"),
+    Column::new("type", "Type"),
+    Column::new("unit", "Unit"),
+    Column::new("resource_id", "Resource ID"),
+    Column::new("user_id", "User ID"),
+    Column::new("project_id", "Project ID"),
+    Column::not_in_tables("source"),
 ];
 
 /// The columns of a resource.
-pub const RESOURCES: &[Column] = columns![
-    "resource_id" => "Resource ID",
-    "source" => "Source",
-    "user_id" => "User ID",
-    "project_id" => "Project ID",
-    "first_sample_timestamp" => "First Sample",
-    "last_sample_timestamp" => "Last Sample",
-    "metadata",
+pub const RESOURCES: &[Column] = &[
+    Column::new("resource_id", "Resource ID"),
+    Column::new("source", "Source"),
+    Column::new("user_id", "User ID"),
+    Column::new("project_id", "Project ID"),
+    Column::new("first_sample_timestamp", "First Sample"),
+    Column::new("last_sample_timestamp", "Last Sample"),
+    Column::not_in_tables("metadata"),
 ];
 
 /// The columns of the statistics for one period and group.
-pub const STATISTICS: &[Column] = columns![
-    "period" => "Period",
-    "period_start" => "Period Start",
-    "period_end" => "Period End",
-    "groupby" => "Group By",
-    "unit" => "Unit",
-    "max" => "Max",
-    "min" => "Min",
-    "avg" => "Avg",
-    "sum" => "Sum",
-    "count" => "Count",
-    "duration" => "Duration",
-    "duration_start" => "Duration Start",
-    "duration_end" => "Duration End",
+pub const STATISTICS: &[Column] = &[
+    Column::new("period", "Period"),
+    Column::new("period_start", "Period Start"),
+    Column::new("period_end", "Period End"),
+    Column::new("groupby", "Group By"),
+    Column::new("unit", "Unit"),
+    Column::new("max", "Max"),
+    Column::new("min", "Min"),
+    Column::new("avg", "Avg"),
+    Column::new("sum", "Sum"),
+    Column::new("count", "Count"),
+    Column::new("duration", "Duration"),
+    Column::new("duration_start", "Duration Start"),
+    Column::new("duration_end", "Duration End"),
 ];

@@ -3,6 +3,9 @@
 //! Each host's line is followed by its gateways, pollster failures, instances, external probes and publishers. Nodes
 //! that run external probes are listed last.
 //!
+//! In the views, a field named `words` holds text for the operator, `outside` the results of external probes (pings
+//! from other nodes), and `paths` the publishers by which a host's readings arrive.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::UnknownReason;
@@ -107,14 +110,7 @@ fn print_problems(
 ) {
     let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
     for incident in shown {
-        // The first two arguments of `hanging` are the prefix of the first line and the indent of wrapped lines.
-        printer.hanging("", 2, &incident.words, Some(urgency_tone(incident.urgent)));
-        // Once a host has been powered off, its symptoms only result from the power-off, so they are not listed.
-        if !incident.powered_off {
-            for symptom in &incident.symptoms {
-                printer.hanging("  - ", 4, &symptom.words, None);
-            }
-        }
+        print_incident(printer, incident);
     }
     if open.len() > shown.len() {
         let more = format!(
@@ -130,17 +126,33 @@ fn print_problems(
     );
     let groups = problem_groups_in(English, view, &problems, details);
     for group in &groups {
-        printer.hanging("", 2, &group.words, Some(urgency_tone(group.is_urgent)));
+        print_headline(printer, &group.words, group.is_urgent);
     }
     if !groups.is_empty() || !open.is_empty() {
         printer.line("");
     }
     if view.hosts.is_empty() {
         let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
-        printer.hanging("", 0, &sentences.join(". "), None);
+        printer.paragraph("", &sentences.join(". "), None);
     } else {
         printer.line(&format_caption(view));
     }
+}
+
+fn print_incident(printer: &mut Printer, incident: &OpenIncident) {
+    print_headline(printer, &incident.words, incident.urgent);
+    // Once a host has been powered off, its symptoms only result from the power-off, so they are not listed.
+    if !incident.powered_off {
+        for symptom in &incident.symptoms {
+            printer.paragraph("  - ", &symptom.words, None);
+        }
+    }
+}
+
+/// Prints a sentence at the left margin, in the colour of its urgency. Its further lines are indented.
+fn print_headline(printer: &mut Printer, words: &str, is_urgent: bool) {
+    let indent = 2;
+    printer.hanging("", indent, words, Some(urgency_tone(is_urgent)));
 }
 
 fn urgency_tone(is_urgent: bool) -> Tone {
@@ -374,7 +386,20 @@ impl<'p> Table<'p> {
             let words = format!("and {more} more instances, see --format json");
             self.printer.paragraph("  ! ", &words, Some(tone));
         }
-        let (words, is_doubtful) = summarize_instances(instances);
+        self.print_instance_summary(instances);
+    }
+
+    /// Prints a line such as `instances 12: 11 running, 1 shutoff`. It is a warning if the data is stale or incomplete.
+    fn print_instance_summary(&mut self, instances: &InstancesView) {
+        let caveat = describe_incomplete_poll(instances);
+        let is_doubtful = instances.stale || caveat.is_some();
+        let stale = stale_suffix(instances.stale, instances.age_seconds);
+        let states = format_states(instances);
+        let words = format!(
+            "{}{stale}{states}{}",
+            instances.there,
+            caveat.unwrap_or_default()
+        );
         let tone = is_doubtful.then_some(Tone::Doubtful);
         self.printer.paragraph("  instances ", &words, tone);
     }
@@ -485,35 +510,35 @@ fn format_name_and_uuid(name: Option<&str>, uuid: &str) -> String {
     name.map_or_else(|| uuid.to_owned(), |name| format!("{name} ({uuid})"))
 }
 
-/// Summarizes a host's instances, such as `12: 11 running, 1 shutoff`. The second value is true if the data is stale or
-/// incomplete.
-fn summarize_instances(instances: &InstancesView) -> (String, bool) {
-    let mut states: Vec<_> = instances.by_state.iter().collect();
-    states.sort_by_key(|(name, count)| (std::cmp::Reverse(**count), name.as_str()));
-    let states = format_counts(
-        states
-            .into_iter()
-            .map(|(name, count)| (*count, name.as_str())),
-    );
-    let stale = stale_suffix(instances.stale, instances.age_seconds);
-    let mut caveat = String::new();
-    match &instances.round {
-        None => caveat += "; no complete poll received",
-        Some(round) if round.missing_readings > 0 => {
-            caveat = format!(
-                "; {} of the last poll's {} readings missing, {} not confirmed",
-                round.missing_readings,
-                round.instances,
-                instances.unconfirmed.len(),
-            );
-            if let Some(round) = &instances.complete_round {
-                caveat += &format!("; last complete poll {} ago", age(round.age_seconds));
-            }
-        }
-        Some(_) => {}
+/// Counts a host's instances by state, the most common first, such as `: 11 running, 1 shutoff`.
+fn format_states(instances: &InstancesView) -> String {
+    let mut states: Vec<(usize, &str)> = instances
+        .by_state
+        .iter()
+        .map(|(name, count)| (*count, name.as_str()))
+        .collect();
+    states.sort_by_key(|&(count, name)| (std::cmp::Reverse(count), name));
+    format_counts(states)
+}
+
+/// Returns a clause to append if the readings of the latest instance poll have not all arrived.
+fn describe_incomplete_poll(instances: &InstancesView) -> Option<String> {
+    let Some(poll) = &instances.round else {
+        return Some("; no complete poll received".to_owned());
+    };
+    if poll.missing_readings == 0 {
+        return None;
     }
-    let words = format!("{}{stale}{states}{caveat}", instances.there);
-    (words, instances.stale || !caveat.is_empty())
+    let mut clause = format!(
+        "; {} of the last poll's {} readings missing, {} not confirmed",
+        poll.missing_readings,
+        poll.instances,
+        instances.unconfirmed.len(),
+    );
+    if let Some(complete) = &instances.complete_round {
+        clause += &format!("; last complete poll {} ago", age(complete.age_seconds));
+    }
+    Some(clause)
 }
 
 /// Whether the host currently answers the observer's probes on every network.
