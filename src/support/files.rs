@@ -8,13 +8,14 @@ use std::path::Path;
 /// The mode of a file that only its owner can read and write.
 pub const OWNER_ONLY: u32 = 0o600;
 
-/// Reads a whole file. A file of more than `bytes_max` bytes, a whole number of MiB, is an error and is never cut short.
+/// Reads a whole file, or fails if it has more than `bytes_max` bytes. The error gives that limit in whole MiB.
 pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     // Allow one more byte than the limit, to tell a file of exactly that size from a larger one.
     let mut limited = file.take(bytes_max + 1);
     limited.read_to_end(&mut bytes)?;
-    if limited.limit() == 0 {
+    let is_too_large = limited.limit() == 0;
+    if is_too_large {
         let message = format!("the file exceeds {} MiB", bytes_max >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }

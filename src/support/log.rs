@@ -9,9 +9,14 @@ use parking_lot::Mutex;
 /// Minimum interval between log lines of the same kind and subject.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Maps each kind and subject to the time of its last log line and the number of lines suppressed since then. Keys come
-/// from enums or the configuration, so the map stays small.
-type LastLogged = HashMap<(&'static str, String), (Instant, u64)>;
+/// The state of each limit, by kind and subject. Keys come from enums or the configuration, so the map stays small.
+type Limits = HashMap<(&'static str, String), Limit>;
+
+struct Limit {
+    logged_at: Instant,
+    /// The number of lines suppressed since then.
+    suppressed: u64,
+}
 
 /// Rate-limits a repeated log message to one line every ten seconds. Returns `None` if this line should be suppressed.
 /// Otherwise returns the number of lines suppressed since the last logged line, which callers log as the field
@@ -20,22 +25,25 @@ type LastLogged = HashMap<(&'static str, String), (Instant, u64)>;
 /// `kind` names the message, such as `"store_failed"`, and is not logged. `subject` gives each subject of that message,
 /// such as each RabbitMQ virtual host, a limit of its own. It is `""` if one limit applies to all.
 pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u64> {
-    static LAST_LOGGED: LazyLock<Mutex<LastLogged>> = LazyLock::new(Mutex::default);
-    let mut last_logged = LAST_LOGGED.lock();
-    match last_logged.get_mut(&(kind, subject.to_owned())) {
-        Some((last, suppressed)) if now.saturating_duration_since(*last) < PERIOD => {
-            *suppressed += 1;
-            None
-        }
-        Some((last, suppressed)) => {
-            *last = now;
-            Some(std::mem::take(suppressed))
-        }
-        None => {
-            last_logged.insert((kind, subject.to_owned()), (now, 0));
-            Some(0)
-        }
+    static LIMITS: LazyLock<Mutex<Limits>> = LazyLock::new(Mutex::default);
+    let mut limits = LIMITS.lock();
+    let key = (kind, subject.to_owned());
+    let Some(limit) = limits.get_mut(&key) else {
+        limits.insert(
+            key,
+            Limit {
+                logged_at: now,
+                suppressed: 0,
+            },
+        );
+        return Some(0);
+    };
+    if now.saturating_duration_since(limit.logged_at) < PERIOD {
+        limit.suppressed += 1;
+        return None;
     }
+    limit.logged_at = now;
+    Some(std::mem::take(&mut limit.suppressed))
 }
 
 /// Displays an error and its causes on one line. Some libraries include the cause in the error's own message, so a

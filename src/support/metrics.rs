@@ -6,6 +6,9 @@
 //!
 //! A *metric* has a name and label names, and one *series* for each combination of label values. Methods take the label
 //! values in the declared order, so `&[]` selects the only series of a metric without labels.
+//!
+//! A series lives as long as the component that it describes: [`begin`] or its first update creates it,
+//! [`render`] exports it, and [`forget`] removes it.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
@@ -40,6 +43,8 @@ pub type Metrics = &'static [&'static dyn Metric];
 ///     SENT = Counter::new("sent_total", &["publisher"], "The help text");
 /// }
 /// ```
+///
+/// This expands to `static SENT: Counter = Counter::new(…);` and `pub static METRICS: Metrics = &[&SENT];`.
 #[macro_export]
 macro_rules! metrics {
     (
@@ -129,18 +134,18 @@ impl Gauge {
     /// holds a value of the second label and the gauge's value for it. Series of `first` that are not listed are
     /// removed.
     pub fn show_all(&self, first: &str, series: &[(&str, f64)]) {
-        for (last, value) in series {
-            self.set(&[first, last], *value);
+        for (second, value) in series {
+            self.set(&[first, second], *value);
         }
         // Set the new series before removing the old ones, so that a concurrent scrape sees no gap.
-        let [first_name, last_name] = self.declared.labels else {
+        let [first_label, second_label] = self.declared.labels else {
             return;
         };
         self.forget_if(|labels| {
             let is_shown = labels
-                .get(last_name)
-                .is_some_and(|last| series.iter().any(|(shown, _)| shown == last));
-            labels.get(first_name) == Some(&first) && !is_shown
+                .get(second_label)
+                .is_some_and(|second| series.iter().any(|(shown, _)| shown == second));
+            labels.get(first_label) == Some(&first) && !is_shown
         });
     }
 
@@ -366,8 +371,12 @@ impl Metric for Age {
 
     fn begin(&self, labels: &[(&str, &str)]) {
         let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
+        if names != self.0.declared.labels {
+            return;
+        }
         // Looking up a new series creates it with the value 0, so any other value is the time of an event and is kept.
-        if names == self.0.declared.labels && self.0.one(&values).get() == 0.0 {
+        let is_new = self.0.one(&values).get() == 0.0;
+        if is_new {
             self.restart(&values, clock::now());
         }
     }
