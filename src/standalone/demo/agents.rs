@@ -1,5 +1,8 @@
 //! Produces the samples that an agent would report on a simulated host.
 //!
+//! A sample is one value (its *volume*) of one *meter*, such as storage connectivity, for one resource. A connectivity
+//! meter has the volume 1 if the target responds, and 0 if not.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::Duration;
@@ -31,6 +34,10 @@ const STORAGE: Network = Network {
 };
 
 const GATEWAYS: [&str; 2] = ["192.0.2.201", "192.0.2.202"];
+
+// libvirt's codes for the state of a domain.
+const DOMAIN_RUNNING: i64 = 1;
+const DOMAIN_SHUT_OFF: i64 = 5;
 
 /// The host's tags.
 pub(super) fn tags(host: &Host) -> Metadata {
@@ -102,10 +109,9 @@ fn storage_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
 /// The state of each instance on the host, and the number of instances.
 fn instance_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let sample = |instance: &Instance| {
-        // These are libvirt's domain states: 1 is running, and 5 is shut off.
         let (state, reason) = match instance.vm_state {
-            "active" => (1, "booted"),
-            _ => (5, "shutdown"),
+            "active" => (DOMAIN_RUNNING, "booted"),
+            _ => (DOMAIN_SHUT_OFF, "shutdown"),
         };
         let details = metadata([
             ("node", host.name.as_str().into()),

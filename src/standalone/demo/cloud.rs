@@ -88,7 +88,7 @@ pub(super) struct Migration {
     pub(super) started_at: UtcTime,
     pub(super) is_live: bool,
     /// The duration from request to completion, including the wait for earlier evacuations.
-    seconds: f64,
+    duration_seconds: f64,
 }
 
 /// Why Nova rejects a request.
@@ -195,6 +195,16 @@ impl Cloud {
     /// Advances the simulation to `now`: hosts boot, services report and evacuations complete.
     pub(super) fn advance(&mut self, now: UtcTime) {
         self.now = now;
+        for host in self.finish_boots() {
+            self.start_compute(&host);
+        }
+        self.report_services();
+        self.finish_due_migrations();
+    }
+
+    /// Brings up the hosts that have been booting for long enough, and returns their names.
+    fn finish_boots(&mut self) -> Vec<String> {
+        let now = self.now;
         let mut booted = Vec::new();
         for host in &mut self.hosts {
             if let Power::Booting { since } = host.power
@@ -206,21 +216,26 @@ impl Cloud {
                 host.has_storage_link = true;
                 booted.push(host.name.clone());
             }
-            if host.is_running() && now.seconds_since(host.service.updated_at) >= REPORT_SECONDS {
-                host.service.updated_at = now;
+        }
+        booted
+    }
+
+    /// Lets each running nova-compute report to Nova, if its report is due.
+    fn report_services(&mut self) {
+        for host in &mut self.hosts {
+            let is_due = self.now.seconds_since(host.service.updated_at) >= REPORT_SECONDS;
+            if host.is_running() && is_due {
+                host.service.updated_at = self.now;
             }
         }
-        for host in &booted {
-            self.start_compute(host);
-        }
+    }
 
+    fn finish_due_migrations(&mut self) {
         // Take the list out, because finishing a migration changes the rest of the cloud.
         let mut migrations = std::mem::take(&mut self.migrations);
-        for migration in migrations
-            .iter_mut()
-            .filter(|migration| migration.is_open())
-        {
-            if now.seconds_since(migration.started_at) >= migration.seconds {
+        for migration in &mut migrations {
+            let is_due = self.now.seconds_since(migration.started_at) >= migration.duration_seconds;
+            if migration.is_open() && is_due {
                 self.finish_migration(migration);
             }
         }
@@ -272,7 +287,7 @@ impl Cloud {
             status: "accepted",
             started_at: self.now,
             is_live,
-            seconds: REBUILD_SECONDS * (queued + 1) as f64,
+            duration_seconds: REBUILD_SECONDS * (queued + 1) as f64,
         });
     }
 

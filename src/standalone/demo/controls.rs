@@ -25,10 +25,23 @@ const ACTIONS: [(&str, &str); 6] = [
     ("repair", "demo-repair"),
 ];
 
+/// What the buttons act on.
+#[derive(Clone)]
+struct Controls {
+    cloud: SharedCloud,
+    switches: Switches,
+    /// The decider's journal, through which a drain is ordered.
+    journal: Arc<Journal>,
+}
+
 /// The route that the buttons post to.
 pub(super) fn routes(cloud: SharedCloud, switches: Switches, journal: Journal) -> Router {
     let routes = Router::new().route("/demo", post(handle_button));
-    routes.with_state((cloud, switches, Arc::new(journal)))
+    routes.with_state(Controls {
+        cloud,
+        switches,
+        journal: Arc::new(journal),
+    })
 }
 
 /// Renders the banner that explains the simulation and offers the fault buttons. `root` is the dashboard's URL.
@@ -54,7 +67,7 @@ pub(super) fn banner(language: Language, root: &str) -> Markup {
 
 /// Performs the action of a submitted button, and redirects to the dashboard.
 async fn handle_button(
-    State((cloud, switches, journal)): State<(SharedCloud, Switches, Arc<Journal>)>,
+    State(controls): State<Controls>,
     headers: HeaderMap,
     form: String,
 ) -> Response {
@@ -63,15 +76,15 @@ async fn handle_button(
     if site.is_some_and(|site| site != "same-origin") {
         return (StatusCode::FORBIDDEN, "Cross-site request rejected.\n").into_response();
     }
-    let field = |name: &str| {
-        let mut fields = form_urlencoded::parse(form.as_bytes());
-        let (_, value) = fields.find(|(key, _)| key == name).unwrap_or_default();
-        value.into_owned()
-    };
-    let action = field("action");
-    let name = field("host");
+    let action = form_field(&form, "action");
+    let host_name = form_field(&form, "host");
+    let Controls {
+        cloud,
+        switches,
+        journal,
+    } = controls;
     let mut cloud = cloud.lock();
-    match (action.as_str(), cloud.host_mut(&name)) {
+    match (action.as_str(), cloud.host_mut(&host_name)) {
         ("cut-storage", Some(host)) => host.has_storage_link = false,
         ("stop-agent", Some(host)) => host.agent_started_at = None,
         ("cut-power", Some(host)) => {
@@ -93,4 +106,11 @@ async fn handle_button(
         }
     }
     Redirect::to("./").into_response()
+}
+
+/// Returns the value of a field of a URL-encoded form, or an empty string if the form lacks it.
+fn form_field(form: &str, name: &str) -> String {
+    let mut fields = form_urlencoded::parse(form.as_bytes());
+    let (_, value) = fields.find(|(key, _)| key == name).unwrap_or_default();
+    value.into_owned()
 }

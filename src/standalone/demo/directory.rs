@@ -25,11 +25,16 @@ esac
 "#;
 
 /// A private temporary directory, which is deleted on drop.
-pub(super) struct Directory(PathBuf);
+pub(super) struct Directory {
+    path: PathBuf,
+}
 
 /// The hosts' simulated power switches. They are files, which the demo's fence agent also changes.
 #[derive(Clone)]
-pub(super) struct Switches(PathBuf);
+pub(super) struct Switches {
+    /// Holds an empty file for each host that is off.
+    off_directory: PathBuf,
+}
 
 impl Directory {
     /// Creates the directory under `TMPDIR`. Its configuration serves the dashboard at `listen` and uses the cloud
@@ -40,49 +45,57 @@ impl Directory {
         // A JSON string is also a quoted YAML value, whatever characters the path has.
         let agent = serde_json::to_string(&path.join("fence_demo"))?;
         DirBuilder::new().mode(0o700).create(&path)?;
-        let directory = Directory(path);
-        fs::create_dir(directory.switches().0)?;
-        let devices = HOSTS.map(|host| {
-            format!("  {host}:\n    levels:\n      - {{agent: {agent}, plug: {host}}}\n")
-        });
-        let devices = format!("hosts:\n{}", devices.concat());
+        let directory = Directory { path };
+        fs::create_dir(directory.switches().off_directory)?;
         directory.write("fence_demo", 0o700, FENCE_AGENT)?;
-        directory.write("fence_devices.yaml", 0o600, &devices)?;
+        directory.write("fence_devices.yaml", 0o600, &generate_devices(&agent))?;
         directory.write("clouds.yaml", 0o600, clouds_yaml)?;
         directory.write("demo.conf", 0o600, &generate_configuration(listen)?)?;
         Ok(directory)
     }
 
     pub(super) fn config_file(&self) -> PathBuf {
-        self.0.join("demo.conf")
+        self.path.join("demo.conf")
     }
 
     pub(super) fn switches(&self) -> Switches {
-        Switches(self.0.join("off"))
+        Switches {
+            off_directory: self.path.join("off"),
+        }
     }
 
     fn write(&self, name: &str, mode: u32, text: &str) -> io::Result<()> {
         let mut options = File::options();
         let options = options.write(true).create_new(true).mode(mode);
-        options.open(self.0.join(name))?.write_all(text.as_bytes())
+        options
+            .open(self.path.join(name))?
+            .write_all(text.as_bytes())
     }
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
         // Ignore errors, because a failure only leaves a few megabytes of temporary files behind.
-        let _ = fs::remove_dir_all(&self.0);
+        let _ = fs::remove_dir_all(&self.path);
     }
 }
 
 impl Switches {
     pub(super) fn is_on(&self, host: &str) -> bool {
-        !self.0.join(host).exists()
+        !self.off_directory.join(host).exists()
     }
 
     pub(super) fn switch_off(&self, host: &str) -> io::Result<()> {
-        fs::write(self.0.join(host), "")
+        fs::write(self.off_directory.join(host), "")
     }
+}
+
+/// Generates the file of fence devices, in which each host has one level: the demo's fence agent.
+fn generate_devices(quoted_agent: &str) -> String {
+    let devices = HOSTS.map(|host| {
+        format!("  {host}:\n    levels:\n      - {{agent: {quoted_agent}, plug: {host}}}\n")
+    });
+    format!("hosts:\n{}", devices.concat())
 }
 
 /// Generates the demo's configuration. It keeps the default grace period, but shortens the startup period and the

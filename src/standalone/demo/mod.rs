@@ -70,34 +70,35 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let directory = Directory::create(listen, &clouds_yaml)
         .map_err(|error| DaemonError::failed("creating the demo's files in TMPDIR", error))?;
     let reader = |scope| Reader::for_file_only(directory.config_file(), scope);
-    let for_collector = reader(Scope::Collector).read()?;
-    let for_decider = reader(Scope::Decider)
+    let collector_config = reader(Scope::Collector).read()?;
+    let decider_config = reader(Scope::Decider)
         .with_files(DeciderFiles::load)
         .read()?;
-    let settings = Arc::clone(&for_collector.settings);
+    let settings = Arc::clone(&collector_config.settings);
     let _log = process::begin(&settings, None, &[])?;
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {
         let routes = controls::routes(
             cloud.clone(),
             directory.switches(),
-            open_journal(&for_decider)?,
+            open_journal(&decider_config)?,
         );
         let dashboard = Dashboard::bind(&settings, listen).await?;
-        let collector = Collector::start(&for_collector, &secret).await?;
-        let decider = Decider::start(&for_decider)?;
-        let (hosts, stop) = start_hosts(&settings, secret, &cloud, directory.switches())?;
+        let collector = Collector::start(&collector_config, &secret).await?;
+        let decider = Decider::start(&decider_config)?;
+        let (hosts_thread, stop_hosts) =
+            start_hosts(&settings, secret, &cloud, directory.switches())?;
         tokio::spawn(dashboard.extended(routes, controls::banner).serve());
-        tokio::spawn(scenario::play(open_journal(&for_decider)?, cloud));
+        tokio::spawn(scenario::play(open_journal(&decider_config)?, cloud));
         print_hints(listen, &directory)?;
         tokio::select! {
             () = shutdown.wait() => {}
             _ = hangups.next() => {}
         }
-        stop.stop();
+        stop_hosts.stop();
         decider.stop().await;
         collector.stop().await;
-        hosts.join(DRAIN_LIMIT);
+        hosts_thread.join(DRAIN_LIMIT);
         Ok(())
     })?;
     runtime.shutdown_background();
@@ -142,12 +143,13 @@ struct SimulatedHosts {
     switches: Switches,
     signing: Signing,
     publishers: CommandPublishers,
-    /// Each agent's emitter, by host number.
+    /// Each agent's emitter, which tags and numbers its readings, by host number.
     emitters: BTreeMap<u8, Emitter>,
     stop: Stop,
 }
 
 impl SimulatedHosts {
+    /// Polls once per interval until the thread is told to stop.
     fn run(mut self) {
         let mut due = clock::now();
         while !self.stop.wait_until(due) {
@@ -156,6 +158,7 @@ impl SimulatedHosts {
         }
     }
 
+    /// Applies the power switches, and sends one poll's readings for each host whose agent runs.
     fn poll(&mut self) {
         let mut cloud = self.cloud.lock();
         for host in scenario::HOSTS {

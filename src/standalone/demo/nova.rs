@@ -120,20 +120,20 @@ async fn update_service(
     Path(id): Path<String>,
     body: String,
 ) -> Result<Json, Refusal> {
-    let is_unanswered = apply_service_update(&mut cloud.lock(), &id, &parse_body(&body)?)?;
-    if is_unanswered {
-        tokio::time::sleep(RPC_TIMEOUT).await;
+    let delay = apply_service_update(&mut cloud.lock(), &id, &parse_body(&body)?)?;
+    if let Some(delay) = delay {
+        tokio::time::sleep(delay).await;
     }
     Ok(Json(json!({"service": {"id": id}})))
 }
 
-/// Applies a service update. Returns whether a real Nova would block on this request, which happens if nova-compute is
-/// dead but still considered up.
+/// Applies a service update. Returns how long a real Nova would block on this request, if at all. It waits for a
+/// nova-compute that is dead but still considered up.
 fn apply_service_update(
     cloud: &mut Cloud,
     id: &str,
     update: &ServiceUpdate,
-) -> Result<bool, Refusal> {
+) -> Result<Option<Duration>, Refusal> {
     let host = cloud.hosts.iter().find(|host| host.service.id == id);
     let host = host.ok_or_else(|| Refusal::NotFound(format!("Service {id} not found.")))?;
     let is_unanswered = update.status.is_some() && !host.is_running() && cloud.is_up(&host.service);
@@ -155,7 +155,7 @@ fn apply_service_update(
             service.is_forced_down = is_forced_down;
         }
     }
-    Ok(is_unanswered)
+    Ok(is_unanswered.then_some(RPC_TIMEOUT))
 }
 
 async fn list_migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {

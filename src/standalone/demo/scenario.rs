@@ -65,7 +65,7 @@ pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
     tracing::warn!(host = FAILING_HOST, "simulating a storage link failure");
 }
 
-/// Orders a drain, as `compute-ha drain` does.
+/// Orders a drain, as `compute-ha drain` does, and repeats the order for as long as it is pending.
 pub(super) async fn drain(journal: Arc<Journal>, host: String) {
     let order = Order::Drain(DrainOrder {
         host,
@@ -86,10 +86,10 @@ pub(super) async fn drain(journal: Arc<Journal>, host: String) {
 
 /// Resends an order until the decider accepts it. The decider accepts it once it has started and knows the host.
 async fn submit_until_done(journal: &Journal, order: Order) {
-    while !matches!(
-        submit_order(journal, order.clone()).await,
-        Ok(Response::Done(_))
-    ) {
+    loop {
+        if let Ok(Response::Done(_)) = submit_order(journal, order.clone()).await {
+            return;
+        }
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -97,7 +97,9 @@ async fn submit_until_done(journal: &Journal, order: Order) {
 /// Submits an order and waits for the response, which is `Pending` if the decider gives none in time.
 async fn submit_order(journal: &Journal, order: Order) -> Result<Response, JournalError> {
     let ticket = Ticket::random();
-    journal.submit(ticket, "demo", "", order).await?;
+    let operator = "demo";
+    let no_reason = "";
+    journal.submit(ticket, operator, no_reason, order).await?;
     let answered = async {
         loop {
             tokio::time::sleep(RETRY).await;
