@@ -1,4 +1,16 @@
-//! Runs one step for one host: applies commands and advances its incident.
+//! Processes one host during one step of the decider. That is the host's *turn*.
+//!
+//! [`run`] takes the host's data out of the decider's state, lets [`take_turn`] decide what to do, and puts the data
+//! back. Nothing is executed here: requests, journal entries and changed records are only collected, for the daemon to
+//! commit and run after the step.
+//!
+//! A host has three kinds of data:
+//!
+//! - Its *record* and its *incident*, if one is open, are stored in the database. An incident follows one failure or
+//!   drain from its start to its end.
+//! - Its *memory* holds recent readings, and exists only in this process.
+//! - Its *case* is built anew in each step. It is the evidence from which the *verdict*, such as `healthy`, is derived,
+//!   and includes a working copy of the record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +39,34 @@ use super::turn::{Outbox, Pace, Turn};
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
 
-/// How long a fence takes if its first device works.
+/// How long a fence takes if its first device works. Steps follow each other faster during that time.
 const QUICK_FENCE: Duration = seconds(10);
 
 /// The combined output of all hosts in one step.
 pub(super) struct Output {
     pub(super) report: Report,
+    /// The responses to operators' commands, each with the command's ID.
     pub(super) responses: Vec<(u64, Response)>,
+    /// The shortest interval at which any host needs Nova's service list.
     pub(super) listing_interval: Duration,
+}
+
+/// What the reads for the whole fleet have found about one host's guests.
+struct GuestProblems {
+    /// The guests that also run on another host.
+    duplicates: Duplicates,
+    /// The crashes that no earlier turn has handled.
+    new_crashes: Vec<Crash>,
+}
+
+impl GuestProblems {
+    fn on_host(state: &State, name: &str) -> GuestProblems {
+        let crashes_here = state.new_crashes().filter(|crash| crash.host == name);
+        GuestProblems {
+            duplicates: state.duplicates.on(name),
+            new_crashes: crashes_here.cloned().collect(),
+        }
+    }
 }
 
 /// Processes one host: updates its verdict, applies its commands, advances its incident, and stores the result.
@@ -51,12 +83,7 @@ pub(super) fn run(
     if let Some(incident) = &mut incident {
         clock_jump::clamp(incident, context.timer.now);
     }
-    let new_crashes: Vec<Crash> = state
-        .new_crashes()
-        .filter(|crash| crash.host == name)
-        .cloned()
-        .collect();
-    let running_twice = state.duplicates.on(name);
+    let guest_problems = GuestProblems::on_host(state, name);
     let (memory, case) = prepare_case(context, state, name, incident.as_mut(), &output.report);
     let is_inherited = incident
         .as_ref()
@@ -92,20 +119,12 @@ pub(super) fn run(
         outbox: Outbox::new(&mut state.requests, output.listing_interval),
     };
 
-    take_turn(
-        &mut turn,
-        &mut incident,
-        running_twice,
-        &new_crashes,
-        commands,
-        output,
-    );
-    let keeps_memory = add_to_report(&mut turn, incident.as_ref(), &mut output.report);
-    if turn.outbox.has_powered_off() {
-        output.report.powered_off.insert(name.to_owned());
-    }
+    take_turn(&mut turn, &mut incident, guest_problems, commands, output);
+    add_to_report(&turn, incident.as_ref(), &mut output.report);
     output.listing_interval = turn.outbox.listing_interval();
+    let is_memory_needed = is_memory_needed(&turn, incident.as_ref());
 
+    // Taking the turn apart ends its borrow of `state`, so that the host's data can be put back.
     let Turn {
         case,
         memory,
@@ -113,20 +132,22 @@ pub(super) fn run(
         ..
     } = turn;
     let events = outbox.into_events();
-    let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
-    if keeps_memory && is_known {
-        state.host_memories.insert(name.to_owned(), memory);
-    } else if is_known && case.record.has_work() {
-        state.unfinished.push(name.to_owned());
+    let host_exists = incident.is_some() || context.facts.hosts.contains_key(name);
+    if host_exists {
+        // A host that is entered in either collection gets a turn in the next step.
+        if is_memory_needed {
+            state.host_memories.insert(name.to_owned(), memory);
+        } else if case.record.has_work() {
+            state.unfinished.push(name.to_owned());
+        }
     }
     let incident_id = incident.as_ref().map(|incident| incident.id);
-    store_records(
-        state,
-        &mut output.report,
-        &case,
-        stored_incident.as_ref(),
-        incident,
-    );
+    store_host_record(state, &mut output.report, &case);
+    if let Some(incident) = incident {
+        let before = stored_incident.as_ref();
+        report_new_downtimes(&mut output.report, before, &incident);
+        store_incident(state, &mut output.report, before, incident);
+    }
     journal_events(&mut output.report, case, incident_id, events);
 }
 
@@ -138,7 +159,7 @@ fn prepare_case(
     incident: Option<&mut Incident>,
     report: &Report,
 ) -> (Box<HostMemory>, Case) {
-    let (memory, mut case) = context.prepare(state, name, incident.as_deref());
+    let (memory, mut case) = context.build_case(state, name, incident.as_deref());
     clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
     if let Some(incident) = incident {
         upgrade_maintenance_flag(incident, &mut case.record);
@@ -154,20 +175,38 @@ fn prepare_case(
 fn take_turn(
     turn: &mut Turn<'_>,
     incident: &mut Option<Incident>,
-    running_twice: Duplicates,
-    new_crashes: &[Crash],
+    guest_problems: GuestProblems,
     commands: &[&Command],
     output: &mut Output,
 ) {
-    turn.refresh(incident.as_ref());
+    // Take in the evidence.
+    turn.copy_incident_to_case(incident.as_ref());
     observing::note_verdict(turn, incident.as_ref());
-    duplicates::track(turn, incident.as_ref(), running_twice);
-    open_and_apply_commands(turn, incident, commands, output);
-    turn.refresh(incident.as_ref());
-    advance_incident(turn, incident.as_mut());
-    handle_crashes(turn, incident.as_ref(), new_crashes);
+    duplicates::track(turn, incident.as_ref(), guest_problems.duplicates);
+
+    // A failure, a reboot or a command may each open an incident. A host has at most one, so they share one new ID.
+    let had_incident = incident.is_some();
+    let next_id = turn.fleet.last_incident + 1;
+    open_incident_if_needed(turn, incident, next_id);
+    for command in commands.iter().filter(|command| !is_explain(command)) {
+        let response = apply_command(turn, incident, next_id, command);
+        output.responses.push((command.id, response));
+    }
+    if !had_incident && incident.is_some() {
+        turn.fleet.last_incident = next_id;
+    }
+    turn.copy_incident_to_case(incident.as_ref());
+
+    match incident.as_mut() {
+        Some(incident) => advance_incident(turn, incident),
+        None => watch_host_without_incident(turn),
+    }
+    handle_crashes(turn, incident.as_ref(), &guest_problems.new_crashes);
     turn.send_connection_queries();
+
+    // `explain` comes last, so that it shows the result of this turn.
     answer_explain(turn, incident.as_ref(), commands, output);
+    expire_command_checks(turn);
 }
 
 /// Moves the mark of the decider's own maintenance from the drain, where release 0.4 stored it, to the host's record.
@@ -180,35 +219,34 @@ fn upgrade_maintenance_flag(incident: &mut Incident, record: &mut HostRecord) {
     }
 }
 
-/// Opens an incident if the host's state calls for one, and applies the operator's commands, which may also open one.
-fn open_and_apply_commands(
-    turn: &mut Turn<'_>,
-    incident: &mut Option<Incident>,
-    commands: &[&Command],
-    output: &mut Output,
-) {
-    let had_incident = incident.is_some();
-    let next_id = turn.fleet.last_incident + 1;
-    if !had_incident {
+/// Opens an incident with the ID `next_id` if the host has failed, has lost a storage path, or has rebooted. If it has
+/// an incident already, a reboot is recorded in that one.
+fn open_incident_if_needed(turn: &mut Turn<'_>, incident: &mut Option<Incident>, next_id: u64) {
+    if incident.is_none() {
         *incident = phases::open(turn, next_id);
-        if incident.is_none() {
-            *incident = degradation::open(turn, next_id);
-        }
     }
-    let reboot = boots::poll_for_reboot(turn);
-    if let Some(reboot) = reboot {
+    if incident.is_none() {
+        *incident = degradation::open(turn, next_id);
+    }
+    if let Some(reboot) = boots::poll_for_reboot(turn) {
         phases::handle_reboot(turn, incident, next_id, reboot);
-    }
-    for command in commands.iter().filter(|command| !is_explain(command)) {
-        let response = apply_command(turn, incident, next_id, command);
-        output.responses.push((command.id, response));
-    }
-    if !had_incident && incident.is_some() {
-        turn.fleet.last_incident += 1;
     }
 }
 
-/// Enters the host's newly crashed guests in its ledger, and restarts those that are due.
+/// Ends any maintenance that the decider has started, and reads what a verdict about the host may need.
+fn watch_host_without_incident(turn: &mut Turn<'_>) {
+    wanted::end_maintenance(turn);
+    observing::gather_evidence(turn, None);
+}
+
+/// Stops waiting for the checks of a `drill` or `drain` command that the operator has not repeated in time.
+fn expire_command_checks(turn: &mut Turn<'_>) {
+    let timer = turn.timer;
+    turn.memory.drill_checks.expire(drill::CHECKS_KEPT, timer);
+    turn.memory.drain_checks.expire(drill::CHECKS_KEPT, timer);
+}
+
+/// Records the host's newly crashed guests as waiting for a restart, and restarts those that are due.
 fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes: &[Crash]) {
     // Every request carries the ID of the host's incident. If that incident has closed in this step, a restart would be
     // attributed to it, so crashes are not handled in this step.
@@ -221,35 +259,29 @@ fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes:
         return;
     }
     let is_in_maintenance = turn.case.host.is_in_maintenance();
-    if turn.finding.verdict != Verdict::NotEvaluated || is_in_maintenance {
-        crashes::enter(turn, incident, new_crashes);
+    let is_evaluated = turn.finding.verdict != Verdict::NotEvaluated;
+    if is_evaluated || is_in_maintenance {
+        crashes::record_new(turn, incident, new_crashes);
     }
     if turn.finding.verdict == Verdict::Healthy || is_in_maintenance {
-        crashes::advance(turn, incident);
+        crashes::advance_restarts(turn, incident);
     }
 }
 
-/// Adds the host to the report. Returns whether the host's `HostMemory` must be kept for the next step.
-fn add_to_report(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
-    let timer = turn.timer;
-    turn.memory.drill_checks.expire(drill::CHECKS_KEPT, timer);
-    turn.memory.drain_checks.expire(drill::CHECKS_KEPT, timer);
-
+/// Adds what the daemon must know about the host to the step's report.
+fn add_to_report(turn: &Turn<'_>, incident: Option<&Incident>, report: &mut Report) {
     let name = &turn.case.name;
-    let memory = &turn.memory;
-    let verdict = turn.finding.verdict;
-    let is_open = incident.is_some_and(|incident| incident.closed.is_none());
-    let is_troubled = is_open || verdict != Verdict::Healthy;
+    let is_troubled = is_troubled(turn, incident);
     if is_troubled {
-        report.verdicts.push((name.clone(), verdict));
+        report.verdicts.push((name.clone(), turn.finding.verdict));
     }
-    for (id, sighting) in memory.duplicates() {
+    for (id, sighting) in turn.memory.duplicates() {
         if sighting.is_journalled {
             report.duplicates.insert(id.clone());
         }
     }
-    let needs_evidence = is_troubled || is_waiting(turn);
-    if needs_evidence {
+    if is_troubled || has_unfinished_work(turn) {
+        // The next step needs current readings of this host, and of those that still reach the storage it has lost.
         for witness in &turn.case.peers.witnesses {
             report.relied_on.insert(witness.host.clone());
         }
@@ -263,15 +295,30 @@ fn add_to_report(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut 
     {
         report.previews.extend(build_preview(turn, incident));
     }
+    if turn.outbox.has_powered_off() {
+        report.powered_off.insert(name.clone());
+    }
+}
 
-    // The host's memory is dropped when its incident closes.
-    let has_closed = incident.is_some() && !is_open;
-    let is_suspect = !memory.faulty_paths.is_empty() || memory.observed.service_down_at().is_some();
-    !has_closed && (needs_evidence || is_suspect)
+/// Whether the host's memory must be kept for the next step. It is always dropped when an incident closes.
+fn is_memory_needed(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
+    if let Some(incident) = incident {
+        return incident.closed.is_none();
+    }
+    let is_healthy = turn.finding.verdict == Verdict::Healthy;
+    let has_faulty_path = !turn.memory.faulty_paths.is_empty();
+    let was_service_down = turn.memory.observed.service_down_at().is_some();
+    !is_healthy || has_faulty_path || was_service_down || has_unfinished_work(turn)
+}
+
+/// Whether the host has an open incident, or any verdict but `healthy`.
+fn is_troubled(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
+    let has_open_incident = incident.is_some_and(|incident| incident.closed.is_none());
+    has_open_incident || turn.finding.verdict != Verdict::Healthy
 }
 
 /// Whether the next step has something to continue on this host, even if it is healthy and has no incident.
-fn is_waiting(turn: &Turn<'_>) -> bool {
+fn has_unfinished_work(turn: &Turn<'_>) -> bool {
     let memory = &turn.memory;
     let record = &turn.case.record;
     let has_stored_work = record.has_work() || record.is_abandoned;
@@ -288,43 +335,42 @@ fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
         return turn.case.host.is_late();
     };
     match incident.phase {
-        Phase::Failed => grace::grace(&turn.case, turn.finding.verdict)
-            .is_some_and(|grace| grace.remaining_seconds == 1),
+        Phase::Failed => {
+            let grace_period = grace::grace(&turn.case, turn.finding.verdict);
+            grace_period.is_some_and(|period| period.remaining_seconds == 1)
+        }
         Phase::Fencing => turn.timer.age(incident.phase_since) < QUICK_FENCE,
         _ => false,
     }
 }
 
-/// Runs the phases of the host's incident, replaces its needs by those of this turn, and journals the new ones. For a
-/// host without an incident, it only ends the decider's own maintenance and gathers evidence.
-fn advance_incident(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
-    let Some(incident) = incident else {
-        let wants_maintenance = false;
-        wanted::set_maintenance(turn, wants_maintenance);
-        observing::gather_evidence(turn, None);
-        return;
-    };
+/// Runs the phases of the host's incident, and records what it waits for.
+fn advance_incident(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.closed.is_none() {
         if incident.phase == Phase::Failed {
             failed::gather_for_incident(turn, incident);
         }
         phases::advance(turn, incident);
     }
+    turn.journal_waits();
+    replace_needs(turn, incident);
+}
+
+/// Replaces the incident's needs (the problems that an operator must solve) by those that this turn has raised, and
+/// journals the new ones. A closed incident has none.
+fn replace_needs(turn: &mut Turn<'_>, incident: &mut Incident) {
     let mut needs = turn.take_needs();
     if incident.closed.is_some() {
         needs.clear();
     }
-    turn.journal_waits();
-    // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
-    let was_raised_before = |need: &Need| {
-        incident
-            .needs
-            .iter()
-            .any(|earlier| earlier.code == need.code && earlier.message == need.message)
-    };
-    for need in needs.iter().filter(|need| !was_raised_before(need)) {
-        let message = format!("{}: {}", need.code, need.message);
-        turn.log(EventKind::NeedsOperator, message);
+    for need in &needs {
+        // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
+        let is_same = |earlier: &Need| earlier.code == need.code && earlier.message == need.message;
+        let was_raised_before = incident.needs.iter().any(is_same);
+        if !was_raised_before {
+            let message = format!("{}: {}", need.code, need.message);
+            turn.journal(EventKind::NeedsOperator, message);
+        }
     }
     incident.needs = needs;
 }
@@ -357,82 +403,95 @@ fn apply_command(
     command: &Command,
 ) -> Response {
     match &command.order {
-        Order::Drill(order) => return drill::apply_order(turn, command, order, incident, next_id),
-        Order::Drain(order) => {
-            return drain_order::start(turn, command, order, incident, next_id);
-        }
-        _ => {}
+        Order::Drill(order) => drill::apply_order(turn, command, order, incident, next_id),
+        Order::Drain(order) => drain_order::start(turn, command, order, incident, next_id),
+        _ => apply_and_journal(turn, incident.as_mut(), command),
     }
+}
+
+/// Applies a command that cannot open an incident, and journals it unless it is refused.
+fn apply_and_journal(
+    turn: &mut Turn<'_>,
+    incident: Option<&mut Incident>,
+    command: &Command,
+) -> Response {
     // The command's journal entry needs its result, but should appear before the entries that the command causes. The
     // current position is therefore noted, and the entry is inserted there afterwards.
     let position = turn.outbox.event_count();
-    match orders::apply(turn, incident.as_mut(), command) {
+    match orders::apply(turn, incident, command) {
         Ok(done) => {
             let message = format!("{}: {done}", command.author());
-            turn.log_at(position, EventKind::Command, message);
+            turn.journal_at(position, EventKind::Command, message);
             Response::Done(done)
         }
         Err(why) => Response::Refused(why),
     }
 }
 
-/// Answers `explain` commands once the data for the benefit gate is available. For a healthy host, a survey must be
-/// requested first.
+/// Answers `explain` commands. The answer says what a fence would do to the host's instances, which for a healthy host
+/// must be read from Nova first. A command then stays unanswered for up to `EXPLAIN_WAIT`, and later steps see it
+/// again.
 fn answer_explain(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
     commands: &[&Command],
     output: &mut Output,
 ) {
-    // `end` stops the timer of a waiting `explain`, and returns when it began. If a command must go on waiting, the
-    // timer is started again below from that same time.
-    let waiting_since = turn.memory.explain_checks.end().unwrap_or(turn.timer.now);
+    let waiting_since = turn
+        .memory
+        .explain_checks
+        .started_at()
+        .unwrap_or(turn.timer.now);
+    // The wait ends here, unless a command resumes it below.
+    turn.memory.explain_checks.stop();
+
     for command in commands.iter().filter(|command| is_explain(command)) {
-        let is_unchecked = turn.case.impact.is_some_and(|impact| impact.is_unchecked);
-        let lacks_data = turn.memory.reads.last_survey().is_none() || is_unchecked;
-        if lacks_data && turn.service().is_some() && turn.timer.age(waiting_since) < EXPLAIN_WAIT {
-            turn.memory.explain_checks.begin(waiting_since);
-            if is_unchecked {
+        let are_rights_untested = turn.case.impact.is_some_and(|impact| impact.is_unchecked);
+        let lacks_data = turn.memory.reads.last_survey().is_none() || are_rights_untested;
+        let can_wait = turn.service().is_some() && turn.timer.age(waiting_since) < EXPLAIN_WAIT;
+        if lacks_data && can_wait {
+            turn.memory.explain_checks.start(waiting_since);
+            if are_rights_untested {
                 turn.poll_rights();
             } else {
                 turn.poll_survey(Pace::URGENT);
             }
-            continue;
+        } else {
+            output
+                .responses
+                .push((command.id, explanation(turn, incident)));
         }
-        let report = HostReport {
-            host: turn.case.name.clone(),
-            at: turn.timer.now,
-            assessment: turn.case.assess(),
-            incident: incident.cloned(),
-        };
-        output
-            .responses
-            .push((command.id, Response::Explanation(Box::new(report))));
     }
 }
 
-/// Writes the host's records back to the state, and reports those that changed.
-fn store_records(
-    state: &mut State,
-    report: &mut Report,
-    case: &Case,
-    before: Option<&Incident>,
-    incident: Option<Incident>,
-) {
-    let record = state.stored.hosts.get(&case.name);
-    if *record.unwrap_or(&HostRecord::default()) != case.record {
-        if case.record.is_fenced_or_abandoned() {
-            state.fenced_or_abandoned.insert(case.name.clone());
-        }
-        state
-            .stored
-            .hosts
-            .insert(case.name.clone(), case.record.clone());
-        report.write_host(&case.name, &case.record);
+fn explanation(turn: &Turn<'_>, incident: Option<&Incident>) -> Response {
+    Response::Explanation(Box::new(HostReport {
+        host: turn.case.name.clone(),
+        at: turn.timer.now,
+        assessment: turn.case.assess(),
+        incident: incident.cloned(),
+    }))
+}
+
+/// If the turn has changed the host's record, writes it to the state and has the report commit it.
+fn store_host_record(state: &mut State, report: &mut Report, case: &Case) {
+    let stored_record = state.stored.hosts.get(&case.name);
+    if *stored_record.unwrap_or(&HostRecord::default()) == case.record {
+        return;
     }
-    let Some(incident) = incident else { return };
+    if case.record.is_fenced_or_abandoned() {
+        state.fenced_or_abandoned.insert(case.name.clone());
+    }
+    state
+        .stored
+        .hosts
+        .insert(case.name.clone(), case.record.clone());
+    report.write_host(&case.name, &case.record);
+}
+
+/// Reports the downtime of each guest that runs on its new host now, and did not in the incident as it was `before`.
+fn report_new_downtimes(report: &mut Report, before: Option<&Incident>, incident: &Incident) {
     for (id, instance) in &incident.instances {
-        // Each downtime is reported once, by the step that first finds the guest running.
         let was_running = before
             .and_then(|before| before.instances.get(id))
             .is_some_and(|earlier| earlier.running_at.is_some());
@@ -440,6 +499,15 @@ fn store_records(
             report.downtimes.extend(incident.downtime(instance));
         }
     }
+}
+
+/// Puts the incident back into the state unless it is closed. Has the report commit it if it differs from `before`.
+fn store_incident(
+    state: &mut State,
+    report: &mut Report,
+    before: Option<&Incident>,
+    incident: Incident,
+) {
     let has_changed = before != Some(&incident);
     let write = Write::Incident(Box::new(incident));
     if has_changed {

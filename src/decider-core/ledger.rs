@@ -12,6 +12,9 @@
 //!   ↑ ↓ Nova's evacuation will start it
 //!  stop
 //! ```
+//!
+//! Each incident has a ledger, and each host has one of its own for guests that have crashed. The second half of this
+//! file chooses what the next survey must read, which follows from the ledgers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,10 +38,10 @@ const REVIEW_PERIOD: Duration = seconds(300);
 
 /// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
 /// record does not.
-const TRACE_AFTER: Duration = seconds(3);
+const HISTORY_AFTER: Duration = seconds(3);
 
 /// The same delay while more than [`FEW_EVACUATIONS`] are in progress.
-const BUSY_TRACE_AFTER: Duration = seconds(30);
+const BUSY_HISTORY_AFTER: Duration = seconds(30);
 /// With more evacuations than this in progress, Nova counts as busy.
 const FEW_EVACUATIONS: usize = 8;
 
@@ -58,21 +61,13 @@ impl Incident {
 }
 
 /// Enters the host's instances and guests in the incident's ledger, and updates their goals from the survey.
-pub(crate) fn enter_guests(
+pub(crate) fn update_goals(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
 ) {
     let now = turn.timer.now;
-    let is_fenced = incident.fenced_at.is_some();
-    // This is the goal for a guest that should run. Before the fence it may still be running, so nothing has to be done
-    // yet. After the fence it is down or cut off from its disks, and has to be started.
-    let goal_if_wanted = if is_fenced {
-        Goal::Start
-    } else {
-        Goal::Running
-    };
-    if is_fenced {
+    if incident.fenced_at.is_some() {
         // Guests that crashed earlier wait for their restart in the host's own ledger. A fenced host cannot restart
         // them, so the incident takes them over.
         for id in std::mem::take(&mut turn.case.record.ledger).into_keys() {
@@ -81,40 +76,12 @@ pub(crate) fn enter_guests(
     }
 
     for server in host_instances.servers {
-        // Skip the instances that have nothing to do with this host. One whose guest was active here does count, even
-        // if Nova has it on another host.
-        let is_here = host_instances.is_here(server);
+        // An instance whose guest was active here counts even if Nova has it on another host.
         let was_active_here = host_instances
             .own_guest(&server.id)
             .is_some_and(Guest::is_active);
-        if !is_here && !was_active_here {
-            continue;
-        }
-
-        // The first survey that shows the instance decides whether it should run.
-        let was_running = host_instances.was_running(server, incident.failed_at, &turn.case.record);
-        let first_goal = if was_running {
-            goal_if_wanted
-        } else {
-            Goal::Off
-        };
-        let entry = incident
-            .ledger
-            .entry(server.id.clone())
-            .or_insert(Entry::new(first_goal, now));
-
-        // After that, only its owner changes whether it should run. An instance that is in use normally shows that its
-        // owner has started it. But Nova's evacuation starts a guest too, so once the decider has requested one, only a
-        // start that is in progress counts.
-        let instance = incident.instances.get(&server.id);
-        let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
-        let is_started_by_owner = is_here
-            && (server.is_starting() || (!was_move_requested && host_instances.is_in_use(server)));
-        match entry.goal {
-            Goal::Off | Goal::Stop if is_started_by_owner => entry.set(goal_if_wanted, now),
-            Goal::Off if was_move_requested && is_here => entry.evacuate(server, now),
-            Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
-            _ => {}
+        if host_instances.is_here(server) || was_active_here {
+            update_goal(turn, incident, server, host_instances);
         }
     }
 
@@ -126,6 +93,53 @@ pub(crate) fn enter_guests(
         {
             entry.set(Goal::Off, now);
         }
+    }
+}
+
+/// Gives a new instance its first goal, and revises a goal if the owner has started or stopped the instance.
+fn update_goal(
+    turn: &Turn<'_>,
+    incident: &mut Incident,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) {
+    let now = turn.timer.now;
+    // Before the fence, a guest that should run may still be running, so nothing has to be done yet. After the fence it
+    // is down or cut off from its disks, and has to be started.
+    let goal_if_wanted = if incident.fenced_at.is_some() {
+        Goal::Start
+    } else {
+        Goal::Running
+    };
+
+    // The first survey that shows the instance decides whether it should run.
+    let was_running = host_instances.was_running(server, incident.failed_at, &turn.case.record);
+    let first_goal = if was_running {
+        goal_if_wanted
+    } else {
+        Goal::Off
+    };
+    let entry = incident
+        .ledger
+        .entry(server.id.clone())
+        .or_insert(Entry::new(first_goal, now));
+
+    // After that, only its owner changes whether it should run. An instance that is in use normally shows that its
+    // owner has started it. But Nova's evacuation starts a guest too, so once the decider has requested one, only a
+    // start that is in progress counts.
+    let is_here = host_instances.is_here(server);
+    let instance = incident.instances.get(&server.id);
+    let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
+    let is_started_by_owner = if was_move_requested {
+        is_here && server.is_starting()
+    } else {
+        is_here && (server.is_starting() || host_instances.is_in_use(server))
+    };
+    match entry.goal {
+        Goal::Off | Goal::Stop if is_started_by_owner => entry.set(goal_if_wanted, now),
+        Goal::Off if was_move_requested && is_here => entry.note_evacuation(server, now),
+        Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
+        _ => {}
     }
 }
 
@@ -191,16 +205,20 @@ pub(crate) fn record_return(turn: &Turn<'_>, incident: &mut Incident, has_reboot
         }
     }
     // Nothing is started in `observe` mode.
-    incident
-        .ledger
-        .retain(|_, entry| entry.is_due() && turn.case.mode() != Mode::Observe);
+    if turn.case.mode() == Mode::Observe {
+        incident.ledger.clear();
+    } else {
+        incident
+            .ledger
+            .retain(|_, entry| entry.needs_start_or_stop());
+    }
 }
 
 impl Entry {
     /// Records that Nova is asked to evacuate the instance. Nova starts every instance that it evacuates, unless its
     /// state is `stopped`. So a guest that should not run gets the goal `stop`, and for any other the evacuation counts
     /// as its start.
-    pub(crate) fn evacuate(&mut self, server: &Server, now: UtcTime) {
+    pub(crate) fn note_evacuation(&mut self, server: &Server, now: UtcTime) {
         if server.vm_state == "stopped" {
             return;
         }
@@ -220,47 +238,48 @@ impl Entry {
 /// Requests a survey of the host, if one is due at `pace`.
 ///
 /// A survey lists the host's instances, but a listing can be incomplete. So the instances that the incident or the
-/// agent knows are also read one by one (`to_read`). For an instance whose state is ambiguous, such as a stopped one
-/// that should run, Nova's action history is read too (`to_trace`).
+/// agent knows are also read one by one (`ids_to_look_up`). For an instance whose state is ambiguous, such as a stopped
+/// one that should run, Nova's action history is read too (`ids_for_history`).
 pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
-    let mut to_read: BTreeSet<&String> = open_entries(turn, incident).map(|(id, _)| id).collect();
-    let mut to_trace = BTreeSet::new();
+    let mut ids_to_look_up: BTreeSet<&String> =
+        open_entries(turn, incident).map(|(id, _)| id).collect();
+    let mut ids_for_history = BTreeSet::new();
     if let Some(incident) = incident {
         let unsettled = incident
             .instances
             .iter()
             .filter(|(_, instance)| !instance.is_settled());
-        to_read.extend(unsettled.map(|(id, _)| id));
+        ids_to_look_up.extend(unsettled.map(|(id, _)| id));
         // The guests that already run on their new hosts are read only as part of the review.
-        to_read.retain(|id| {
+        ids_to_look_up.retain(|id| {
             !incident
                 .instances
                 .get(*id)
                 .is_some_and(Instance::runs_on_new_host)
         });
-        to_read.extend(instances_to_review(turn, incident));
-        to_trace.extend(evacuations_to_trace(turn, incident));
+        ids_to_look_up.extend(instances_to_review(turn, incident));
+        ids_for_history.extend(evacuations_needing_history(turn, incident));
     }
 
     if let Some(host_instances) = turn.host_instances() {
-        to_read.extend(untracked_instances(turn, incident, host_instances));
+        ids_to_look_up.extend(untracked_instances(turn, incident, host_instances));
         // A stopped instance may have been stopped by its owner, or by Nova when it found the guest down. Only the
         // action history shows which. The guest is not started until that is known, so ask at once.
         for (id, entry) in open_entries(turn, incident) {
             if let Some(server) = host_instances.server(id)
                 && server.is_stopped_or_stopping()
             {
-                to_trace.insert(id);
-                if entry.is_in_doubt(server) {
+                ids_for_history.insert(id);
+                if entry.is_stop_unexplained(server) {
                     pace = Pace::Urgent(Duration::ZERO);
                 }
             }
         }
     }
 
-    let to_read = to_read.into_iter().cloned().collect();
-    let to_trace = to_trace.into_iter().cloned().collect();
-    turn.poll_survey_of(pace, to_read, to_trace);
+    let ids_to_look_up = ids_to_look_up.into_iter().cloned().collect();
+    let ids_for_history = ids_for_history.into_iter().cloned().collect();
+    turn.poll_survey_of(pace, ids_to_look_up, ids_for_history);
 }
 
 /// The entries of the incident's ledger and of the host's own whose guest should run, or has to be stopped.
@@ -272,7 +291,7 @@ fn open_entries<'a>(
         .into_iter()
         .flat_map(|incident| &incident.ledger)
         .chain(&turn.case.record.ledger)
-        .filter(|(_, entry)| entry.should_run() || entry.is_due())
+        .filter(|(_, entry)| entry.should_run() || entry.needs_start_or_stop())
 }
 
 /// The instances with a guest on the host or a migration to it, except those that the incident tracks anyway.
@@ -290,7 +309,9 @@ fn untracked_instances<'a>(
     let is_tracked =
         move |id: &str| incident.is_some_and(|incident| incident.instances.contains_key(id));
     let guests = host_instances.own_guests().map(|guest| &guest.instance);
-    let arrivals = host_instances.open_arrivals().map(|row| &row.instance);
+    let arrivals = host_instances
+        .open_arrivals()
+        .map(|migration| &migration.instance);
     guests
         .chain(arrivals)
         .filter(move |id| awaits_blocklist_removal || !is_tracked(id))
@@ -305,7 +326,7 @@ fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a S
         .map(|(id, _)| id)
         .collect();
     if incident.any_instance(Instance::is_in_flight) {
-        keep_next_batch(&mut ids, turn.memory.reads.surveyed());
+        keep_next_batch(&mut ids, turn.memory.reads.looked_up_ids());
     }
     ids
 }
@@ -313,7 +334,7 @@ fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a S
 /// Returns the instances whose action history the next survey reads. These are the ones that have failed or were reset,
 /// and those that no target has taken on some time after the request. If Nova fails that early, only the action history
 /// shows the error.
-fn evacuations_to_trace<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
+fn evacuations_needing_history<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
     if incident.is_drain() {
         return Vec::new();
     }
@@ -322,22 +343,22 @@ fn evacuations_to_trace<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a 
         .instances
         .values()
         .filter(|instance| instance.is_in_flight());
-    let trace_after = if in_flight.count() > FEW_EVACUATIONS {
-        BUSY_TRACE_AFTER
+    let history_after = if in_flight.count() > FEW_EVACUATIONS {
+        BUSY_HISTORY_AFTER
     } else {
-        TRACE_AFTER
+        HISTORY_AFTER
     };
     let has_left_accepted_status = |id: &str| {
         turn.host_instances()
             .and_then(|host_instances| host_instances.last_migration_of(id))
-            .is_some_and(|row| !row.is_unclaimed())
+            .is_some_and(|migration| !migration.is_unclaimed())
     };
     incident
         .instances
         .iter()
         .filter(|(id, instance)| match instance.state {
             State::Moving if has_left_accepted_status(id) => false,
-            State::Requested | State::Moving => turn.timer.age(instance.since) >= trace_after,
+            State::Requested | State::Moving => turn.timer.age(instance.since) >= history_after,
             State::Planned => instance.was_reset,
             State::Failed => true,
             _ => false,
@@ -361,10 +382,15 @@ impl Instance {
 /// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey, wrapping around at the
 /// end. For example, of `a` to `f`, it keeps `e`, `f`, `a` and `b` after `a` to `d` were surveyed.
 fn keep_next_batch(instances: &mut Vec<&String>, surveyed: &[String]) {
-    let mut pairs = instances.iter().zip(instances.iter().cycle().skip(1));
-    let end_of_last_batch =
-        pairs.position(|(id, next)| surveyed.contains(id) && !surveyed.contains(next));
-    instances.rotate_left(end_of_last_batch.map_or(0, |index| index + 1));
+    // The last batch ends where a surveyed instance is followed by one that was not surveyed.
+    let successors = instances.iter().cycle().skip(1);
+    let last_surveyed = instances
+        .iter()
+        .zip(successors)
+        .position(|(id, next)| surveyed.contains(id) && !surveyed.contains(next));
+    if let Some(index) = last_surveyed {
+        instances.rotate_left(index + 1);
+    }
     instances.truncate(REVIEWS_PER_SURVEY);
 }
 

@@ -1,7 +1,7 @@
 //! Decides when to fence a host and evacuate its instances.
 //!
-//! Pure: no I/O and no clock. That includes all submodules. It may not depend on an async runtime, a database or an HTTP
-//! client, and of this project it uses only `ha_model`.
+//! Pure: no I/O and no clock. That includes all submodules. It may not depend on an async runtime, a database or an
+//! HTTP client, and of this project it uses only `ha_model`.
 //!
 //! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and passes their
 //! replies to a later step. Each module uses only those below it:
@@ -16,7 +16,7 @@
 //! | `fence` | powering a host off or blocklisting it |
 //! | `ledger` | which guests should run |
 //! | `host` | a host's wanted state, its evidence, its failures and its reboots |
-//! | `turn`, `report` | how a phase reads and acts; every effect passes through `Turn::act` |
+//! | `turn`, `report` | how a phase reads and acts; every effect passes through `Turn::send_effect` |
 //! | `judge` | verdicts, grace periods and gates |
 //! | `survey` | what Nova and the agents report about a host's instances |
 //! | `memory` | what the leader remembers between steps |
@@ -77,8 +77,8 @@ pub use self::survey::host_instances::FenceImpact;
 pub use self::survey::sampling::all_samples;
 pub use self::survey::selection::MARK_KEY;
 
-/// Maximum age of the crashes that [`Action::ListCrashes`] returns. It outlasts an ordinary outage of the database or of
-/// all deciders.
+/// Maximum age of the crashes that [`Action::ListCrashes`] returns. It outlasts an ordinary outage of the database or
+/// of all deciders.
 pub const CRASH_AGE_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The extra time that a listing takes while the database of one cell hangs. Nova waits 60 s for that database.

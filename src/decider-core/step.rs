@@ -1,4 +1,11 @@
-//! One step of the decider for the whole fleet.
+//! One step of the decider for the whole fleet. [`step`] is a pure function, which the daemon calls in a loop:
+//!
+//! 1. It takes in the new readings, and the replies to the requests of earlier steps.
+//! 2. It puts each host that needs attention on the *agenda*, and gives it a *turn*, in which `host_step` decides what
+//!    to do about that host.
+//! 3. It requests the reads that concern all hosts, such as Nova's service list and the checks of the fence devices.
+//!
+//! A request is only queued here. The daemon runs it after the step, and passes its reply to a later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -13,7 +20,7 @@ use super::data::policy::{Mode, Policy};
 use super::data::records::Write;
 use super::data::sorted::seek;
 use super::data::timer::{Timer, seconds};
-use super::host::boots;
+use super::host::boots::BootChanges;
 use super::host_step;
 use super::host_step::Output;
 use super::incident::orders;
@@ -69,7 +76,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     };
     state.started_at.get_or_insert(now);
     let fleet_before = state.stored.fleet.clone();
-    let last_old_request = state.requests.mark();
+    let last_old_request = state.requests.last_id();
 
     let to_process = HostsToProcess::find(facts, state.read_at);
     let rebooted = apply_evidence_and_replies(
@@ -98,7 +105,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     }
     report.answers = merge_responses(output.responses);
     Decision {
-        actions: state.requests.since(last_old_request),
+        actions: state.requests.sent_after(last_old_request),
         state,
         report,
     }
@@ -113,7 +120,7 @@ fn apply_evidence_and_replies(
     timer: Timer,
     report: &mut Report,
 ) -> Vec<String> {
-    track_modes(policy, state, &to_process.hosts, timer.now);
+    record_auto_mode_starts(policy, state, &to_process.hosts, timer.now);
     state
         .services
         .follow_agents(&facts.hosts, &to_process.hosts);
@@ -125,13 +132,13 @@ fn apply_evidence_and_replies(
         .fleet
         .outages
         .expire(policy.domain_grace, timer);
-    let (rebooted, has_backlog) =
-        boots::track_boots(policy, &mut state.stored, facts, &to_process.hosts, report);
+    let boot_changes = BootChanges::find(policy, &state.stored, facts, &to_process.hosts);
+    boot_changes.store_boot_ids(&mut state.stored, report);
     // While boot IDs remain to be stored, the next step must see the same hosts again.
-    if !has_backlog {
+    if !boot_changes.may_be_incomplete() {
         state.read_at = Some(facts.decider.read_at);
     }
-    rebooted
+    boot_changes.rebooted
 }
 
 /// Gives a turn to each host that needs one. A host that has rebooted is never deferred.
@@ -146,7 +153,7 @@ fn run_turns(
 ) {
     let mut agenda = build_agenda(policy, state, facts, &to_process.hosts, timer.now, output);
     state.unfinished.clear();
-    defer_surplus(state, &mut agenda, &mut output.report);
+    limit_agenda_to_one_batch(state, &mut agenda, &mut output.report);
     let rebooted_count = rebooted.len();
     for name in rebooted {
         agenda.entry(name).or_default();
@@ -186,7 +193,12 @@ fn read_fleet(
 }
 
 /// Records when each cluster entered `auto` mode.
-fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], now: UtcTime) {
+fn record_auto_mode_starts(
+    policy: &Policy,
+    state: &mut State,
+    hosts: &[(&String, &Host)],
+    now: UtcTime,
+) {
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
     // If the clock has been set back, a stored time may lie in the future. It then becomes the current time.
@@ -210,65 +222,72 @@ fn record_reply(
     finished: Finished<&Outcome>,
     report: &mut Report,
 ) {
-    let mark = state.requests.mark();
+    journal_unsuccessful(state, &request, &finished, report);
     let at = finished.at;
-    let mut log = |kind, message| {
-        report
-            .events
-            .push(event_for_request(&request, at, kind, message));
-    };
-    match &finished.result {
-        Err(failure) if request.action.is_effect() && !has_taken_effect(state, &request) => {
-            let name = request.action.name();
-            let message = format!("{name} failed ({}): {failure}", failure.kind);
-            log(EventKind::ActionFailed, message);
-        }
-        Ok(Outcome::Skipped(why)) => log(EventKind::Instance, why.clone()),
-        _ => {}
-    }
+    // `narrow` extracts the kind of outcome that the action should have. Any other kind counts as a failure.
     match request.action {
         Action::ListServices => {
             let listing = finished.narrow(Outcome::try_as_services_ref);
             state
                 .services
                 .record(listing, &facts.hosts, policy.nova_report_interval);
-            return;
         }
         Action::ListCrashes => {
             let crashes = finished.narrow(Outcome::try_as_crashes_ref).result;
             state.crashes = Some((at, crashes.cloned().unwrap_or_default()));
-            return;
         }
         Action::ListDuplicates { known } => {
             let duplicates = finished.narrow(Outcome::try_as_duplicates_ref).result;
-            state
-                .duplicates
-                .record(duplicates.ok(), known.is_none(), at);
-            return;
+            let is_full_search = known.is_none();
+            state.duplicates.record(duplicates.ok(), is_full_search, at);
         }
         Action::ListSessions { cluster, .. } => {
             let sessions = finished.narrow(Outcome::try_as_sessions_ref);
             ceph_witness::record_sessions(state, facts, &cluster, &sessions);
-            return;
         }
-        Action::CheckDevices => {
-            record_device_check(state, facts, &request, finished, report);
-            return;
-        }
+        Action::CheckDevices => record_device_check(state, facts, &request, finished, report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
             // Even a failed request may have changed the service, so the listings sent so far may be outdated.
-            state.services.changed = mark;
-            if matches!(request.action, Action::ForceDown { is_down: true, .. })
-                && finished.result.is_ok()
-            {
+            state.services.last_request_before_change = state.requests.last_id();
+            let is_force_down = matches!(request.action, Action::ForceDown { is_down: true, .. });
+            if is_force_down && finished.result.is_ok() {
                 state.services.just_forced_down.insert(request.host.clone());
             }
+            record_in_host_memory(state, request, finished);
         }
-        _ => {}
+        _ => record_in_host_memory(state, request, finished),
     }
+}
+
+/// Journals a change that has failed, and a request that the executor has skipped.
+fn journal_unsuccessful(
+    state: &State,
+    request: &Request,
+    finished: &Finished<&Outcome>,
+    report: &mut Report,
+) {
+    let (kind, message) = match &finished.result {
+        Err(failure) if request.action.is_effect() && !has_taken_effect(state, request) => {
+            let name = request.action.name();
+            (
+                EventKind::ActionFailed,
+                format!("{name} failed ({}): {failure}", failure.kind),
+            )
+        }
+        Ok(Outcome::Skipped(why)) => (EventKind::Instance, why.clone()),
+        _ => return,
+    };
+    report
+        .events
+        .push(event_for_request(request, finished.at, kind, message));
+}
+
+/// Keeps the result for the next turn of the request's host. It is dropped if that host is no longer watched.
+fn record_in_host_memory(state: &mut State, request: Request, finished: Finished<&Outcome>) {
+    let last_request_id = state.requests.last_id();
     if let Some(memory) = state.host_memories.get_mut(&request.host) {
         let finished = finished.narrow(|outcome| Some(outcome.clone()));
-        memory.record(request.action, finished, mark);
+        memory.record(request.action, finished, last_request_id);
     }
 }
 
@@ -367,7 +386,7 @@ fn is_abandoned(state: &State, name: &str) -> bool {
 
 /// Limits the work of one step during a mass outage. Hosts are assessed in rotating batches, and a host that is
 /// deferred keeps its previous verdict.
-fn defer_surplus(
+fn limit_agenda_to_one_batch(
     state: &mut State,
     agenda: &mut BTreeMap<String, Vec<&Command>>,
     report: &mut Report,
@@ -382,7 +401,8 @@ fn defer_surplus(
     let mut kept = Vec::new();
     for (index, (name, commands)) in std::mem::take(agenda).into_iter().enumerate() {
         let is_urgent = !commands.is_empty() || seek(&mut incidents, &name).is_some();
-        if is_urgent || index / TURNS_MAX == state.rotation {
+        let is_in_current_batch = index / TURNS_MAX == state.rotation;
+        if is_urgent || is_in_current_batch {
             kept.push((name, commands));
         } else if let Some(memory) = seek(&mut host_memories, &name)
             && let Some(verdict) = memory.observed.verdict()
@@ -419,15 +439,7 @@ fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer)
 
 /// Starts the checks of fence devices that are due, as far as `DEVICE_CHECKS_MAX` allows.
 fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
-    for command in &facts.commands {
-        if let Order::CheckDevices { hosts } = &command.order {
-            let with_devices = hosts
-                .iter()
-                .filter(|name| facts.devices.contains_key(*name));
-            state.devices_to_check.extend(with_devices.cloned());
-            state.devices_idle_at = None;
-        }
-    }
+    note_ordered_checks(state, facts);
     let being_checked: Vec<String> = state
         .requests
         .pending_of_kind(&Action::CheckDevices)
@@ -438,8 +450,37 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         return;
     }
 
-    // The search continues at the host name at which the last one stopped. All three maps are sorted by that name, so
-    // they are walked side by side.
+    for name in search_due_hosts(state, facts, &being_checked, free_slots, timer) {
+        state.devices_to_check.remove(name);
+        state
+            .requests
+            .send(name, None, Action::CheckDevices, timer.now);
+    }
+}
+
+/// Makes the device checks that an operator has asked for due at once.
+fn note_ordered_checks(state: &mut State, facts: &Facts) {
+    for command in &facts.commands {
+        if let Order::CheckDevices { hosts } = &command.order {
+            let with_devices = hosts
+                .iter()
+                .filter(|name| facts.devices.contains_key(*name));
+            state.devices_to_check.extend(with_devices.cloned());
+            state.devices_idle_at = None;
+        }
+    }
+}
+
+/// Searches one batch of hosts, and returns up to `free_slots` whose device check is due. Notes in the state where the
+/// next search begins.
+fn search_due_hosts<'a>(
+    state: &mut State,
+    facts: &'a Facts,
+    being_checked: &[String],
+    free_slots: usize,
+    timer: Timer,
+) -> Vec<&'a String> {
+    // All three maps are sorted by host name, so they are walked side by side: `seek` advances an iterator to a name.
     let from = state.devices_searched_from.as_str();
     let rest = (Bound::Included(from), Bound::Unbounded);
     let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
@@ -454,10 +495,12 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         let record = seek(&mut records, name);
         let is_due = state.devices_to_check.contains(name)
             || record.is_none_or(|record| record.is_check_due(host, devices, timer));
-        if !is_due || devices.all_levels().next().is_none() {
+        let has_device = devices.all_levels().next().is_some();
+        if !is_due || !has_device {
             continue;
         }
-        if being_checked.contains(name) || state.stored.incidents.contains_key(name) {
+        let is_busy = being_checked.contains(name) || state.stored.incidents.contains_key(name);
+        if is_busy {
             continue;
         }
         due_hosts.push(name);
@@ -471,18 +514,14 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     if due_hosts.len() < free_slots {
         match unsearched.next() {
             Some((name, _)) => state.devices_searched_from.clone_from(name),
+            // All hosts have been searched, so pause, and then start again from the first.
             None => {
                 state.devices_searched_from.clear();
                 state.devices_idle_at = Some(timer.now);
             }
         }
     }
-    for name in due_hosts {
-        state.devices_to_check.remove(name);
-        state
-            .requests
-            .send(name, None, Action::CheckDevices, timer.now);
-    }
+    due_hosts
 }
 
 /// Stores the result of a check of a host's fence devices in its record, and journals each change. If the whole request

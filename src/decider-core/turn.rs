@@ -1,5 +1,18 @@
-//! Defines `Turn`, through which the phases of an incident access one host's data, send requests and write to the
-//! journal.
+//! Defines [`Turn`], the context in which one host is processed during one step of the decider.
+//!
+//! The decider does no I/O and never blocks. Code that needs an answer requests it in one step, and finds it in the
+//! host's memory in a later one. So for most kinds of data there is a pair of methods: `poll_x` requests it if a new
+//! reading is due, and `fresh_x` returns the latest reading if it is recent enough to act on.
+//!
+//! A turn can produce four things, which collect in its [`Outbox`]:
+//!
+//! - A *request*. It is either a *read*, or an *effect*, which changes something, such as a power-off.
+//! - A *journal* entry, for the history that operators see.
+//! - A *need*, which asks an operator for help. It lasts only while every step raises it again.
+//! - A *wait*, which says why the incident makes no progress, and is journalled if it persists.
+//!
+//! A *level* is a fence device. A *survey* is one reading of the host's instances from Nova, and of its guests from the
+//! agents. *Rights* are the decider's permissions in OpenStack, which it tests before it relies on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +26,7 @@ use super::data::cloud::Service;
 use super::data::connections::ConnectionQuery;
 use super::data::facts::Facts;
 use super::data::policy::Mode;
-use super::data::preflight::Access;
+use super::data::preflight::{Access, Samples};
 use super::data::records::{Closure, FleetRecord, Incident, Need};
 use super::data::states::{Ending, NeedCode, Phase};
 use super::data::timer::{POWER_AGE_MAX, Timer, retry_pause, seconds};
@@ -25,6 +38,7 @@ use super::memory::requests::{Finished, Requests};
 use super::memory::services::Services;
 use super::report::EventKind;
 use super::survey::host_instances::HostInstances;
+use super::survey::sampling::Scope;
 
 /// How long a confirmation of the fence counts as recent.
 const CONFIRMATION_AGE_MAX: Duration = seconds(60);
@@ -69,9 +83,9 @@ impl Pace {
 
 /// The context in which one host is processed during one step.
 pub(super) struct Turn<'a> {
-    /// The host's case. Its `record` is stored after the turn.
+    /// The evidence about the host, with a working copy of its `record`, which is stored after the turn.
     pub(super) case: Case,
-    /// The row of the verdict table that matches `case`.
+    /// The verdict that follows from `case`, such as `healthy` or `failed_dead`.
     pub(super) finding: Finding,
     pub(super) timer: Timer,
     /// What the leader remembers about this host between steps.
@@ -150,17 +164,22 @@ impl<'a> Outbox<'a> {
 
 impl<'a> Turn<'a> {
     /// Adds an entry to the journal.
-    pub(super) fn log(&mut self, kind: EventKind, message: impl Into<String>) {
+    pub(super) fn journal(&mut self, kind: EventKind, message: impl Into<String>) {
         self.outbox.events.push((kind, message.into()));
     }
 
     /// Raises a need, which asks an operator to act.
-    pub(super) fn need(&mut self, code: NeedCode, message: impl Into<String>) {
-        self.need_for(code, None, message.into());
+    pub(super) fn raise_need(&mut self, code: NeedCode, message: impl Into<String>) {
+        self.raise_need_with_cause(code, None, message.into());
     }
 
-    /// Like [`Turn::need`], and also records the cause, such as that of a closed gate.
-    pub(super) fn need_for(&mut self, code: NeedCode, cause: Option<Cause>, message: String) {
+    /// Like [`Turn::raise_need`], and also records the cause, such as that of a closed gate.
+    pub(super) fn raise_need_with_cause(
+        &mut self,
+        code: NeedCode,
+        cause: Option<Cause>,
+        message: String,
+    ) {
         self.outbox.needs.push(Need {
             code,
             message,
@@ -169,17 +188,17 @@ impl<'a> Turn<'a> {
     }
 
     /// Records why the incident makes no progress in this step. The reason must contain no changing numbers.
-    pub(super) fn wait(&mut self, reason: impl Into<String>) {
+    pub(super) fn note_wait(&mut self, reason: impl Into<String>) {
         self.outbox.waits.insert(reason.into());
     }
 
     /// Journals an entry before those that were added since [`Outbox::event_count`] returned `position`.
-    pub(super) fn log_at(&mut self, position: usize, kind: EventKind, message: String) {
+    pub(super) fn journal_at(&mut self, position: usize, kind: EventKind, message: String) {
         self.outbox.events.insert(position, (kind, message));
     }
 
-    /// Like [`Turn::need`], for a need that the caller has already built.
-    pub(super) fn raise(&mut self, need: Need) {
+    /// Like [`Turn::raise_need`], for a need that the caller has already built.
+    pub(super) fn raise_built_need(&mut self, need: Need) {
         self.outbox.needs.push(need);
     }
 
@@ -188,8 +207,8 @@ impl<'a> Turn<'a> {
         self.outbox.needs.clone_from(&incident.needs);
     }
 
-    /// Like [`Turn::wait`], for a reason that supersedes all others so far.
-    pub(super) fn wait_only_for(&mut self, reason: &str) {
+    /// Like [`Turn::note_wait`], for a reason that supersedes all others so far.
+    pub(super) fn replace_waits(&mut self, reason: &str) {
         self.outbox.waits = BTreeSet::from([reason.to_owned()]);
     }
 
@@ -206,7 +225,7 @@ impl<'a> Turn<'a> {
     pub(super) fn journal_waits(&mut self) {
         let waits = std::mem::take(&mut self.outbox.waits);
         for reason in self.memory.journalled.note_waits(waits, self.timer.now) {
-            self.log(EventKind::Wait, format!("waiting: {reason}"));
+            self.journal(EventKind::Wait, format!("waiting: {reason}"));
         }
     }
 
@@ -219,12 +238,13 @@ impl<'a> Turn<'a> {
     pub(super) fn send_connection_queries(&mut self) {
         let queries = std::mem::take(&mut self.outbox.connection_queries);
         if !queries.is_empty() {
-            self.read(Action::ReadConnections { queries }, Pace::URGENT);
+            self.send_read(Action::ReadConnections { queries }, Pace::URGENT);
         }
     }
 
-    /// Updates the gates' view of an incident that has just been opened or changed.
-    pub(super) fn refresh(&mut self, incident: Option<&Incident>) {
+    /// Copies what the checks before a fence need from the incident into `case`. Call it after the incident has
+    /// changed.
+    pub(super) fn copy_incident_to_case(&mut self, incident: Option<&Incident>) {
         self.case.incident = incident.map(|incident| IncidentView {
             id: incident.id,
             failed_at: incident.failed_at,
@@ -241,22 +261,27 @@ impl<'a> Turn<'a> {
     }
 
     /// Moves the incident to `phase`, and journals the change with the reason `why`.
-    pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
+    pub(super) fn enter_phase(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
         // A read that was sent before a phase change may show the host as it was before, so the new phase does not act
         // on it. The exception is the step from `fenced` to `evacuating`: `fenced` reads ahead for the first
         // evacuation, and those reads stay valid.
         let begins_evacuation = incident.phase == Phase::Fenced && phase == Phase::Evacuating;
         self.memory
-            .on_phase_change(self.outbox.requests.mark(), begins_evacuation);
+            .on_phase_change(self.outbox.requests.last_id(), begins_evacuation);
         incident.phase = phase;
         incident.phase_since = self.timer.now;
-        self.refresh(Some(incident));
-        self.log(EventKind::Phase, format!("{phase}: {why}"));
+        self.copy_incident_to_case(Some(incident));
+        self.journal(EventKind::Phase, format!("{phase}: {why}"));
     }
 
     /// Ends the incident, and journals how it has ended.
-    pub(super) fn close(&mut self, incident: &mut Incident, ending: Ending, message: String) {
-        self.log(EventKind::Closed, format!("{ending}: {message}"));
+    pub(super) fn close_incident(
+        &mut self,
+        incident: &mut Incident,
+        ending: Ending,
+        message: String,
+    ) {
+        self.journal(EventKind::Closed, format!("{ending}: {message}"));
         let at = self.timer.now;
         incident.closed = Some(Closure {
             at,
@@ -275,12 +300,13 @@ impl<'a> Turn<'a> {
 
     /// Journals and sends an effect, unless it is pending, effects are not allowed, or it is a fence that would exceed
     /// the hourly limit. Returns whether the effect was sent. Every effect passes through here.
-    pub(super) fn act(&mut self, action: Action, description: impl Into<String>) -> bool {
+    pub(super) fn send_effect(&mut self, action: Action, description: impl Into<String>) -> bool {
         if !self.may_act() || self.is_pending(&action) {
             return false;
         }
         let is_fence = matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. });
-        if is_fence && !self.is_fenced_again() {
+        let is_subject_to_limit = is_fence && !self.would_repeat_fence();
+        if is_subject_to_limit {
             if self.case.exceeds_power_off_limit() {
                 self.report_power_off_limit();
                 return false;
@@ -289,7 +315,7 @@ impl<'a> Turn<'a> {
                 self.outbox.has_powered_off = true;
             }
         }
-        self.log(EventKind::Action, description);
+        self.journal(EventKind::Action, description);
         self.memory.attempts.begin(&action);
         self.send(action);
         true
@@ -297,7 +323,7 @@ impl<'a> Turn<'a> {
 
     /// Whether a fence would repeat an earlier fence on which evacuations rely. The hourly limit must not block such a
     /// repeat. Only Nova's answers count here, because the limit guards against a forged database.
-    fn is_fenced_again(&self) -> bool {
+    fn would_repeat_fence(&self) -> bool {
         self.memory.observed.is_evacuated() && self.services.is_forced_down(&self.case.name)
     }
 
@@ -310,26 +336,26 @@ impl<'a> Turn<'a> {
         } else {
             return;
         };
-        self.need(NeedCode::Suspended, message);
+        self.raise_need(NeedCode::Suspended, message);
     }
 
     pub(super) fn report_power_off_limit(&mut self) {
         let cause = Cause::PowerOffLimit;
         let remedy = "if the failures are real, raise [decider] power_offs_per_hour and reload";
         let message = format!("{}; {remedy}", cause.summary());
-        self.need_for(NeedCode::Suspended, Some(cause), message);
+        self.raise_need_with_cause(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act`], but for an effect that is safe to repeat. A caller may call this in every step: after an
-    /// attempt has ended, the next is sent only once a retry pause has passed. Returns whether the effect was sent now,
-    /// not whether it has succeeded.
-    pub(super) fn act_with_retries(&mut self, action: Action, description: &str) -> bool {
+    /// Like [`Turn::send_effect`], but for an effect that is safe to repeat. A caller may call this in every step:
+    /// after an attempt has ended, the next is sent only once a retry pause has passed. Returns whether the effect was
+    /// sent now, not whether it has succeeded.
+    pub(super) fn send_effect_with_retries(&mut self, action: Action, description: &str) -> bool {
         let ended_at = self.finished_attempt(&action).map(|ended| ended.at);
         let pause = retry_pause(self.memory.attempts.count(&action));
         if !self.timer.is_due(ended_at, pause) {
             return false;
         }
-        self.act(action, description)
+        self.send_effect(action, description)
     }
 
     /// Whether this effect has been sent, and has not ended yet.
@@ -340,29 +366,35 @@ impl<'a> Turn<'a> {
     /// Returns the result of the latest attempt at this effect; None if it is pending, or no attempt is remembered.
     pub(super) fn finished_attempt(&self, action: &Action) -> Option<&Finished<()>> {
         match self.memory.attempts.get(action)? {
-            Attempt::Ended(finished, _) => Some(finished),
+            Attempt::Ended { finished, .. } => Some(finished),
             Attempt::Pending => None,
         }
     }
 
     /// Sends a read, unless this host already has one of the same kind pending or the concurrency limit is reached.
-    pub(super) fn read(&mut self, action: Action, pace: Pace) {
+    pub(super) fn send_read(&mut self, action: Action, pace: Pace) {
+        if self.has_slot_for_read(&action, pace) {
+            self.send(action);
+        }
+    }
+
+    fn has_slot_for_read(&self, action: &Action, pace: Pace) -> bool {
         let limit = match pace {
             Pace::Routine(_) => ROUTINE_READS_MAX,
             Pace::Urgent(_) => URGENT_READS_MAX,
         };
         let is_power_status = matches!(action, Action::PowerStatus { .. });
         let mut pending_count = 0;
-        for request in self.outbox.requests.pending_of_kind(&action) {
+        for request in self.outbox.requests.pending_of_kind(action) {
             pending_count += 1;
             // A fence level that hangs must not hold up the readings of the host's other levels.
-            let is_other_level = is_power_status && request.action != action;
+            let is_other_level = is_power_status && request.action != *action;
             let is_duplicate = request.host == self.case.name && !is_other_level;
             if is_duplicate || pending_count >= limit {
-                return;
+                return false;
             }
         }
-        self.send(action);
+        true
     }
 
     /// Queues a request for the executor. The request carries the ID of the host's incident, like its journal entry,
@@ -380,18 +412,19 @@ impl<'a> Turn<'a> {
             return true;
         };
         let is_urgent = matches!(pace, Pace::Urgent(_));
-        let predates_phase = last.id <= self.memory.reads.read_mark();
+        let predates_phase = last.id <= self.memory.reads.last_outdated_request();
         self.timer.age(last.at) >= pace.interval() || (is_urgent && predates_phase)
     }
 
-    /// The result of a read that was sent after `Reads::read_mark` and answered within `age_max`.
+    /// The result of a read that a change of phase has not outdated, and that was answered within `age_max`.
     fn fresh_result<'r, T>(
         &self,
         read: Option<&'r Finished<T>>,
         age_max: Duration,
     ) -> Option<&'r T> {
         let read = read?;
-        if read.id <= self.memory.reads.read_mark() || self.timer.age(read.at) > age_max {
+        if read.id <= self.memory.reads.last_outdated_request() || self.timer.age(read.at) > age_max
+        {
             return None;
         }
         read.result.as_ref().ok()
@@ -402,7 +435,7 @@ impl<'a> Turn<'a> {
     pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
         if self.is_due(self.memory.reads.power(level), pace) {
             let level = level.to_owned();
-            self.read(Action::PowerStatus { level }, pace);
+            self.send_read(Action::PowerStatus { level }, pace);
         }
     }
 
@@ -417,14 +450,14 @@ impl<'a> Turn<'a> {
         if let Some(mark) = case.record.valid_log_mark(&case.host, &case.devices)
             && self.is_due(self.memory.reads.bmc_log(), pace)
         {
-            self.read(mark.read(), pace);
+            self.send_read(mark.read(), pace);
         }
     }
 
     pub(super) fn poll_blocklist(&mut self, cluster: &str, pace: Pace) {
         if self.is_due(self.memory.reads.blocked(), pace) {
             let cluster = cluster.to_owned();
-            self.read(Action::ReadBlocklist { cluster }, pace);
+            self.send_read(Action::ReadBlocklist { cluster }, pace);
         }
     }
 
@@ -448,7 +481,7 @@ impl<'a> Turn<'a> {
         let nova_host = self.service().map(|service| service.host.clone());
         if nova_host.is_some() && self.is_due(self.memory.reads.last_survey(), pace) {
             instances.extend(self.memory.duplicates().keys().cloned());
-            self.read(
+            self.send_read(
                 Action::Survey {
                     nova_host,
                     instances,
@@ -461,7 +494,7 @@ impl<'a> Turn<'a> {
 
     pub(super) fn poll_guests(&mut self) {
         if self.is_due(self.memory.reads.guests(), Pace::URGENT) {
-            self.read(Action::ListGuests, Pace::URGENT);
+            self.send_read(Action::ListGuests, Pace::URGENT);
         }
     }
 
@@ -478,13 +511,15 @@ impl<'a> Turn<'a> {
     /// The latest survey: the host's instances and migrations as Nova has listed them. None if there is none, or it has
     /// been discarded during this turn.
     pub(super) fn host_instances(&self) -> Option<HostInstances<'a>> {
-        self.memory.reads.survey().and(self.surveyed)
+        let has_survey = self.memory.reads.survey().is_some();
+        if has_survey { self.surveyed } else { None }
     }
 
     /// The latest survey, if it is recent enough to act on.
     pub(super) fn fresh_host_instances(&self) -> Option<HostInstances<'a>> {
-        self.fresh_result(self.memory.reads.last_survey(), NOVA_AGE_MAX)
-            .and(self.surveyed)
+        let survey = self.memory.reads.last_survey();
+        let is_fresh = self.fresh_result(survey, NOVA_AGE_MAX).is_some();
+        if is_fresh { self.surveyed } else { None }
     }
 
     /// Periodically retests the permissions that the host's instances need.
@@ -501,21 +536,29 @@ impl<'a> Turn<'a> {
             DENIED_INTERVAL
         };
         if self.is_due(self.memory.reads.rights(), Pace::Routine(interval)) {
-            let is_drill = false;
-            self.check_rights(is_drill);
+            self.check_rights();
         }
     }
 
-    /// Tests the permissions that the host's instances need, if the host has instances. A drill tests additional
-    /// permissions, and does so even on an empty host.
-    pub(super) fn check_rights(&mut self, is_drill: bool) {
-        let samples = self
-            .host_instances()
-            .map(|host_instances| host_instances.samples(is_drill))
-            .unwrap_or_default();
-        if is_drill || !samples.is_empty() {
-            self.read(Action::CheckRights { samples }, Pace::URGENT);
+    /// Tests the permissions that the host's instances need, if the host has instances.
+    pub(super) fn check_rights(&mut self) {
+        let samples = self.rights_samples(Scope::Essential);
+        if !samples.is_empty() {
+            self.send_read(Action::CheckRights { samples }, Pace::URGENT);
         }
+    }
+
+    /// Tests additional permissions, and does so even on an empty host.
+    pub(super) fn check_rights_for_drill(&mut self) {
+        let samples = self.rights_samples(Scope::Thorough);
+        self.send_read(Action::CheckRights { samples }, Pace::URGENT);
+    }
+
+    /// The instances on which each permission is tested; none without a survey.
+    fn rights_samples(&self, scope: Scope) -> Samples {
+        self.host_instances()
+            .map(|host_instances| host_instances.samples(scope))
+            .unwrap_or_default()
     }
 
     /// Repeats the permission test during the fence if it is `DENIED_INTERVAL` old, since an OpenStack service may have
@@ -524,8 +567,7 @@ impl<'a> Turn<'a> {
         if let Some(test) = self.memory.reads.rights()
             && self.timer.age(test.at) >= DENIED_INTERVAL
         {
-            let is_drill = false;
-            self.check_rights(is_drill);
+            self.check_rights();
         }
     }
 
@@ -558,9 +600,7 @@ impl<'a> Turn<'a> {
             None
         }
     }
-}
 
-impl Turn<'_> {
     /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
     /// returned to service since.
     pub(super) fn is_fence_recent(&self) -> bool {

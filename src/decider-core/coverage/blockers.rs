@@ -1,5 +1,8 @@
 //! Selects the findings that block a failover. Findings about single instances or an operator's deliberate choices are
 //! not blockers.
+//!
+//! The coverage report has a row for each host, with *findings* about what would hinder the recovery of its instances.
+//! A [`Blocker`] sums up one such reason over all hosts.
 
 use std::collections::BTreeMap;
 
@@ -47,32 +50,49 @@ impl Blocker {
 
 /// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
 pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
-    // For each reason, its first finding and the hosts that have it.
-    let mut by_reason: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
-    let is_acted_on = |row: &&HostRow| row.mode != Mode::Observe && !row.instances.is_empty();
-    for row in rows.iter().filter(is_acted_on) {
-        let findings = row.instances.iter().flat_map(|instance| &instance.findings);
-        for finding in row.findings.iter().chain(findings) {
-            if Blocker::reasons().any(|reason| reason == finding.reason) {
-                let (_, hosts) = by_reason
-                    .entry(finding.reason)
-                    .or_insert((finding, Vec::new()));
-                // Several instances of one host can have the same reason.
-                if hosts.last() != Some(&row.host.as_str()) {
-                    hosts.push(&row.host);
-                }
+    let mut by_reason: BTreeMap<Reason, Affected<'_>> = BTreeMap::new();
+    for row in rows {
+        if row.mode == Mode::Observe || row.instances.is_empty() {
+            continue;
+        }
+        let instance_findings = row.instances.iter().flat_map(|instance| &instance.findings);
+        for finding in row.findings.iter().chain(instance_findings) {
+            let is_blocker = Blocker::reasons().any(|reason| reason == finding.reason);
+            if !is_blocker {
+                continue;
+            }
+            let affected = by_reason.entry(finding.reason).or_insert(Affected {
+                first_finding: finding,
+                hosts: Vec::new(),
+            });
+            // Several instances of one host can have the same reason.
+            if affected.hosts.last() != Some(&row.host.as_str()) {
+                affected.hosts.push(&row.host);
             }
         }
     }
-    let blocker = |(reason, (first, hosts)): (Reason, (&Finding, Vec<&str>))| {
-        let names = name_list(&hosts);
-        let why = &first.message;
+    by_reason.values().map(Affected::to_blocker).collect()
+}
+
+/// The hosts that have findings with one reason.
+struct Affected<'a> {
+    /// Its message and remedy stand for all.
+    first_finding: &'a Finding,
+    hosts: Vec<&'a str>,
+}
+
+impl Affected<'_> {
+    fn to_blocker(&self) -> Blocker {
+        let finding = self.first_finding;
+        let names = name_list(&self.hosts);
         Blocker {
-            code: reason.to_string(),
-            is_of_cloud: CLOUD_REASONS.contains(&reason),
-            message: format!("instances on {names} would not be recovered: {why}"),
-            remedy: first.remedy.clone(),
+            code: finding.reason.to_string(),
+            is_of_cloud: CLOUD_REASONS.contains(&finding.reason),
+            message: format!(
+                "instances on {names} would not be recovered: {}",
+                finding.message
+            ),
+            remedy: finding.remedy.clone(),
         }
-    };
-    by_reason.into_iter().map(blocker).collect()
+    }
 }

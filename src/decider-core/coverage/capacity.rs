@@ -43,31 +43,16 @@ impl<'a> Spare<'a> {
             Ok(free) => free,
             Err(why) => return (None, caveat(format!("capacity is not estimated: {why}"))),
         };
-        let providers: HostNames<'_> = free.keys().map(String::as_str).collect();
-        let mut targets = Vec::new();
-        let mut unmatched = Vec::new();
-        for (name, service) in services {
-            if !service.is_target() && !service.is_reserved() {
-                continue;
-            }
-            match providers.resolve(&service.host) {
-                Resolved::Host(provider) => {
-                    targets.extend(
-                        free.get(provider)
-                            .map(|resources| (name.as_str(), *resources)),
-                    );
-                }
-                // Ironic's providers are named after its nodes.
-                Resolved::Unknown if service.may_be_ironic && !agents.contains_key(name) => {}
-                Resolved::Ambiguous(_) | Resolved::Unknown => unmatched.push(name.as_str()),
-            }
-        }
+        let Matched {
+            mut targets,
+            unmatched,
+        } = match_providers(free, services, agents);
         let names = name_list(&unmatched);
         let cause = format!("no resource provider is named after {names}");
         if targets.is_empty() && !unmatched.is_empty() {
             return (None, caveat(format!("capacity is not estimated: {cause}")));
         }
-        let free = targets.iter().copied().collect();
+        let free_by_host = targets.iter().copied().collect();
         // A reserved host counts only for the failed hosts that it matches, so `free_without` adds it.
         targets.retain(|(name, _)| services.get(*name).is_some_and(Service::is_target));
         // "Emptiest" means having room for the most instances of average size.
@@ -76,7 +61,7 @@ impl<'a> Spare<'a> {
         targets.truncate(TARGETS_MAX);
         let spare = Spare {
             emptiest: targets,
-            free,
+            free: free_by_host,
             reserved: services
                 .iter()
                 .filter(|(_, service)| service.is_reserved())
@@ -156,8 +141,8 @@ impl<'a> Spare<'a> {
             if worst(&resident.findings) == Protection::Unprotected {
                 continue;
             }
-            // Put the instance on the first host with enough room. `take` subtracts its size there.
-            if free.iter_mut().any(|free| free.take(size)) {
+            let is_placed = size.take_from_first_fit(&mut free);
+            if is_placed {
                 continue;
             }
             let message = format!(
@@ -169,6 +154,39 @@ impl<'a> Spare<'a> {
                 .push(Reason::NoCapacityEstimated.because(message));
         }
     }
+}
+
+/// The enabled and reserved hosts, split by whether Placement has a provider of their name.
+#[derive(Default)]
+struct Matched<'a> {
+    /// Those that have one, each with its free resources.
+    targets: Vec<(&'a str, Resources)>,
+    unmatched: Vec<&'a str>,
+}
+
+fn match_providers<'a>(
+    free: &BTreeMap<String, Resources>,
+    services: &'a BTreeMap<String, Service>,
+    agents: &BTreeMap<String, Host>,
+) -> Matched<'a> {
+    let providers: HostNames<'_> = free.keys().map(String::as_str).collect();
+    let mut matched = Matched::default();
+    for (name, service) in services {
+        if !service.is_target() && !service.is_reserved() {
+            continue;
+        }
+        match providers.resolve(&service.host) {
+            Resolved::Host(provider) => {
+                if let Some(resources) = free.get(provider) {
+                    matched.targets.push((name.as_str(), *resources));
+                }
+            }
+            // Ironic's providers are named after its nodes.
+            Resolved::Unknown if service.may_be_ironic && !agents.contains_key(name) => {}
+            Resolved::Ambiguous(_) | Resolved::Unknown => matched.unmatched.push(name.as_str()),
+        }
+    }
+    matched
 }
 
 impl Resources {

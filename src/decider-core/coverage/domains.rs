@@ -2,6 +2,9 @@
 //!
 //! A failure domain is a group of hosts that can fail together, such as a rack. In this module, `lost` is the set of
 //! its hosts, and an *obstacle* is the reason why an instance would wait for a person.
+//!
+//! A [`Case`] is the evidence on which the decider would judge one host, and the `Rehearsal` builds it as if that host
+//! had died.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -66,12 +69,7 @@ impl Domains<'_> {
             outcome.hosts += 1;
             // The fences of the earlier hosts count against the hourly limit.
             case.decider.powered_off.clone_from(&powered_off);
-            let closed = host::gate_findings(&case);
-            let mut host_obstacle =
-                HostFailure::PowerLoss.obstacle(row.findings.iter().chain(&closed));
-            if host_obstacle.is_none() && !has_decider {
-                host_obstacle = Some(Reason::OwnHost);
-            }
+            let host_obstacle = host_obstacle(row, &case, has_decider);
             for instance in row
                 .instances
                 .iter()
@@ -85,13 +83,7 @@ impl Domains<'_> {
                     if case.may_be_working() {
                         powered_off.insert(row.host.clone());
                     }
-                    // If the free capacity is known, the instance takes room on the first host that has enough.
-                    if let Some(size) = sizes.get(instance.id.as_str())
-                        && let Some(free) = &mut free
-                        && !free.iter_mut().any(|free| free.take(*size))
-                    {
-                        obstacle = Some(Reason::NoCapacityEstimated);
-                    }
+                    obstacle = take_room(free.as_deref_mut(), sizes.get(instance.id.as_str()));
                 }
                 match obstacle {
                     Some(reason) => *outcome.reasons.entry(reason).or_default() += 1,
@@ -151,5 +143,26 @@ impl Domains<'_> {
         } else {
             CephClients::Absent
         }
+    }
+}
+
+/// Returns why all instances of a lost host would wait. `has_decider` says that some decider runs outside the domain.
+fn host_obstacle(row: &HostRow, case: &Case, has_decider: bool) -> Option<Reason> {
+    let gate_findings = host::gate_findings(case);
+    let obstacle = HostFailure::PowerLoss.obstacle(row.findings.iter().chain(&gate_findings));
+    if obstacle.is_none() && !has_decider {
+        return Some(Reason::OwnHost);
+    }
+    obstacle
+}
+
+/// Places an instance on the first host with room, and returns the obstacle if there is none. If the free capacity or
+/// the instance's size is unknown, it is assumed to fit.
+fn take_room(free: Option<&mut [Resources]>, size: Option<&Resources>) -> Option<Reason> {
+    let is_placed = size?.take_from_first_fit(free?);
+    if is_placed {
+        None
+    } else {
+        Some(Reason::NoCapacityEstimated)
     }
 }

@@ -54,8 +54,13 @@ fn others_have_room(members: &[Member], failed: &[&Member]) -> bool {
         .collect();
     let mut load: Vec<&Resources> = failed.iter().flat_map(|member| &member.load).collect();
     load.sort_by_key(|size| Reverse(size.memory_mb));
-    load.into_iter()
-        .all(|size| free.iter_mut().any(|free| free.take(*size)))
+    for size in load {
+        let is_placed = size.take_from_first_fit(&mut free);
+        if !is_placed {
+            return false;
+        }
+    }
+    true
 }
 
 #[cfg(test)]

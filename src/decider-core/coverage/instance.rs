@@ -140,7 +140,7 @@ impl<'a> Reports<'a> {
         if state
             .stored
             .fleet
-            .is_repeated(&server.id, None, facts.decider.read_at)
+            .was_evacuated_too_often(&server.id, None, facts.decider.read_at)
         {
             findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
         }

@@ -50,6 +50,7 @@ pub use self::rows::*;
 pub use super::Resources;
 use super::memory::targets::Targets;
 use super::survey::sampling;
+use super::survey::sampling::Scope;
 use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services};
 
 /// Selects the sample instances on which the decider's permissions are tested for a report.
@@ -65,8 +66,7 @@ pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
         .map(|workload| &workload.server)
         .filter(|server| server.host.is_some())
         .map(|server| (server, guests.get(server.id.as_str()).copied()));
-    // `true` asks for the thorough test, which also covers the permissions for Nova's instance operations.
-    sampling::samples(instances, policy, true)
+    sampling::samples(instances, policy, Scope::Thorough)
 }
 
 /// Computes the report, in time proportional to the number of hosts and instances, apart from sorting.

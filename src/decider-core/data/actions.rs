@@ -1,4 +1,8 @@
 //! Defines the actions that the core requests from the executor, and the executor's replies.
+//!
+//! The core decides, but does no I/O. The *executor* is the part of the daemon that talks to OpenStack, Ceph and the
+//! fence devices. A *level* is one configured way to fence a host, such as its BMC. An *agent* is this project's daemon
+//! on each host, and a *guest* is a libvirt domain that it reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -250,7 +254,6 @@ pub struct Failure {
 }
 
 codes! {
-
     /// Whether a failed action may have taken effect.
     FailureKind {
         /// The request was never sent.
@@ -279,9 +282,9 @@ pub struct Survey {
     /// `nova`.
     pub guests: Vec<Guest>,
     /// The time of the latest complete guest list, by host, if that list is current or the host is silent.
-    /// Covers the destination hosts of the
-    /// unsuccessful migrations of the instances in `nova` by their names in Nova, and the hosts that run a duplicate by
-    /// their agents' names.
+    ///
+    /// It covers the destinations of these instances' unsuccessful migrations, by their names in Nova, and the hosts
+    /// that run a duplicate, by their agents' names.
     pub polled_at: BTreeMap<String, UtcTime>,
 }
 

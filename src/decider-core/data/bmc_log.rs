@@ -1,6 +1,8 @@
-//! Finds crashes of a host in its BMC's records.
+//! Finds crashes of a host in the records of its BMC, the management controller that keeps running when the host stops.
+//! A recorded crash proves that the host's guests are gone, so they can be recovered sooner.
 //!
-//! The hourly device check marks the end of the BMC's event log. Only an entry after that mark counts.
+//! While the host is healthy, an hourly check stores the end of the BMC's event log as a [`LogMark`]. When the host
+//! falls silent, the log is read again, and [`BmcLog::crash_since`] looks for a crash after that mark.
 
 use std::time::Duration;
 
@@ -44,6 +46,7 @@ pub enum BmcLog {
 /// The end of a BMC's log at a time when its host was running.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogMark {
+    /// The name of the fence device, which is the BMC.
     pub level: String,
     /// The boot to which the mark applies.
     pub boot_id: Option<String>,
@@ -97,6 +100,10 @@ impl LogEntry {
         const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
         const BMC: u8 = 0x20;
         const LINUX: u8 = 0x41;
+        const OS_STOP_SENSOR: u8 = 0x20;
+        const WATCHDOG_SENSOR: u8 = 0x23;
+        const BOOT_SENSOR: u8 = 0x1d;
+
         let record_type = self.0[2];
         let source = self.0[7];
         let sensor_type = self.0[10];
@@ -110,11 +117,11 @@ impl LogEntry {
         // The sensor types and offsets are those of table 42-3.
         match (sensor_type, offset) {
             // A run-time critical stop.
-            (0x20, 1) if source == LINUX => Some(CrashKind::Panic),
+            (OS_STOP_SENSOR, 1) if source == LINUX => Some(CrashKind::Panic),
             // A hard reset, power-down or power cycle. The other offsets leave the host running.
-            (0x23, 1..=3) if source == BMC => Some(CrashKind::Watchdog),
+            (WATCHDOG_SENSOR, 1..=3) if source == BMC => Some(CrashKind::Watchdog),
             // A hard or warm reset, or a restart. A power-up is left out, because a BMC may log one when it starts.
-            (0x1d, 1 | 2 | 5..=7) if source == BMC || is_firmware => Some(CrashKind::Reset),
+            (BOOT_SENSOR, 1 | 2 | 5..=7) if source == BMC || is_firmware => Some(CrashKind::Reset),
             _ => None,
         }
     }
@@ -145,14 +152,20 @@ impl BmcLog {
                 // The reading must begin with the marked entries. If it does not, the log was cleared or has wrapped
                 // around, and it is unknown which entries are new.
                 let newer = entries.strip_prefix(marked_entries.as_slice())?;
-                let (kind, entry) = newer
-                    .iter()
-                    .rev()
-                    .find_map(|entry| Some((entry.crash()?, entry)))?;
-                let age = clock.checked_sub(entry.timestamp())?;
-                Some((kind, seconds(age.into())))
+                newest_crash(newer, *clock)
             }
             _ => None,
         }
     }
+}
+
+/// Returns the last crash among these entries, and its age when the log's clock shows `clock`.
+fn newest_crash(entries: &[LogEntry], clock: u32) -> Option<(CrashKind, Duration)> {
+    for entry in entries.iter().rev() {
+        if let Some(kind) = entry.crash() {
+            let age = clock.checked_sub(entry.timestamp())?;
+            return Some((kind, seconds(age.into())));
+        }
+    }
+    None
 }

@@ -136,6 +136,16 @@ pub struct Resources {
 }
 
 impl Resources {
+    /// Subtracts this size from the first host in `free` that has room for it. Returns whether there is such a host.
+    pub(crate) fn take_from_first_fit(self, free: &mut [Resources]) -> bool {
+        for host in free {
+            if host.take(self) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Subtracts `size` if it fits, and returns whether it did.
     pub(crate) fn take(&mut self, size: Resources) -> bool {
         let fits = self.cpus >= size.cpus && self.memory_mb >= size.memory_mb;

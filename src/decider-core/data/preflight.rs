@@ -127,7 +127,8 @@ impl Preflight {
     }
 
     /// Returns the test result of a permission if that result forbids a request. An unverified permission does not
-    /// forbid it if Nova checks that permission before changing anything. Nothing checks `clean_up` before it is needed.
+    /// forbid it if Nova checks that permission before changing anything. Nothing checks `clean_up` before it is
+    /// needed.
     pub fn objection(&self, right: Right) -> Option<&Access> {
         self.rights.get(&right).filter(|access| match access {
             Access::Granted => false,

@@ -177,21 +177,31 @@ impl HostRecord {
             .count()
     }
 
-    pub(crate) fn note_crash(
-        &mut self,
-        instance: &str,
-        at: UtcTime,
-        is_restarted: bool,
-        timer: Timer,
-    ) {
-        self.crashes
-            .retain(|crash| timer.is_within(crash.at, RESTART_PERIOD));
-        let instance = instance.to_owned();
-        self.crashes.push(PastCrash {
-            instance,
+    /// Records a crash, so that it is not handled twice.
+    pub(crate) fn note_crash(&mut self, instance: &str, at: UtcTime, timer: Timer) {
+        let crash = PastCrash {
+            instance: instance.to_owned(),
             at,
-            is_restarted,
-        });
+            is_restarted: false,
+        };
+        self.add_past_crash(crash, timer);
+    }
+
+    /// Records a restart, which counts against the hourly limit.
+    pub(crate) fn note_restart(&mut self, instance: &str, timer: Timer) {
+        let restart = PastCrash {
+            instance: instance.to_owned(),
+            at: timer.now,
+            is_restarted: true,
+        };
+        self.add_past_crash(restart, timer);
+    }
+
+    /// Adds a record, and drops those older than `RESTART_PERIOD`.
+    fn add_past_crash(&mut self, crash: PastCrash, timer: Timer) {
+        self.crashes
+            .retain(|past| timer.is_within(past.at, RESTART_PERIOD));
+        self.crashes.push(crash);
     }
 }
 
@@ -250,7 +260,7 @@ impl Entry {
     }
 
     /// Whether the guest has to be started or stopped.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn needs_start_or_stop(&self) -> bool {
         matches!(self.goal, Goal::Start | Goal::Stop)
     }
 }
@@ -534,7 +544,7 @@ impl Incident {
 
     /// Whether the reconciler has a guest to start or to stop.
     pub(crate) fn has_guests_to_start_or_stop(&self) -> bool {
-        self.ledger.values().any(Entry::is_due)
+        self.ledger.values().any(Entry::needs_start_or_stop)
     }
 }
 

@@ -1,4 +1,7 @@
 //! Defines the codes in the stored records: verdicts, phases, goals, states and needs.
+//!
+//! An *incident* follows one failure or drain of a host through its [`Phase`]s. To *fence* the host is to power it off,
+//! or to blocklist it in Ceph. `codes!` declares each enum below, with the string under which a variant is stored.
 
 use super::codes::codes;
 
@@ -104,7 +107,8 @@ codes! {
         NoCapacity = "no_capacity",
         /// Nova refused every request.
         Refused = "refused",
-        /// The request got no answer and left no trace in Nova. Unless it named a target, only an operator can resend it.
+        /// The request got no answer and left no trace in Nova. Unless it named a target, only an operator can resend
+        /// it.
         Unanswered = "unanswered",
         /// The evacuation failed, so a copy may run on the target.
         Failed = "failed",

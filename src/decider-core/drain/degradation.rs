@@ -1,4 +1,8 @@
 //! Finds a host whose storage still works although one of its paths has failed, and opens a drain for it.
+//!
+//! A *path* (`Gateway`) is one storage address or service that the host's agent probes. A *drain* live-migrates the
+//! host's guests away before the remaining paths fail too. The *peers* are the other hosts of the cluster that use the
+//! same path.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,7 +46,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
         addresses.join(", "),
         case.policy.drain_after.as_secs()
     );
-    turn.log(EventKind::Opened, message);
+    turn.journal(EventKind::Opened, message);
     Some(Incident {
         phase: Phase::Degraded,
         failed_at: timer.now,

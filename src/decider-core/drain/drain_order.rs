@@ -1,4 +1,7 @@
 //! Applies an operator's commands to start and to end a drain.
+//!
+//! A *drain* migrates the instances off a running host. It is tracked as an `Incident`, of which a host has at most
+//! one. A [`Turn`] is the processing of one host in one step; the reads that it requests arrive in a later step.
 
 use super::{drain_plan, draining, migrating};
 use crate::turn::Turn;
@@ -18,7 +21,7 @@ pub(crate) fn start(
         return Response::Refused(why);
     }
     if !turn.memory.drain_checks.are_running() {
-        turn.memory.drain_checks.begin(turn.timer.now);
+        turn.memory.drain_checks.start(turn.timer.now);
         // Discard the earlier reads, so that the plan is newer than the command.
         turn.memory.reads.discard_survey();
         turn.memory.reads.discard_rights();
@@ -27,7 +30,7 @@ pub(crate) fn start(
     let Some(mut report) = drain_plan::poll_plan(turn, order.moves_stopped) else {
         return Response::Pending;
     };
-    turn.memory.drain_checks.end();
+    turn.memory.drain_checks.stop();
     if order.is_dry_run || report.problem.is_some() {
         return Response::Drain(Box::new(report));
     }
@@ -36,7 +39,7 @@ pub(crate) fn start(
         Some(_) => EventKind::Command,
         None => EventKind::Opened,
     };
-    turn.log(kind, format!("drain: {why}"));
+    turn.journal(kind, format!("drain: {why}"));
     let incident = incident.get_or_insert_with(|| Incident {
         phase: Phase::Draining,
         failed_at: turn.timer.now,
@@ -50,7 +53,7 @@ pub(crate) fn start(
     drain.halt = None;
     migrating::retry_all(turn, incident);
     if incident.phase != Phase::Draining {
-        turn.enter(incident, Phase::Draining, &why);
+        turn.enter_phase(incident, Phase::Draining, &why);
     }
     report.incident = Some(incident.id);
     Response::Drain(Box::new(report))

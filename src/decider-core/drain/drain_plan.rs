@@ -1,4 +1,8 @@
 //! Decides which instances a drain moves, and estimates whether the other hosts have room for them.
+//!
+//! A drain empties a running host by migration. Its plan needs three readings, which [`poll_plan`] requests over
+//! several steps: a *survey* of the host's instances, a test of the decider's *rights* in OpenStack, and the free
+//! *room* on the other hosts according to Placement.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -20,10 +24,11 @@ const CHECK_AGE_MAX: Duration = seconds(30);
 
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
 pub(crate) fn poll_plan(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
+    // Nothing can be read about a host that Nova does not list.
     turn.service()?;
     let is_room_measured = is_recent(turn.timer, turn.memory.reads.room());
     if !is_room_measured {
-        turn.read(Action::MeasureRoom, Pace::URGENT);
+        turn.send_read(Action::MeasureRoom, Pace::URGENT);
     }
     if !is_recent(turn.timer, turn.memory.reads.last_survey()) {
         turn.poll_survey(Pace::URGENT);
@@ -49,10 +54,11 @@ pub(crate) fn poll_rights_test(turn: &mut Turn<'_>) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return true;
     };
-    let residents = host_instances
+    let residents: Vec<_> = host_instances
         .residents()
-        .map(|server| (server, host_instances.own_guest(&server.id)));
-    let samples = sampling::drain_samples(residents, &turn.case.policy);
+        .map(|server| (server, host_instances.own_guest(&server.id)))
+        .collect();
+    let samples = sampling::drain_samples(&residents, &turn.case.policy);
     let covers_needed_rights = turn.memory.reads.preflight().is_none_or(|tested| {
         samples
             .keys()
@@ -60,7 +66,7 @@ pub(crate) fn poll_rights_test(turn: &mut Turn<'_>) -> bool {
     });
     let is_tested = covers_needed_rights && is_recent(turn.timer, turn.memory.reads.rights());
     if !is_tested {
-        turn.read(Action::CheckRights { samples }, Pace::URGENT);
+        turn.send_read(Action::CheckRights { samples }, Pace::URGENT);
     }
     is_tested
 }
@@ -81,13 +87,18 @@ fn build_report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     servers.sort_by_key(|server| Reverse(server.size.memory_mb));
     let mut room = free_capacity(turn, host_instances);
     for server in servers {
-        let (mut state, mut detail) = host_instances.drain_outcome(server, moves_stopped);
+        let Change {
+            mut state,
+            mut detail,
+        } = host_instances.drain_outcome(server, moves_stopped);
         if state == State::Planned
             && let Ok(room) = &mut room
-            && !room.iter_mut().any(|free| free.take(server.size))
         {
-            state = State::NoCapacity;
-            detail = "by an estimate from Placement, no other host has room for it".to_owned();
+            let is_placed = server.size.take_from_first_fit(room);
+            if !is_placed {
+                state = State::NoCapacity;
+                detail = "by an estimate from Placement, no other host has room for it".to_owned();
+            }
         }
         report.instances.push(DrainProspect {
             id: server.id.clone(),
@@ -166,16 +177,16 @@ impl HostInstances<'_> {
         if !can_migrate_live {
             if self.own_guest(&server.id).is_some_and(Guest::is_active) {
                 let why = format!("Nova does not live-migrate an instance in state {state}");
-                return (State::Ineligible, why);
+                return Change::with_detail(State::Ineligible, why);
             }
             let migrates_cold = state == "stopped" && moves_stopped;
             if !migrates_cold {
-                return (State::OptedOut, format!("it stays, in state {state}"));
+                return Change::with_detail(State::OptedOut, format!("it stays, in state {state}"));
             }
         }
         match self.drain_obstacle(server) {
-            Some(obstacle) => (State::Ineligible, obstacle.to_string()),
-            None => (State::Planned, String::new()),
+            Some(obstacle) => Change::with_detail(State::Ineligible, obstacle.to_string()),
+            None => Change::to(State::Planned),
         }
     }
 

@@ -7,9 +7,14 @@
 //!
 //! A host that fails keeps its incident, which continues as an ordinary failover. If the host comes back without a
 //! fence, `releasing` resumes the drain.
+//!
+//! An operator's drain begins in `draining`. The decider opens one by itself, in `degraded`, when the host alone has
+//! lost a *path* to its storage. It then only journals the drain in `observe` mode, asks first in `approve` mode, and
+//! starts it in `auto` mode.
 
 use std::time::Duration;
 
+use super::migrating::Occupancy;
 use super::{degradation, drain_plan, migrating};
 use crate::host::{observing, wanted};
 use crate::turn::{Pace, Turn};
@@ -33,19 +38,22 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         observing::gather_evidence(turn, None);
     }
     if turn.needs_incident() {
-        return interrupt(turn, incident);
+        interrupt(turn, incident);
+        return;
     }
     if incident.phase != Phase::Degraded && wanted::was_drain_host_enabled(turn, incident) {
-        return end(turn, incident, "ended, since someone has enabled the host");
+        end(turn, incident, "ended, since someone has enabled the host");
+        return;
     }
     if incident.has_guests_to_start_or_stop() {
-        return turn.enter(incident, Phase::Releasing, "a reboot has stopped guests");
+        turn.enter_phase(incident, Phase::Releasing, "a reboot has stopped guests");
+        return;
     }
     let drain = incident.drain.clone().unwrap_or_default();
     if incident.phase == Phase::Drained {
         advance_drained(turn, incident);
     } else if !turn.case.host.is_healthy() {
-        turn.wait("the host does not report reachable storage");
+        turn.note_wait("the host does not report reachable storage");
     } else if incident.phase == Phase::Degraded {
         advance_degraded(turn, incident, &drain);
     } else {
@@ -62,7 +70,7 @@ fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
         Verdict::Unknown
     };
     let message = format!("{}: {}", incident.verdict, turn.finding.evidence);
-    turn.log(EventKind::Opened, message);
+    turn.journal(EventKind::Opened, message);
     turn.fail_again(incident, "the host has failed during its drain");
 }
 
@@ -77,46 +85,52 @@ pub(crate) fn resume(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     incident.returned_at = None;
     incident.ledger.clear();
-    turn.enter(incident, Phase::Draining, "the host is healthy again");
+    turn.enter_phase(incident, Phase::Draining, "the host is healthy again");
 }
 
 /// Ends the drain, and undoes what it has changed.
 pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     if incident.phase == Phase::Degraded {
-        return turn.close(incident, Ending::Cancelled, format!("the drain was {why}"));
+        turn.close_incident(incident, Ending::Cancelled, format!("the drain was {why}"));
+        return;
     }
-    turn.enter(incident, Phase::Releasing, &format!("the drain was {why}"));
+    turn.enter_phase(incident, Phase::Releasing, &format!("the drain was {why}"));
     incident.drain.get_or_insert_default().is_ended = true;
 }
 
 /// The `degraded` phase: starts the drain if the mode, the other hosts and their capacity allow it.
 fn advance_degraded(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     let Some(drain_mode) = turn.case.policy.drain_mode else {
-        return end(turn, incident, "not started, since drain_mode is off");
+        end(turn, incident, "not started, since drain_mode is off");
+        return;
     };
     // `drain_mode` cannot allow more than the cluster's mode. For example, `auto` in an `observe` cluster only
     // observes.
     let mode = drain_mode.min(turn.case.mode());
     if !turn.case.host.is_degraded(&drain.paths, turn.timer) {
-        return end(turn, incident, "not started, since the path works again");
+        end(turn, incident, "not started, since the path works again");
+        return;
     }
     // In `observe` mode, the prediction is journalled only once.
     if drain.would_start_at.is_some() && mode == Mode::Observe {
         return;
     }
-    if !drain
+    let is_own_fault = drain
         .paths
         .iter()
-        .any(|path| degradation::is_fault_local_to_host(turn, path))
-    {
-        return turn.wait("too few other hosts report a stable path");
+        .any(|path| degradation::is_fault_local_to_host(turn, path));
+    if !is_own_fault {
+        turn.note_wait("too few other hosts report a stable path");
+        return;
     }
     let is_draining_in_cluster =
         |other: &Incident| other.cluster == incident.cluster && other.phase == Phase::Draining;
     if turn.other_incidents.values().any(is_draining_in_cluster) {
-        return turn.wait("another host of the cluster is being drained");
+        turn.note_wait("another host of the cluster is being drained");
+        return;
     }
-    let Some(report) = drain_plan::poll_plan(turn, false) else {
+    let moves_stopped = false;
+    let Some(report) = drain_plan::poll_plan(turn, moves_stopped) else {
         // The earlier needs stay while the checks are repeated.
         turn.keep_needs(incident);
         return;
@@ -131,14 +145,14 @@ fn advance_degraded(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
 /// Journals what `auto` mode would do with the degraded host.
 fn predict_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport) {
     if let Some(why) = reason_not_to_start(report) {
-        turn.wait(format!("auto mode would not drain the host: {why}"));
+        turn.note_wait(format!("auto mode would not drain the host: {why}"));
     } else if would_exceed_limit(turn, incident) {
-        turn.wait(format!(
+        turn.note_wait(format!(
             "auto mode would not drain the host: {LIMIT_EXCEEDED}"
         ));
     } else {
         incident.drain.get_or_insert_default().would_start_at = Some(turn.timer.now);
-        turn.log(EventKind::WouldDrain, "auto mode would drain the host now");
+        turn.journal(EventKind::WouldDrain, "auto mode would drain the host now");
     }
 }
 
@@ -146,7 +160,8 @@ fn predict_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainRep
 fn try_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport, mode: Mode) {
     if let Some(why) = reason_not_to_start(report) {
         let message = format!("the degraded host is not drained: {why}");
-        return turn.need(NeedCode::DrainStalled, message);
+        turn.raise_need(NeedCode::DrainStalled, message);
+        return;
     }
     let exceeds_limit = would_exceed_limit(turn, incident);
     let needs_approval = exceeds_limit || mode == Mode::Approve;
@@ -158,14 +173,16 @@ fn try_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport,
             String::new()
         };
         let message = format!("the drain needs approval{why}; run `compute-ha approve {id}`");
-        return turn.need(NeedCode::Approval, message);
+        turn.raise_need(NeedCode::Approval, message);
+        return;
     }
     if !turn.may_act() {
-        return turn.report_suspension();
+        turn.report_suspension();
+        return;
     }
     incident.drain.get_or_insert_default().started_at = Some(turn.timer.now);
     let why = "the other hosts have the path, and room";
-    turn.enter(incident, Phase::Draining, why);
+    turn.enter_phase(incident, Phase::Draining, why);
 }
 
 /// Whether one more drained host would exceed the limit for failed hosts, which drained ones count towards.
@@ -197,14 +214,16 @@ fn reason_not_to_start(report: &DrainReport) -> Option<String> {
 fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     // The decider starts a drain by itself when this host alone has lost a storage path. If many other hosts lose it
     // too, moving the guests gains nothing, so that drain ends. One that an operator has ordered (`by`) goes on.
-    if drain.by.is_none()
+    let is_automatic = drain.by.is_none();
+    if is_automatic
         && drain
             .paths
             .iter()
             .all(|path| degradation::has_spread(turn, path))
     {
         let why = "stopped, since other hosts lack the path too";
-        return end(turn, incident, why);
+        end(turn, incident, why);
+        return;
     }
 
     let is_overdue = turn.timer.age(incident.changed_at()) >= CHANGE_TIMEOUT && turn.may_act();
@@ -213,31 +232,31 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
         if is_overdue && turn.services.attempt.is_some() {
             let message =
                 "Nova has not disabled the host's service; check Nova and the decider's role";
-            turn.need(NeedCode::DrainStalled, message);
+            turn.raise_need(NeedCode::DrainStalled, message);
         }
-        return turn.wait("Nova has not disabled the host's service");
+        turn.note_wait("Nova has not disabled the host's service");
+        return;
     }
-    let is_empty = migrating::advance(turn, incident, drain.moves_stopped);
+    let occupancy = migrating::advance(turn, incident, drain.moves_stopped);
     let drain = incident.drain.get_or_insert_default();
     drain.was_disabled = true;
-    // `is_empty` is None without a recent survey. The stored result then stays, but only a recent one completes the
-    // drain.
-    if let Some(is_empty) = is_empty {
-        drain.is_empty = is_empty;
+    // Without a recent survey the stored result stays, but only a recent one completes the drain.
+    if occupancy != Occupancy::Unknown {
+        drain.is_empty = occupancy == Occupancy::Empty;
     }
-    if is_empty == Some(true) && turn.case.host.is_in_maintenance() {
+    if occupancy == Occupancy::Empty && turn.case.host.is_in_maintenance() {
         drain.drained_at = Some(turn.timer.now);
         let why = format!(
             "no guest runs on the host, which stays in maintenance until `compute-ha recover {}`",
             incident.id
         );
-        turn.enter(incident, Phase::Drained, &why);
+        turn.enter_phase(incident, Phase::Drained, &why);
     } else if drain.is_empty && is_overdue {
         let message = format!(
             "the host is empty, but its maintenance was not started; run `compute-ha maintenance {} --until 2h --reason drained`",
             incident.host
         );
-        turn.need(NeedCode::DrainStalled, message);
+        turn.raise_need(NeedCode::DrainStalled, message);
     }
 }
 
@@ -249,13 +268,13 @@ fn advance_drained(turn: &mut Turn<'_>, incident: &mut Incident) {
         .guests()
         .map_or(incident.phase_since, |list| list.at);
     if turn.timer.age(listed_at) >= REVIEW_INTERVAL {
-        turn.read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
+        turn.send_read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
     }
     let list = turn.guests_since(incident.phase_since);
     let mut guests = list.iter().flat_map(|list| &list.guests);
     if guests.any(|guest| guest.is_current && guest.is_active()) {
         incident.drain.get_or_insert_default().is_empty = false;
-        turn.enter(incident, Phase::Draining, "a guest has started on the host");
+        turn.enter_phase(incident, Phase::Draining, "a guest has started on the host");
     } else if !turn.case.host.is_healthy() {
         report_starts(turn, incident);
     }
@@ -280,6 +299,6 @@ fn report_starts(turn: &mut Turn<'_>, incident: &Incident) {
             "{}: started by the owner, but the drained host is down; bring the host back",
             name_list(&names)
         );
-        turn.need(NeedCode::DrainStalled, message);
+        turn.raise_need(NeedCode::DrainStalled, message);
     }
 }

@@ -1,9 +1,17 @@
-//! Requests and tracks the migrations of a drain, one at a time.
+//! Empties a running host by migrating its instances, one at a time.
+//!
+//! [`advance`] is called in every step of such a *drain*. It works from the latest *survey* (`HostInstances`), which
+//! holds Nova's records of the host's instances and migrations, and the guests that its agent sees in libvirt. It
+//! updates the state of each instance, and then requests the next migration:
 //!
 //! ```text
 //! opted_out, ineligible ↔ planned → requested → moving → migrated
 //!                            ↑──────────┴──────────┴→ refused, failed, no_capacity
 //! ```
+//!
+//! An instance is *in flight* while it is `requested` or `moving`, and *settled* once it has migrated, was deleted, or
+//! may stay. A running instance is migrated live. A stopped one is migrated *cold*, which Nova treats as a resize that
+//! has to be confirmed.
 //!
 //! Unlike an evacuation, a migration may be requested again after a lost answer: Nova refuses a second one while the
 //! first is running.
@@ -45,50 +53,76 @@ const COLD_SURVEY_AGE_MAX: Duration = seconds(1);
 /// How long a phase of another host's failover delays the next migration.
 const FAILOVER_WAIT_MAX: Duration = seconds(600);
 
-/// Takes one step of the drain's migrations. `moves_stopped` says that stopped instances are moved too, by cold
-/// migration.
-///
-/// Returns `Some(true)` if the host is empty: every instance is settled, no guest is active, and none is migrating to
-/// it. Returns None without a recent survey, since that is then unknown.
+/// The longest pause between surveys. It is just under the age at which a survey becomes too old to act on.
+const SURVEY_INTERVAL_MAX: Duration = seconds(9);
+
+/// Whether a host that is being drained still has guests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occupancy {
+    /// There is no recent survey.
+    Unknown,
+    Occupied,
+    /// Every instance is settled, no guest is active, and none is migrating to the host.
+    Empty,
+}
+
+/// Takes one step of the drain's migrations. With `moves_stopped`, stopped instances are moved too.
 pub(crate) fn advance(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     moves_stopped: bool,
-) -> Option<bool> {
+) -> Occupancy {
     evacuating::apply_answers(turn, incident);
-    let mut is_empty = None;
-    if let Some(host_instances) = turn.fresh_host_instances() {
-        update_instances(turn, incident, host_instances, moves_stopped);
-        halt_on_error(incident, host_instances);
-        request_next_migration(turn, incident, host_instances);
-        let is_guest_arriving = has_incoming_migration(&turn.memory.reads, host_instances);
-        if is_guest_arriving {
-            turn.wait("a migration to the host is in progress");
+    let occupancy = match turn.fresh_host_instances() {
+        Some(host_instances) => {
+            update_instances(turn, incident, host_instances, moves_stopped);
+            halt_on_error(incident, host_instances);
+            request_next_migration(turn, incident, host_instances);
+            check_occupancy(turn, incident, host_instances)
         }
-        let has_no_guest = incident.instances.values().all(Instance::is_settled)
-            && !host_instances.own_guests().any(Guest::is_active);
-        is_empty = Some(has_no_guest && !is_guest_arriving);
-    }
-    let quiet_for = turn.timer.age(incident.changed_at());
-    let pace = Pace::Urgent(backoff(quiet_for).min(seconds(9)));
+        None => Occupancy::Unknown,
+    };
+
+    // The longer nothing has changed, the less often Nova is asked.
+    let unchanged_for = turn.timer.age(incident.changed_at());
+    let pace = Pace::Urgent(backoff(unchanged_for).min(SURVEY_INTERVAL_MAX));
     ledger::poll_survey(turn, Some(incident), pace);
-    if is_empty != Some(true) {
-        report_stall(turn, incident, quiet_for);
+    if occupancy != Occupancy::Empty {
+        report_stall(turn, incident, unchanged_for);
     }
-    is_empty
+    occupancy
+}
+
+/// Returns whether the host is empty. A migration to the host is also recorded as a reason for waiting.
+fn check_occupancy(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> Occupancy {
+    if has_incoming_migration(&turn.memory.reads, host_instances) {
+        turn.note_wait("a migration to the host is in progress");
+        return Occupancy::Occupied;
+    }
+    let are_all_settled = incident.instances.values().all(Instance::is_settled);
+    let has_active_guest = host_instances.own_guests().any(Guest::is_active);
+    if are_all_settled && !has_active_guest {
+        Occupancy::Empty
+    } else {
+        Occupancy::Occupied
+    }
 }
 
 /// Completes a cold migration that was in progress when the drain ended or was interrupted. Nova holds such an instance
 /// in the state `resized` until someone confirms the migration, and its owner cannot start it meanwhile. Returns
 /// whether one is still in progress.
-pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+pub(crate) fn finish_cold_migration(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let is_cold_in_flight = |instance: &Instance| instance.is_cold && instance.is_in_flight();
     if !incident.any_instance(is_cold_in_flight) {
         return false;
     }
     evacuating::apply_answers(turn, incident);
     if let Some(host_instances) = turn.fresh_host_instances() {
-        follow_requests(turn, incident, host_instances);
+        follow_and_confirm_migrations(turn, incident, host_instances);
     }
     incident.any_instance(is_cold_in_flight)
 }
@@ -96,13 +130,13 @@ pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
 /// Whether a migration to the host may be in progress. Nova leaves some migration records open forever, so an open
 /// record counts only if its instance also has a task and is still on another host.
 fn has_incoming_migration(reads: &Reads, host_instances: HostInstances<'_>) -> bool {
-    host_instances
-        .open_arrivals()
-        .any(|row| match host_instances.server(&row.instance) {
+    host_instances.open_arrivals().any(|migration| {
+        match host_instances.server(&migration.instance) {
             Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
             // The instance is missing from the survey. Assume that it exists until a read by its ID shows it deleted.
-            None => !reads.surveyed().contains(&row.instance),
-        })
+            None => !reads.looked_up_ids().contains(&migration.instance),
+        }
+    })
 }
 
 /// Halts the drain if one of its migrations has left an instance in error, since the next may do the same.
@@ -116,17 +150,23 @@ fn halt_on_error(incident: &mut Incident, host_instances: HostInstances<'_>) {
     let Some(server) = broken else {
         return;
     };
+    let drain = incident.drain.get_or_insert_default();
+    if drain.halt.is_none() {
+        drain.halt = Some(describe_halt(server, &incident.host));
+    }
+}
+
+fn describe_halt(server: &Server, host: &str) -> String {
     let Server { id, name, .. } = server;
-    let host = &incident.host;
-    let cause = server
-        .fault
-        .as_ref()
-        .map_or(String::new(), |fault| format!(" ({fault})"));
-    incident.drain.get_or_insert_default().halt.get_or_insert_with(|| format!(
-        "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` and \
-         nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state active \
-         {id}`; once the cause is fixed, run `compute-ha drain {host}`"
-    ));
+    let cause = match &server.fault {
+        Some(fault) => format!(" ({fault})"),
+        None => String::new(),
+    };
+    format!(
+        "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` \
+         and nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state \
+         active {id}`; once the cause is fixed, run `compute-ha drain {host}`"
+    )
 }
 
 /// Plans every instance again whose migration has failed.
@@ -142,7 +182,7 @@ pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
         if matches!(state, State::Refused | State::Failed | State::NoCapacity) {
             instance.refusals = 0;
             instance.failures = 0;
-            instances::apply_change(turn, id, instance, Some((State::Planned, String::new())));
+            instances::apply_change(turn, id, instance, Some(Change::to(State::Planned)));
         }
     }
 }
@@ -156,9 +196,11 @@ fn update_instances(
 ) {
     let timer = turn.timer;
     for server in host_instances.residents() {
-        incident.add_instance(server, 0, timer.now);
+        // The floor is set when the migration is requested.
+        let migration_floor = 0;
+        incident.add_instance(server, migration_floor, timer.now);
     }
-    follow_requests(turn, incident, host_instances);
+    follow_and_confirm_migrations(turn, incident, host_instances);
     for server in host_instances.residents() {
         let Some(instance) = incident.instances.get_mut(&server.id) else {
             continue;
@@ -166,60 +208,63 @@ fn update_instances(
         if instance.is_in_flight() || instance.state == State::Refused {
             continue;
         }
-        let (state, detail) = host_instances.drain_outcome(server, moves_stopped);
-        let must_wait_after_failure = state == State::Planned && !instance.may_migrate(timer);
-        if !must_wait_after_failure {
-            instances::apply_change(turn, &server.id, instance, Some((state, detail)));
+        let outcome = host_instances.drain_outcome(server, moves_stopped);
+        if outcome.state == State::Planned && instance.must_wait_after_failure(timer) {
+            continue;
         }
+        instances::apply_change(turn, &server.id, instance, Some(outcome));
     }
 }
 
-/// Follows the instances that are being migrated, have left or were deleted.
-fn follow_requests(
+/// Updates the instances that are being migrated, have left or were deleted. Then confirms the drain's cold migrations
+/// that have arrived.
+fn follow_and_confirm_migrations(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
 ) {
-    let mut unconfirmed = Vec::new();
+    let mut to_confirm = Vec::new();
     for (id, instance) in &mut incident.instances {
-        let change = match host_instances
-            .server(id)
-            .filter(|server| server.host.is_some())
-        {
-            None if instance.is_settled() || !turn.memory.reads.surveyed().contains(id) => None,
-            None => Some((State::Deleted, String::new())),
-            Some(server) if !host_instances.is_here(server) => {
-                // Confirm only the drain's own cold migration, and never an owner's resize.
-                let is_own_cold_migration = instance.is_in_flight() && instance.is_cold;
-                if is_own_cold_migration && server.vm_state == "resized" {
-                    unconfirmed.push(id.clone());
-                }
-                instance.follow_elsewhere(server)
+        let server = host_instances.server(id);
+        let Some(server) = server.filter(|server| server.host.is_some()) else {
+            // A listing can be incomplete, so an instance counts as gone only if the survey has asked for it by ID.
+            let was_read_by_id = turn.memory.reads.looked_up_ids().contains(id);
+            if was_read_by_id && !instance.is_settled() {
+                instances::apply_change(turn, id, instance, Some(Change::to(State::Deleted)));
             }
-            Some(server) if instance.is_in_flight() => {
-                instance.follow_in_flight(server, host_instances, turn.timer)
-            }
-            Some(_) => None,
+            continue;
         };
-        instances::apply_change(turn, id, instance, change);
+
+        let has_left = !host_instances.is_here(server);
+        if has_left {
+            // Confirm only the drain's own cold migration, and never an owner's resize.
+            let is_own_cold_migration = instance.is_in_flight() && instance.is_cold;
+            if is_own_cold_migration && server.vm_state == "resized" {
+                to_confirm.push(id.clone());
+            }
+            let change = instance.follow_elsewhere(server);
+            instances::apply_change(turn, id, instance, change);
+        } else if instance.is_in_flight() {
+            let change = instance.follow_in_flight(server, host_instances, turn.timer);
+            instances::apply_change(turn, id, instance, change);
+        }
     }
-    for instance in unconfirmed {
+    for instance in to_confirm {
         let what = format!("confirming the migration of {instance}");
-        turn.act_with_retries(Action::ConfirmMigration { instance }, &what);
+        turn.send_effect_with_retries(Action::ConfirmMigration { instance }, &what);
     }
 }
 
 impl Instance {
-    /// Whether the instance may be planned for a migration. After a failed one, that takes a pause, and is allowed only
-    /// `RETRIES_MAX` times.
-    fn may_migrate(&self, timer: Timer) -> bool {
-        if !matches!(self.state, State::Failed | State::NoCapacity) {
-            return true;
-        }
-        self.failures <= RETRIES_MAX && timer.age(self.since) >= retry_pause(self.failures)
+    /// Whether a failed migration may not be retried now, because its pause has not ended or its retries are used up.
+    fn must_wait_after_failure(&self, timer: Timer) -> bool {
+        let has_failed = matches!(self.state, State::Failed | State::NoCapacity);
+        let is_pausing = timer.age(self.since) < retry_pause(self.failures);
+        has_failed && (is_pausing || self.failures > RETRIES_MAX)
     }
 
-    /// Follows an instance that Nova has on another host.
+    /// For an instance that Nova has on another host, records that host and returns the new state. Returns None while
+    /// Nova is still working on it.
     fn follow_elsewhere(&mut self, server: &Server) -> Option<Change> {
         let awaits_confirmation = self.is_cold && server.vm_state == "resized";
         if server.task_state.is_some() || awaits_confirmation {
@@ -228,45 +273,53 @@ impl Instance {
         self.destination.clone_from(&server.host);
         let host = server.host.as_deref().unwrap_or_default();
         Some(match server.vm_state.as_str() {
-            "error" => (State::Failed, format!("it is in error on {host}")),
-            _ => (State::Migrated, format!("on {host}")),
+            "error" => Change::with_detail(State::Failed, format!("it is in error on {host}")),
+            _ => Change::with_detail(State::Migrated, format!("on {host}")),
         })
     }
 
-    /// Follows a requested migration while Nova still has the instance on the host.
+    /// For a requested migration whose instance is still here, records its target, counts a failure, and returns the
+    /// new state. Returns None while the request may yet show up in Nova.
     fn follow_in_flight(
         &mut self,
         server: &Server,
         host_instances: HostInstances<'_>,
         timer: Timer,
     ) -> Option<Change> {
+        // The records with an ID up to `migration_floor` existed before the request.
         let newest = host_instances.last_migration_of(&server.id);
-        let Some(row) = newest.filter(|row| row.id > self.migration_floor) else {
+        let Some(migration) = newest.filter(|migration| migration.id > self.migration_floor) else {
             let is_lost =
                 server.task_state.is_none() && timer.observed_for(self.since) >= TRACE_TIMEOUT;
             if !is_lost {
                 return None;
             }
             self.failures += 1;
-            return Some((State::Failed, "Nova has no trace of the request".to_owned()));
+            return Some(Change::with_detail(
+                State::Failed,
+                "Nova has no trace of the request".to_owned(),
+            ));
         };
-        if row.destination.is_some() {
-            self.target.clone_from(&row.destination);
+        if migration.destination.is_some() {
+            self.target.clone_from(&migration.destination);
         }
         // The migration goes on unless its record has failed, or the instance is in error. The task state alone cannot
         // show that, because Nova before Yoga does not clear it when a queued migration is aborted.
-        if !row.has_failed() && !server.is_idle_in_error() {
-            return Some((State::Moving, String::new()));
+        let has_failed = migration.has_failed() || server.is_idle_in_error();
+        if !has_failed {
+            return Some(Change::to(State::Moving));
         }
         self.failures += 1;
-        let Migration { id, status, .. } = row;
-        Some(match &row.destination {
-            Some(host) => (
+        let Migration { id, status, .. } = migration;
+        Some(match &migration.destination {
+            Some(host) => Change::with_detail(
                 State::Failed,
                 format!("migration {id} to {host} is {status}"),
             ),
-            None if status == "cancelled" => (State::Failed, format!("migration {id} is {status}")),
-            None => (
+            None if status == "cancelled" => {
+                Change::with_detail(State::Failed, format!("migration {id} is {status}"))
+            }
+            None => Change::with_detail(
                 State::NoCapacity,
                 format!("Nova found no host for migration {id}"),
             ),
@@ -281,17 +334,7 @@ fn request_next_migration(
     host_instances: HostInstances<'_>,
 ) {
     let timer = turn.timer;
-    let is_finished = incident.instances.values().all(Instance::is_settled);
-    let is_halted = incident
-        .drain
-        .as_ref()
-        .is_some_and(|drain| drain.halt.is_some());
-    let is_busy = |instance: &Instance| {
-        let is_rolling_back =
-            instance.state == State::Failed && timer.age(instance.since) < ROLLBACK_TIME;
-        instance.is_in_flight() || is_rolling_back
-    };
-    if is_finished || is_halted || incident.any_instance(is_busy) {
+    if !is_ready_for_next_migration(incident, timer) {
         return;
     }
     let are_rights_tested = drain_plan::poll_rights_test(turn);
@@ -299,26 +342,21 @@ fn request_next_migration(
         return;
     }
     if host_instances.preflight.is_none() {
-        return turn.wait("the decider's rights have not been tested");
+        turn.note_wait("the decider's rights have not been tested");
+        return;
     }
-    // While another host is being failed over, its guests need the free capacity more. The scheduler may also not know
-    // yet that this other host has failed, and send the instance there. A failover that waits for an operator, or has
-    // been in one phase for `FAILOVER_WAIT_MAX`, no longer delays the drain.
-    let is_failing_over = turn.other_incidents.values().any(|other| {
-        other.phase < Phase::Evacuated
-            && other.needs.is_empty()
-            && timer.age(other.phase_since) < FAILOVER_WAIT_MAX
-    });
-    if is_failing_over {
-        return turn.wait("another host is being failed over");
+    if is_another_host_failing_over(turn) {
+        turn.note_wait("another host is being failed over");
+        return;
     }
 
+    // Try the instances in the order of their priority, until one request has been sent.
     let ranks = ranks(host_instances.residents(), &turn.case.policy);
     let mut servers: Vec<&Server> = host_instances.residents().collect();
     servers.sort_by_key(|server| ranks.get(server.id.as_str()));
     for server in servers {
-        // No host is avoided or excluded, so a target is named only if some hosts lack the guest's storage.
-        let target = placement::choose_target(turn, incident, &server.id, &[], &[], host_instances);
+        let target =
+            placement::choose_target_by_storage(turn, incident, &server.id, host_instances);
         let Some(instance) = incident.instances.get_mut(&server.id) else {
             continue;
         };
@@ -334,6 +372,58 @@ fn request_next_migration(
     }
 }
 
+/// Whether an instance is left to move, the drain has not halted, and no migration is running or being rolled back.
+fn is_ready_for_next_migration(incident: &Incident, timer: Timer) -> bool {
+    let is_finished = incident.instances.values().all(Instance::is_settled);
+    let is_halted = incident
+        .drain
+        .as_ref()
+        .is_some_and(|drain| drain.halt.is_some());
+    if is_finished || is_halted {
+        return false;
+    }
+    let is_busy = incident.any_instance(|instance| {
+        let is_rolling_back =
+            instance.state == State::Failed && timer.age(instance.since) < ROLLBACK_TIME;
+        instance.is_in_flight() || is_rolling_back
+    });
+    !is_busy
+}
+
+/// Whether the drain must give way to another host's failover, whose guests need the free capacity more. The scheduler
+/// may also not know yet that this other host has failed, and send the instance there.
+fn is_another_host_failing_over(turn: &Turn<'_>) -> bool {
+    turn.other_incidents.values().any(|other| {
+        let is_failing_over = other.phase < Phase::Evacuated;
+        let waits_for_operator = !other.needs.is_empty();
+        let is_stuck = turn.timer.age(other.phase_since) >= FAILOVER_WAIT_MAX;
+        is_failing_over && !waits_for_operator && !is_stuck
+    })
+}
+
+/// Returns why the instance cannot be migrated now, such as another task that Nova is running for it.
+fn reason_not_to_migrate(
+    server: &Server,
+    instance: &Instance,
+    host_instances: HostInstances<'_>,
+    timer: Timer,
+) -> Option<String> {
+    let task = server.task();
+    if task.is_empty() {
+        return blocker(server, host_instances, Some(timer.now));
+    }
+    let has_open_migration = host_instances.open_migrations(server).next().is_some();
+    let is_left_over_from_failure =
+        task == "migrating" && instance.failures > 0 && !has_open_migration;
+    if is_left_over_from_failure {
+        let id = &server.id;
+        return Some(format!(
+            "Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {id}`"
+        ));
+    }
+    Some(format!("its task state is {task}"))
+}
+
 /// Requests the instance's migration unless something blocks it: a cold one if it is stopped, and otherwise a live one.
 /// Returns whether the request was sent.
 fn request_migration(
@@ -345,22 +435,17 @@ fn request_migration(
 ) -> bool {
     let id = &server.id;
     let now = turn.timer.now;
-    let has_failed_and_none_is_open =
-        host_instances.open_migrations(server).next().is_none() && instance.failures > 0;
-    let hold = match server.task() {
-        "" => blocker(server, host_instances, Some(now)),
-        "migrating" if has_failed_and_none_is_open => Some(format!(
-            "Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {id}`"
-        )),
-        task => Some(format!("its task state is {task}")),
-    };
-    instance.set_hold(turn, id, hold.map(|why| (Hold::Busy, why)));
+    let obstacle = reason_not_to_migrate(server, instance, host_instances, turn.timer);
+    instance.set_hold(turn, id, obstacle.map(|why| (Hold::Busy, why)));
     if instance.hold.is_some() {
         return false;
     }
     let is_live = server.vm_state != "stopped";
     let survey = turn.memory.reads.last_survey();
-    if !is_live && survey.is_none_or(|survey| turn.timer.age(survey.at) >= COLD_SURVEY_AGE_MAX) {
+    let is_just_surveyed =
+        survey.is_some_and(|survey| turn.timer.age(survey.at) < COLD_SURVEY_AGE_MAX);
+    let may_send = is_live || is_just_surveyed;
+    if !may_send {
         return false;
     }
     let prefix = if is_live { "live-" } else { "" };
@@ -369,19 +454,21 @@ fn request_migration(
         target,
         is_live,
     };
-    let is_sent = turn.act(action, format!("{prefix}migrating {}", server.label()));
+    let is_sent = turn.send_effect(action, format!("{prefix}migrating {}", server.label()));
     if is_sent {
         instance.state = State::Requested;
         instance.since = now;
         instance.is_cold = !is_live;
         instance.requested_at.get_or_insert(now);
-        instance.migration_floor = host_instances.last_migration_of(id).map_or(0, |row| row.id);
+        instance.migration_floor = host_instances
+            .last_migration_of(id)
+            .map_or(0, |migration| migration.id);
     }
     is_sent
 }
 
 /// Notifies an operator once the drain can make no further progress by itself.
-fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
+fn report_stall(turn: &mut Turn<'_>, incident: &Incident, unchanged_for: Duration) {
     let remaining: Vec<&Instance> = incident
         .instances
         .values()
@@ -391,7 +478,8 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
         && let Some(drain) = &incident.drain
         && let Some(halt) = &drain.halt
     {
-        return turn.need(NeedCode::DrainStalled, halt.clone());
+        turn.raise_need(NeedCode::DrainStalled, halt.clone());
+        return;
     }
 
     let is_given_up = |instance: &&Instance| {
@@ -399,14 +487,14 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
             || instance.failures > RETRIES_MAX
     };
     let is_stalled = if remaining.iter().any(|instance| instance.is_in_flight()) {
-        quiet_for >= MOVING_MAX
+        unchanged_for >= MOVING_MAX
     } else {
         let are_all_given_up = !remaining.is_empty() && remaining.iter().all(is_given_up);
-        are_all_given_up || quiet_for >= STALLED_AFTER
+        are_all_given_up || unchanged_for >= STALLED_AFTER
     };
     if is_stalled && turn.may_act() {
         let message = describe_stall(&turn.memory.reads, &remaining);
-        turn.need(NeedCode::DrainStalled, message);
+        turn.raise_need(NeedCode::DrainStalled, message);
     }
 }
 

@@ -35,6 +35,6 @@ pub(crate) fn evict(turn: &mut Turn<'_>) {
     }
     if !addresses.is_empty() {
         let what = "evicting the host's Ceph clients, to release their locks";
-        turn.act(Action::EvictCephClients { addresses }, what);
+        turn.send_effect(Action::EvictCephClients { addresses }, what);
     }
 }

@@ -1,5 +1,16 @@
-//! The `fencing` and `fenced` phases: powers the host off, confirms that it is off, and detects if it starts running
-//! again.
+//! Powers a failed host off, confirms that it is off, and notices if it runs again. Its guests may be started elsewhere
+//! only after this *fence*.
+//!
+//! A *level* is one fence device, such as a BMC or a PDU. A *round* tries each level once. [`try_power`] is called in
+//! every step, and takes the current level through these stages:
+//!
+//! 1. It sends `off`, and waits for the fence agent to finish.
+//! 2. It reads the power state until the level has reported off twice, and the host's heartbeats and ping replies have
+//!    stopped. [`confirm`] then records the fence.
+//! 3. If the agent fails, or the host still seems to run after `CONFIRM_TIMEOUT`, the next level is tried.
+//!
+//! Request IDs only grow, so they show whether a reading was requested before or after an event. A *drill* is a
+//! rehearsal on a healthy host.
 
 use std::time::Duration;
 
@@ -36,7 +47,7 @@ const ROUND_PAUSE: Duration = seconds(60);
 
 /// Escalates the incident to an operator once every fence level has failed.
 pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
-    if !turn.memory.round.has_failed() {
+    if !turn.memory.round.has_any_round_failed() {
         return;
     }
     let cause = if turn.case.levels().next().is_some() {
@@ -50,7 +61,7 @@ pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
         "{cause}. Power it off, then run `compute-ha confirm-off {} --reason 'powered off by hand'`",
         incident.id
     );
-    turn.need(NeedCode::FenceFailed, message);
+    turn.raise_need(NeedCode::FenceFailed, message);
 }
 
 /// Tries the next power level of this round. If all levels have failed, waits for the next round.
@@ -67,7 +78,7 @@ pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
     let round = &turn.memory.round;
     let levels = turn.case.levels();
     for level in levels.filter(|level| !round.has_level_failed(level)) {
-        if round.deferred() != Some(level) {
+        if round.deferred_level() != Some(level) {
             return Some(level.clone());
         }
         last_resort = Some(level);
@@ -98,7 +109,7 @@ fn wait_for_next_round(turn: &mut Turn<'_>, incident: &Incident) {
     } else {
         ROUND_PAUSE
     };
-    turn.memory.round.on_all_levels_failed(pause, turn.timer);
+    turn.memory.round.restart_after_pause(pause, turn.timer);
 }
 
 /// Sends `off` to a level, and follows it until the fence is confirmed or the level has failed.
@@ -108,7 +119,12 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         level: level.clone(),
     };
     // Until the `off` has ended, send it or watch it. The rest of this function judges its result.
-    let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&power_off).cloned() else {
+    let attempt = turn.memory.attempts.get(&power_off).cloned();
+    let Some(Attempt::Ended {
+        finished: ended,
+        last_request_id,
+    }) = attempt
+    else {
         send_power_off(turn, incident, power_off, level);
         return;
     };
@@ -118,13 +134,17 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     // try, so it keeps waiting.
     let is_worth_watching =
         |failure: &Failure| is_unfenced_drill && failure.kind == FailureKind::Unknown;
-    // `failure` is None if the fence has just been confirmed, or this level may still confirm it.
-    let failure = match &ended.result {
-        Err(failure) if !is_worth_watching(failure) => Some(failure.message.clone()),
-        _ => await_confirmation(turn, incident, &level, &ended, mark),
+    let result = match &ended.result {
+        Err(failure) if !is_worth_watching(failure) => LevelResult::Failed(failure.message.clone()),
+        _ => judge_power_off(turn, &level, &ended, last_request_id),
     };
-    let Some(failure) = failure else {
-        return;
+    let failure = match result {
+        LevelResult::Undecided => return,
+        LevelResult::Confirmed => {
+            confirm_by_level(turn, incident, level);
+            return;
+        }
+        LevelResult::Failed(why) => why,
     };
 
     if is_unfenced_drill && turn.case.host.is_alive() {
@@ -145,7 +165,7 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
         watch_power_off(turn, incident, &level);
         return;
     }
-    let is_sent = turn.act(off, format!("powering off through {level}"));
+    let is_sent = turn.send_effect(off, format!("powering off through {level}"));
     if !is_sent {
         return;
     }
@@ -157,46 +177,52 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
     }
 }
 
-/// Confirms the fence once the level and the host show that the `off` has worked. Returns why the level has failed, or
-/// None if it has succeeded or still may. `mark` is the last request ID at the time the `off` ended.
-fn await_confirmation(
+/// What has become of the attempt to fence a host through one level.
+enum LevelResult {
+    Confirmed,
+    Undecided,
+    Failed(String),
+}
+
+/// Decides whether an `off` that has ended has fenced the host. If the evidence still contradicts that after
+/// `CONFIRM_TIMEOUT`, it journals the failure. `last_request_id` is the newest request at the time the `off` ended.
+fn judge_power_off(
     turn: &mut Turn<'_>,
-    incident: &mut Incident,
     level: &str,
     off: &Finished<()>,
-    mark: u64,
-) -> Option<String> {
-    let unconfirmed = poll_confirmation(turn, level, mark);
-    let Some(unconfirmed) = unconfirmed else {
-        // The fence is confirmed. Entering `fenced` makes all earlier reads too old to act on. Those that were sent
-        // after the host was seen off are kept, so that the evacuation need not wait for them to be repeated.
-        let off_mark = turn.memory.round.off_mark();
-        confirm(turn, incident, FencedBy::Level(level.to_owned()));
-        if let Some(off_mark) = off_mark {
-            turn.memory.reads.keep_reads_after(off_mark);
-        }
-        return None;
-    };
-    let contradiction = match unconfirmed {
+    last_request_id: u64,
+) -> LevelResult {
+    let contradiction = match poll_confirmation(turn, level, last_request_id) {
+        Evidence::ShowsOff => return LevelResult::Confirmed,
         // Wait for a slow device's power readings, each of which has its own timeout.
-        Unconfirmed::Reading => {
-            turn.wait(format!("{level} has not reported off twice yet"));
-            return None;
+        Evidence::Incomplete => {
+            turn.note_wait(format!("{level} has not reported off twice yet"));
+            return LevelResult::Undecided;
         }
-        Unconfirmed::Contradicted(contradiction) => contradiction,
+        Evidence::Contradicts(contradiction) => contradiction,
     };
     if turn.timer.age(off.at) < CONFIRM_TIMEOUT {
-        return None;
+        return LevelResult::Undecided;
     }
     let message = format!("{level} did not fence the host: {contradiction}");
-    turn.log(EventKind::ActionFailed, message);
+    turn.journal(EventKind::ActionFailed, message);
     distrust_if_contradicted(turn, level);
-    match &off.result {
-        Ok(()) => Some(contradiction),
-        Err(failure) => Some(format!(
+    LevelResult::Failed(match &off.result {
+        Ok(()) => contradiction,
+        Err(failure) => format!(
             "{}; the device may still switch the host off",
             failure.message
-        )),
+        ),
+    })
+}
+
+/// Records the fence. That changes the phase, which makes all earlier reads too old to act on. Those that were sent
+/// after the host was seen off are kept, so that the evacuation need not wait for them to be repeated.
+fn confirm_by_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
+    let last_request_before_off = turn.memory.round.last_request_before_off();
+    confirm(turn, incident, FencedBy::Level(level));
+    if let Some(request_id) = last_request_before_off {
+        turn.memory.reads.keep_reads_after(request_id);
     }
 }
 
@@ -219,26 +245,27 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
 /// power by itself.
 fn first_off_time(memory: &HostMemory, level: &str) -> Option<UtcTime> {
     let off_since = memory.reads.off_since(level);
-    off_since.into_iter().chain(memory.round.off_at()).min()
+    off_since
+        .into_iter()
+        .chain(memory.round.reported_off_since())
+        .min()
 }
 
 /// Surveys a host that has been seen off while its fence is still being confirmed.
 fn survey_once_seen_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     if incident.fenced_at.is_some() || first_off_time(&turn.memory, level).is_none() {
-        turn.memory.round.discard_off_mark();
+        turn.memory.round.clear_last_request_before_off();
         return;
     }
-    let mark = turn
+    let newest_request = turn.outbox.requests().last_id();
+    let last_before_off = turn
         .memory
         .round
-        .mark_seen_off(turn.outbox.requests().mark());
-    // `mark` is the ID of the last request before the host was seen off. The evacuation can use only a survey that was
-    // sent after it, so the first such survey is sent at once, and later ones at the usual urgent pace.
-    let is_surveyed = turn
-        .memory
-        .reads
-        .last_survey()
-        .is_some_and(|survey| survey.id > mark);
+        .get_or_set_last_request_before_off(newest_request);
+    // The evacuation can use only a survey (a listing of the host's instances) that was sent after the host was seen
+    // off. So the first such survey is sent at once, and later ones at the usual urgent pace.
+    let last_survey = turn.memory.reads.last_survey();
+    let is_surveyed = last_survey.is_some_and(|survey| survey.id > last_before_off);
     let pace = if is_surveyed {
         Pace::URGENT
     } else {
@@ -258,30 +285,30 @@ fn may_have_power(case: &Case, incident: &Incident) -> bool {
     }
 }
 
-/// Why a fence is not confirmed yet.
-enum Unconfirmed {
+/// Whether the device, the heartbeats and the pings show that the host is off.
+enum Evidence {
+    ShowsOff,
     /// The device has not returned a required power reading yet.
-    Reading,
-    /// The device, the heartbeats or the pings do not show that the host is off. The text says which.
-    Contradicted(String),
+    Incomplete,
+    /// One of them does not show it. The text says which.
+    Contradicts(String),
 }
 
-/// Polls the level's power state, and returns why the fence is not confirmed yet. The level must report off twice,
-/// `CONFIRM_GAP` apart and once after the `off`, with heartbeats and pings stopped. Readings with a request ID up to
-/// `mark` predate the power-off.
-fn poll_confirmation(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
+/// Polls the level's power state, and weighs the evidence so far. The level must report off twice, `CONFIRM_GAP` apart
+/// and once after the `off`, with heartbeats and pings stopped. Readings up to `last_request_id` predate the power-off.
+fn poll_confirmation(turn: &mut Turn<'_>, level: &str, last_request_id: u64) -> Evidence {
     let reading = turn
         .memory
         .reads
         .power(level)
-        .filter(|reading| reading.id > mark)
+        .filter(|reading| reading.id > last_request_id)
         .cloned();
     let first_off_at = first_off_time(&turn.memory, level);
     poll_second_reading(turn, level, reading.as_ref(), first_off_at);
     let Some(reading) = reading else {
-        return Some(Unconfirmed::Reading);
+        return Evidence::Incomplete;
     };
-    let contradicted = |why: &str| Some(Unconfirmed::Contradicted(why.to_owned()));
+    let contradicted = |why: &str| Evidence::Contradicts(why.to_owned());
     if reading.result != Ok(Power::Off) {
         turn.memory.round.on_not_reported_off();
         return match &reading.result {
@@ -305,9 +332,9 @@ fn poll_confirmation(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unco
     let first_off_at = first_off_at.unwrap_or(reading.at);
     let has_reported_off_twice = between(first_off_at, reading.sent_at) >= CONFIRM_GAP;
     if !has_reported_off_twice || turn.fresh_power(level).is_none() {
-        return Some(Unconfirmed::Reading);
+        return Evidence::Incomplete;
     }
-    None
+    Evidence::ShowsOff
 }
 
 /// Polls the level so that the second "off" reading arrives as early as it can count. `latest` is the latest reading
@@ -325,12 +352,9 @@ fn poll_second_reading(
     }
     let has_second_reading = latest.is_some_and(|reading| {
         let keeps_gap = first_off_at.is_none_or(|at| between(at, reading.sent_at) >= CONFIRM_GAP);
-        let follows_off_mark = turn
-            .memory
-            .round
-            .off_mark()
-            .is_none_or(|mark| reading.id > mark);
-        keeps_gap && follows_off_mark
+        let last_before_off = turn.memory.round.last_request_before_off();
+        let is_sent_after_off = last_before_off.is_none_or(|request_id| reading.id > request_id);
+        keeps_gap && is_sent_after_off
     });
     let interval = if has_second_reading {
         CONFIRM_GAP
@@ -345,15 +369,15 @@ fn poll_second_reading(
 fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
     // A host that has just lost its power counts as alive for a few more seconds, while its device rightly reports off.
     // The device is therefore blamed only if it has reported off for half of `CONFIRM_TIMEOUT`.
-    let off_at = turn.memory.round.off_at();
+    let off_since = turn.memory.round.reported_off_since();
     let has_long_reported_off =
-        off_at.is_some_and(|at| turn.timer.observed_for(at) >= CONFIRM_TIMEOUT / 2);
+        off_since.is_some_and(|at| turn.timer.observed_for(at) >= CONFIRM_TIMEOUT / 2);
     if turn.case.host.is_alive() && has_long_reported_off {
         // The device is marked as wrong at once, without a second check.
         let is_wrong_device = true;
         let problem = DeviceProblem::off(is_wrong_device);
         if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
-            turn.log(EventKind::Device, change);
+            turn.journal(EventKind::Device, change);
         }
     }
 }
@@ -366,7 +390,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     // the outlets on again may not start the host, so the skipped level needs an `on` too. It goes first in the list,
     // because levels are powered on in reverse order.
     if matches!(by, FencedBy::Level(_))
-        && let Some(skipped) = turn.memory.round.deferred()
+        && let Some(skipped) = turn.memory.round.deferred_level()
         && !incident.levels_off.contains(skipped)
     {
         incident.levels_off.insert(0, skipped.clone());
@@ -395,7 +419,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     };
     incident.fenced_by = Some(by.clone());
     incident.fence = Some(Fence { at: now, by });
-    turn.enter(incident, Phase::Fenced, &why);
+    turn.enter_phase(incident, Phase::Fenced, &why);
 }
 
 /// In a drill, verifies the power level that has switched the host off. Fails the drill unless the level under test
@@ -413,7 +437,7 @@ fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &Fenced
         let case = &mut turn.case;
         case.record
             .verify(level, &case.host, Some(&drill.by), turn.timer.now);
-        turn.log(EventKind::Device, format!("{level} verified by the drill"));
+        turn.journal(EventKind::Device, format!("{level} verified by the drill"));
     }
     let is_by_tested_level = match by {
         FencedBy::Level(level) | FencedBy::Storage(level) => *level == drill.level,
@@ -457,7 +481,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .case
         .nova
         .report()
-        .is_some_and(|report| report.after.id > turn.memory.reads.phase_mark());
+        .is_some_and(|report| report.after.id > turn.memory.reads.last_request_before_phase());
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     // An operator's confirmation may come from a backup, and the host may have no device to contradict it. A new boot
     // ID therefore counts as evidence too.
@@ -481,7 +505,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
 pub(crate) fn fence_again(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.fence = None;
     turn.memory.reads.discard_off_series();
-    turn.enter(incident, Phase::Fencing, why);
+    turn.enter_phase(incident, Phase::Fencing, why);
 }
 
 /// Whether a fresh check shows that the host is still off.
@@ -517,9 +541,11 @@ impl Turn<'_> {
     /// Ends a drill whose host is still running. The `releasing` phase then powers on every level that the drill
     /// powered off.
     pub(crate) fn abort_drill(&mut self, incident: &mut Incident, why: String) {
-        incident.ledger.retain(|_, entry| entry.is_due());
+        incident
+            .ledger
+            .retain(|_, entry| entry.needs_start_or_stop());
         let message = format!("the drill failed: {why}");
-        self.enter(incident, Phase::Releasing, &message);
+        self.enter_phase(incident, Phase::Releasing, &message);
         if let Some(drill) = &mut incident.drill {
             drill.failure = Some(why);
         }

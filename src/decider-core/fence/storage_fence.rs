@@ -3,7 +3,13 @@
 //!
 //! The host may keep running under this fence. Only the blocklist confirms the fence, and evidence that the host is
 //! running does not invalidate it.
+//!
+//! A *level* is one way to fence a host, and a *round* tries each level once. [`try_level`] is called in every step: it
+//! first inspects the cluster, then adds the entries, and then reads them back. Afterwards, [`watch_entries`] keeps
+//! them in place. An instance is *withheld* from evacuation if the blocklist does not cover all its disks. A *drill* is
+//! a rehearsal on a healthy host.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -22,11 +28,12 @@ use crate::{
     POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
 };
 
-/// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the fault.
+/// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the
+/// fault.
 const DAEMON_WAIT: Duration = seconds(30);
 
 /// How often the entries of a host that is also off are read, and added again if they are missing.
-const REINFORCE_INTERVAL: Duration = seconds(60);
+const WHILE_OFF_INTERVAL: Duration = seconds(60);
 
 /// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
@@ -41,7 +48,7 @@ pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageL
             let round = &turn.memory.round;
             let power_level = fencing::next_level(turn);
             let are_power_levels_used_up =
-                power_level.is_none() || power_level.as_ref() == round.deferred();
+                power_level.is_none() || power_level.as_ref() == round.deferred_level();
             round.is_storage_first() || are_power_levels_used_up
         }
     };
@@ -69,7 +76,7 @@ pub(crate) fn read_ahead(turn: &mut Turn<'_>) {
         .levels()
         .all(|power_level| Some(power_level) == unresponsive.as_ref());
     if has_no_responsive_level && turn.is_due(turn.memory.reads.ceph(), pace) {
-        turn.read(Action::InspectCeph { cluster }, pace);
+        turn.send_read(Action::InspectCeph { cluster }, pace);
     }
 }
 
@@ -83,8 +90,14 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
     let result = match attempt.cloned() {
         None => send_blocklist(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
-        Some(Attempt::Ended(ended, mark)) => match ended.result {
-            Ok(()) => read_back(turn, incident, mark, turn.timer.observed_for(ended.at)),
+        Some(Attempt::Ended {
+            finished,
+            last_request_id,
+        }) => match finished.result {
+            Ok(()) => {
+                let waited = turn.timer.observed_for(finished.at);
+                read_back(turn, incident, last_request_id, waited)
+            }
             Err(failure) => Err(failure.message),
         },
     };
@@ -101,7 +114,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         turn.abort_drill(incident, message);
         return;
     }
-    turn.log(EventKind::ActionFailed, message);
+    turn.journal(EventKind::ActionFailed, message);
     turn.memory.round.on_storage_level_failed(level.id.clone());
 }
 
@@ -111,30 +124,30 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
         return;
     };
     let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
-    let last_attempt = turn.memory.round.reinforced_at();
+    let last_attempt = turn.memory.round.extra_blocklist_tried_at();
     // Only a recent confirmation shows that the host is off. An older one may come from a restored backup, and
     // blocklisting would then cut off a host that is in service again.
     let is_known_off = is_off && turn.is_fence_recent();
-    if !is_known_off || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
+    if !is_known_off || !turn.timer.is_due(last_attempt, WHILE_OFF_INTERVAL) {
         return;
     }
     if let Some(blocklist) = &incident.blocklist
         && unblocked_address(turn, blocklist).is_none()
     {
-        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(REINFORCE_INTERVAL));
+        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(WHILE_OFF_INTERVAL));
         return;
     }
     let result = send_blocklist(turn, incident, &level);
     let add_action = incident.blocklist.as_ref().map(Blocklist::add_action);
     if result.is_err() || add_action.is_some_and(|action| turn.is_pending(&action)) {
-        turn.memory.round.on_reinforcement_ended(turn.timer.now);
+        turn.memory.round.on_extra_blocklist_tried(turn.timer.now);
     }
     // The attempt is repeated every minute, so only a failure of the first is journalled.
     if let Err(why) = result
         && last_attempt.is_none()
     {
         let message = format!("{} did not blocklist the host: {why}", level.id);
-        turn.log(EventKind::ActionFailed, message);
+        turn.journal(EventKind::ActionFailed, message);
     }
 }
 
@@ -152,11 +165,11 @@ fn send_blocklist(
     // Each inspection is used once, so that another attempt reads the cluster again.
     let inspection = turn.memory.reads.take_ceph();
     let Some(read) = inspection.filter(|read| timer.age(read.at) <= POWER_AGE_MAX) else {
-        if turn.memory.round.awaits_ceph() {
-            turn.wait("Ceph has not marked the host's monitor or OSD as down");
+        if turn.memory.round.is_waiting_for_ceph() {
+            turn.note_wait("Ceph has not marked the host's monitor or OSD as down");
         }
         let cluster = level.cluster.clone();
-        turn.read(Action::InspectCeph { cluster }, Pace::URGENT);
+        turn.send_read(Action::InspectCeph { cluster }, Pace::URGENT);
         return Ok(());
     };
     let cluster = read.result.map_err(|failure| failure.message)?;
@@ -172,14 +185,26 @@ fn send_blocklist(
     if incident.blocklist.is_none()
         && let Some(address) = clients.intersection(&cluster.daemons).next()
     {
-        turn.wait("Ceph has not marked the host's monitor or OSD as down");
-        let since = turn.memory.round.await_ceph(timer.now);
+        turn.note_wait("Ceph has not marked the host's monitor or OSD as down");
+        let since = turn.memory.round.get_or_start_ceph_wait(timer.now);
         return if timer.age(since) < DAEMON_WAIT {
             Ok(())
         } else {
             Err(format!("Ceph's monitor or OSD at {address} is still up"))
         };
     }
+    add_entries(turn, incident, level, cluster, clients);
+    Ok(())
+}
+
+/// Sends the request for the host's addresses, together with those of an earlier one, and records it in the incident.
+fn add_entries(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    level: &StorageLevel,
+    cluster: CephCluster,
+    clients: BTreeSet<IpAddr>,
+) {
     let mut blocklist = incident.blocklist.clone().unwrap_or_else(|| Blocklist {
         cluster: level.cluster.clone(),
         boot_id: turn.case.host.boot_id.clone(),
@@ -189,11 +214,10 @@ fn send_blocklist(
     blocklist.fsid = cluster.fsid;
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
-    let is_sent = turn.act(blocklist.add_action(), what);
+    let is_sent = turn.send_effect(blocklist.add_action(), what);
     if is_sent {
         incident.blocklist = Some(blocklist);
     }
-    Ok(())
 }
 
 /// Returns why the storage level must not be used now.
@@ -245,12 +269,12 @@ fn allows_no_evacuation(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     covers_no_guest && host_instances.incoming_migrations().next().is_none()
 }
 
-/// Confirms the fence by reading the blocklist back. Readings with a request ID up to `mark` predate the blocklist
+/// Confirms the fence by reading the blocklist back. Readings up to `last_request_id` predate the blocklist
 /// change and are ignored. `waited` is the time since that change completed.
 fn read_back(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
-    mark: u64,
+    last_request_id: u64,
     waited: Duration,
 ) -> Result<(), String> {
     let Some(level) = turn.case.devices.storage.clone() else {
@@ -259,7 +283,7 @@ fn read_back(
     let Some(blocklist) = &incident.blocklist else {
         return Ok(());
     };
-    turn.memory.reads.discard_blocklist_up_to(mark);
+    turn.memory.reads.discard_blocklist_up_to(last_request_id);
     let obstacle = match turn.memory.reads.blocked().map(|read| &read.result) {
         Some(Err(failure)) => failure.message.clone(),
         Some(Ok(blocked)) => match blocklist.addresses.difference(blocked).next() {
@@ -279,7 +303,7 @@ fn read_back(
 }
 
 /// Fences the host again if one of its addresses is missing from the blocklist. Returns whether it does.
-pub(crate) fn restore_entries(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+pub(crate) fn fence_again_if_entry_missing(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(blocklist) = &incident.blocklist else {
         return false;
     };
@@ -296,14 +320,11 @@ pub(crate) fn restore_entries(turn: &mut Turn<'_>, incident: &mut Incident) -> b
     true
 }
 
-/// Keeps the entries in place. Returns whether the host should also be powered off.
-pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let is_fencing_again = restore_entries(turn, incident);
-    if is_fencing_again {
-        return false;
-    }
+/// Keeps reading the blocklist of a host that it alone fences, and notifies an operator if that host cannot be powered
+/// off.
+pub(crate) fn watch_entries(turn: &mut Turn<'_>, incident: &Incident) {
     let Some(blocklist) = &incident.blocklist else {
-        return false;
+        return;
     };
     if turn.fresh_blocklist().is_some() {
         turn.memory.observed.on_seen_fenced(turn.timer.now);
@@ -319,20 +340,32 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 
     let is_running = turn.case.host.responds();
-    if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_failed() {
+    if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_any_round_failed()
+    {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
-        turn.need(NeedCode::FenceFailed, message);
+        turn.raise_need(NeedCode::FenceFailed, message);
+    }
+}
+
+/// Returns whether a blocklisted host should be powered off as well. If only an operator's approval is missing for
+/// that, it asks for one.
+pub(crate) fn decide_power_off(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    if incident.blocklist.is_none() {
+        return false;
     }
     // An `off` that has been sent is followed to its end, whatever has changed since.
     if !turn.is_powering_off() {
         if !needs_power_off(turn, incident) {
             return false;
         }
-        if is_running && let Some(message) = reason_to_keep_role(turn, incident) {
-            turn.need_for(NeedCode::Approval, Some(Cause::RoleDown), message);
+        if turn.case.host.responds()
+            && let Some(message) = reason_to_keep_role(turn, incident)
+        {
+            turn.raise_need_with_cause(NeedCode::Approval, Some(Cause::RoleDown), message);
             return false;
         }
     }
+    // A decider never powers off the host on which it runs.
     !turn.case.is_own_host()
 }
 

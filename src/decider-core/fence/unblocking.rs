@@ -1,4 +1,9 @@
 //! Removes the entries of a storage fence while its host is recovering.
+//!
+//! A storage fence puts a host's addresses on Ceph's blocklist, so that its guests cannot write to their disks while
+//! they are started elsewhere. Removing the entries is safe only once the host has rebooted, and has no libvirt domain
+//! of such a guest left. A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances
+//! (`Server`), and of the guests that the agents see in libvirt (`Guest`).
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -21,17 +26,19 @@ pub(crate) fn remove_entries(
     has_had_time_to_clean_up: bool,
     is_safe_to_return: bool,
 ) -> Option<String> {
+    // First apply the result of a removal that an earlier step has requested.
     let blocklist = incident.blocklist.as_mut()?;
     let removal = blocklist.remove_action();
     if let Some(ended) = turn.finished_attempt(&removal) {
         if ended.result.is_ok() {
             incident.blocklist = None;
-            turn.log(EventKind::Device, REMOVAL_NOTE);
+            turn.journal(EventKind::Device, REMOVAL_NOTE);
             return None;
         }
         blocklist.has_removal_failed = true;
     }
 
+    // The entries are still there. Wait until it is safe to remove them.
     let blocklist = incident.blocklist.as_ref()?;
     let host = &turn.case.host;
     if !host.is_alive() {
@@ -42,20 +49,7 @@ pub(crate) fn remove_entries(
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
     let host_instances = turn.host_instances()?;
-    // The agent lists a guest about which the survey says nothing. Its instance may have been evacuated or deleted, so
-    // the entries stay until the next survey has looked it up by its ID.
-    let is_unread = |guest: &Guest| {
-        host_instances.server(&guest.instance).is_none()
-            && !turn.memory.reads.surveyed().contains(&guest.instance)
-    };
-    if host_instances.own_guests().any(is_unread) {
-        return None;
-    }
-    let leftovers: Vec<&str> = host_instances
-        .own_guests()
-        .filter(|guest| is_leftover(guest, incident, host_instances))
-        .map(|guest| guest.instance.as_str())
-        .collect();
+    let leftovers = find_leftovers(turn, incident, host_instances)?;
     if !leftovers.is_empty() {
         if !has_had_time_to_clean_up {
             return None;
@@ -69,9 +63,11 @@ pub(crate) fn remove_entries(
     let entries = blocklist.describe();
     // The removal waits for a pending request that adds the entries. That request could otherwise take effect after the
     // removal, and blocklist the host again.
-    if incident.fence.is_none() && is_safe_to_return && !turn.is_pending(&blocklist.add_action()) {
+    let is_adding_entries = turn.is_pending(&blocklist.add_action());
+    let is_fence_lifted = incident.fence.is_none();
+    if is_fence_lifted && is_safe_to_return && !is_adding_entries {
         let what = format!("removing {entries} from the blocklist");
-        turn.act_with_retries(removal, &what);
+        turn.send_effect_with_retries(removal, &what);
     }
     if blocklist.has_removal_failed {
         return Some(format!(
@@ -79,6 +75,29 @@ pub(crate) fn remove_entries(
         ));
     }
     None
+}
+
+/// Returns the IDs of the instances that have left, but still have a domain on the host; None while that is not known.
+fn find_leftovers<'a>(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'a>,
+) -> Option<Vec<&'a str>> {
+    let mut leftovers = Vec::new();
+    for guest in host_instances.own_guests() {
+        let id = &guest.instance;
+        // If the survey says nothing about the instance, it may have been evacuated or deleted. The next survey looks
+        // it up by its ID.
+        let is_covered_by_survey =
+            host_instances.server(id).is_some() || turn.memory.reads.looked_up_ids().contains(id);
+        if !is_covered_by_survey {
+            return None;
+        }
+        if is_leftover(guest, incident, host_instances) {
+            leftovers.push(id.as_str());
+        }
+    }
+    Some(leftovers)
 }
 
 /// Whether a libvirt domain remains on the host although its instance has moved away. A stopped domain can count too,

@@ -4,6 +4,10 @@
 //! undoes none of that if it is interrupted, and no start or reboot repairs it. So the decider reads what Neutron and
 //! Cinder hold before it evacuates an instance, before it starts one whose move was interrupted, and before it calls a
 //! guest recovered.
+//!
+//! Those three entry points are [`prepare_evacuation`], [`prepare_start`] and [`check_running_guest`]. Each is called
+//! in every step, and reports that it is not finished until the reading or the repair that it has requested has been
+//! answered. Data is *hidden* if the decider lacks the permission to read it, and *unavailable* if the read has failed.
 
 use std::time::Duration;
 
@@ -63,8 +67,9 @@ pub(crate) fn prepare_evacuation(
     let what = format!("cleaning up after an unfinished move of {}", server.label());
     // It does not matter whether the clean-up has succeeded. After a failed one, the evacuation is still tried.
     let has_clean_up_ended = turn.finished_attempt(&clean_up).is_some();
-    if !has_clean_up_ended && host_instances.unfinished_moves(&server.id).next().is_some() {
-        turn.act(clean_up, what);
+    let has_unfinished_move = host_instances.unfinished_moves(&server.id).next().is_some();
+    if has_unfinished_move && !has_clean_up_ended {
+        turn.send_effect(clean_up, what);
         return Preparation::InProgress;
     }
     if server.volumes.is_empty() {
@@ -80,14 +85,14 @@ pub(crate) fn prepare_evacuation(
     let has_unused_attachments = attachments.iter().any(|volume| volume.has_unused_siblings);
     let needs_clean_up = is_attaching || (has_unused_attachments && !has_clean_up_ended);
     if needs_clean_up {
-        let is_sent = turn.act_with_retries(clean_up, &what);
+        let is_sent = turn.send_effect_with_retries(clean_up, &what);
         if is_sent {
             return Preparation::InProgress;
         }
     }
     let cinder_accepts = connections.volume_statuses.is_ok() && connections.busy_volume().is_none();
     if is_attaching || !cinder_accepts {
-        turn.wait("Cinder has not shown that it accepts an instance's volumes");
+        turn.note_wait("Cinder has not shown that it accepts an instance's volumes");
         return Preparation::Blocked;
     }
     Preparation::Done
@@ -194,7 +199,7 @@ pub(crate) fn check_running_guest(
         && turn.finished_attempt(&clean_up).is_none()
     {
         let what = format!("removing the unused attachments of {}", server.label());
-        turn.act(clean_up, what);
+        turn.send_effect(clean_up, what);
         return Check::Pending;
     }
     connections
@@ -217,9 +222,8 @@ pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
             && !can_start_at_home(turn, id);
         let read_at = turn.memory.reads.connections(id).map(|reading| reading.at);
         let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
-        if (may_be_stranded || volume_obstacle(turn, server).is_some())
-            && turn.timer.is_due(read_at, interval)
-        {
+        let waits_for_volumes = may_be_stranded || volume_obstacle(turn, server).is_some();
+        if waits_for_volumes && turn.timer.is_due(read_at, interval) {
             queue_query(turn, server);
         }
     }
@@ -268,7 +272,7 @@ fn check_and_rebind(
         let is_first_attempt = turn.finished_attempt(&action).is_none();
         if reading.is_current && has_no_task_or_migration {
             let what = format!("binding the ports of {} to {host}", server.label());
-            turn.act_with_retries(action, &what);
+            turn.send_effect_with_retries(action, &what);
         }
         // A port that is bound to another host can usually be repaired here. So it is reported as a fault only if it is
         // still wrong after an attempt to bind it has ended.
@@ -293,7 +297,8 @@ fn are_volumes_in_doubt(
     let are_attachments_hidden = latest_connections(turn, &server.id)
         .is_some_and(|connections| matches!(connections.attachments, Lookup::Hidden(_)));
     let mut moves = host_instances.unfinished_moves(&server.id);
-    let has_failed_on_a_target = moves.any(|row| row.is_evacuation() && !row.is_unclaimed());
+    let has_failed_on_a_target =
+        moves.any(|migration| migration.is_evacuation() && !migration.is_unclaimed());
     are_attachments_hidden && has_failed_on_a_target && server.vm_state == "error"
 }
 
@@ -308,27 +313,30 @@ fn poll_current_connections(turn: &mut Turn<'_>, server: &Server) -> Option<Conn
     reading.is_current.then_some(reading.connections)
 }
 
-/// Returns the latest reading, and asks for another unless it is current.
+/// Returns the latest reading. Asks for another if that is not current, once no repair is running.
 fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     let finished = turn.memory.reads.connections(&server.id);
-    let mut is_current = finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX);
-    let mut is_repairing = false;
-    for action in repair_actions(server) {
-        match turn.memory.attempts.get(&action) {
-            Some(Attempt::Pending) => is_repairing = true,
+    let is_recent = finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX);
+    let repairs = repair_actions(server);
+    let is_repairing = repairs.iter().any(|repair| turn.is_pending(repair));
+    let shows_all_repairs = repairs
+        .iter()
+        .all(|repair| match turn.memory.attempts.get(repair) {
+            None => true,
+            Some(Attempt::Pending) => false,
             // Only a read that was sent after the repair had ended shows its result.
-            Some(Attempt::Ended(_, read_id_at_end)) => {
-                is_current &= finished.is_some_and(|read| read.id > *read_id_at_end);
-            }
-            None => {}
-        }
-    }
+            Some(Attempt::Ended {
+                last_request_id, ..
+            }) => finished.is_some_and(|read| read.id > *last_request_id),
+        });
+    let is_current = is_recent && shows_all_repairs;
     if !is_current && !is_repairing {
         queue_query(turn, server);
     }
+    let connections = latest_connections(turn, &server.id)?.clone();
     Some(Reading {
-        connections: latest_connections(turn, &server.id)?.clone(),
-        is_current: is_current && !is_repairing,
+        connections,
+        is_current,
     })
 }
 

@@ -1,4 +1,16 @@
-//! Chooses which planned instances of a fenced host to evacuate now.
+//! Chooses which instances of a fenced host to evacuate now, and sends the requests to Nova.
+//!
+//! [`request_evacuations`] runs in every step, and looks at each instance in the state `planned`. Three things can keep
+//! one waiting:
+//!
+//! - A *hold* is a condition that may last, such as a possible second copy of the guest. It is stored with the instance
+//!   and journalled.
+//! - A *delay* normally ends by itself, such as a reading that has yet to arrive.
+//! - Each evacuation takes one of a limited number of *slots*.
+//!
+//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
+//! that the agents see in libvirt (`Guest`). The incident's *ledger* has a *goal* for each guest, such as `start` for
+//! one that should run and is down.
 
 use std::time::Duration;
 
@@ -7,7 +19,7 @@ use ha_model::UtcTime;
 use super::budget::SLOT_TIME_MAX;
 use super::connections::Preparation;
 use super::lost::Repeat;
-use super::placement::Destination;
+use super::placement::{Destination, Room};
 use super::{budget, connections, guard, lost, placement};
 use crate::fence::{fencing, storage_fence};
 use crate::survey::host_instances::{HostInstances, ranks};
@@ -27,7 +39,12 @@ const REPEAT_PERIOD: Duration = seconds(3600);
 impl FleetRecord {
     /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
     /// `incident` itself do not count.
-    pub(crate) fn is_repeated(&self, instance: &str, incident: Option<u64>, now: UtcTime) -> bool {
+    pub(crate) fn was_evacuated_too_often(
+        &self,
+        instance: &str,
+        incident: Option<u64>,
+        now: UtcTime,
+    ) -> bool {
         let requests = self.evacuations.get(instance).into_iter().flatten();
         let recent = requests
             .filter(|(id, at)| Some(**id) != incident && between(**at, now) < REPEAT_PERIOD);
@@ -46,9 +63,6 @@ impl FleetRecord {
 }
 
 /// Requests the evacuation of the planned instances, in the order of their rank.
-///
-/// Three things can keep an instance waiting: a hold ([`find_hold`]), which is stored and journalled; a short delay
-/// ([`find_delay`]); and the limit on parallel evacuations ([`budget::free_slots`]).
 pub(crate) fn request_evacuations(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -74,33 +88,49 @@ pub(crate) fn request_evacuations(
         let Some(mut instance) = incident.instances.get(&id).cloned() else {
             continue;
         };
-        let repeat = lost::allowed_repeat(turn, server, &instance, host_instances);
-        let hold = match &repeat {
-            Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
-            _ => find_hold(turn, incident, server, &instance, host_instances),
-        };
-        instance.set_hold(turn, &id, hold);
-        if instance.hold.is_none() {
-            if let Some(reason) = find_delay(turn, incident, server, &instance, host_instances) {
-                turn.wait(reason);
-            } else if free_slots == 0 {
-                turn.wait("the most evacuations that may run at once are in progress");
-            } else {
-                let takes_a_slot = prepare_and_evacuate(
-                    turn,
-                    incident,
-                    server,
-                    &mut instance,
-                    repeat,
-                    host_instances,
-                );
-                if takes_a_slot {
-                    free_slots -= 1;
-                }
-            }
+        let takes_a_slot = try_evacuation(
+            turn,
+            incident,
+            server,
+            &mut instance,
+            free_slots,
+            host_instances,
+        );
+        if takes_a_slot {
+            free_slots -= 1;
         }
         incident.instances.insert(id, instance);
     }
+}
+
+/// Evacuates one instance, or records what it waits for. Returns whether it takes one of the `free_slots`.
+fn try_evacuation(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    server: &Server,
+    instance: &mut Instance,
+    free_slots: usize,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    // An earlier request that Nova has lost may still be running, which limits where this one may go.
+    let repeat = lost::allowed_repeat(turn, server, instance, host_instances);
+    let hold = match &repeat {
+        Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
+        _ => find_hold(turn, incident, server, instance, host_instances),
+    };
+    instance.set_hold(turn, &server.id, hold);
+    if instance.hold.is_some() {
+        return false;
+    }
+    if let Some(reason) = find_delay(turn, incident, server, instance, host_instances) {
+        turn.note_wait(reason);
+        return false;
+    }
+    if free_slots == 0 {
+        turn.note_wait("the most evacuations that may run at once are in progress");
+        return false;
+    }
+    prepare_and_evacuate(turn, incident, server, instance, repeat, host_instances)
 }
 
 /// Prepares the instance's ports and volumes, and then requests its evacuation. Returns whether the instance takes a
@@ -117,13 +147,14 @@ fn prepare_and_evacuate(
         Repeat::Anywhere => None,
         Repeat::OnlyTo(host) => Some(host),
         Repeat::NotYet | Repeat::Blocked(_) => {
-            turn.wait("Nova has not shown what has become of a lost evacuation");
+            turn.note_wait("Nova has not shown what has become of a lost evacuation");
             return false;
         }
     };
-    let preparation = connections::prepare_evacuation(turn, server, host_instances);
-    if preparation != Preparation::Done {
-        return preparation == Preparation::InProgress;
+    match connections::prepare_evacuation(turn, server, host_instances) {
+        Preparation::Done => {}
+        Preparation::InProgress => return true,
+        Preparation::Blocked => return false,
     }
     let destination = match required_target {
         Some(host) => Destination::Named(host),
@@ -156,11 +187,13 @@ fn evacuate(
         Destination::Any => None,
         Destination::Named(host) => Some(host),
         Destination::RoomUnknown => {
-            return turn.wait("Placement has not shown which host has room");
+            turn.note_wait("Placement has not shown which host has room");
+            return;
         }
         Destination::NotYet => {
             turn.poll_services(Pace::URGENT);
-            return turn.wait("Nova might choose a host that has just failed");
+            turn.note_wait("Nova might choose a host that has just failed");
+            return;
         }
     };
     let to_target = target
@@ -170,7 +203,7 @@ fn evacuate(
         instance: id.clone(),
         target: target.clone(),
     };
-    let is_sent = turn.act(
+    let is_sent = turn.send_effect(
         action,
         format!("evacuating {} ({id}){to_target}", instance.name),
     );
@@ -188,7 +221,7 @@ fn evacuate(
         turn.memory.reads.discard_room();
     }
     if let Some(entry) = incident.ledger.get_mut(id) {
-        entry.evacuate(server, now);
+        entry.note_evacuation(server, now);
     }
 }
 
@@ -235,8 +268,8 @@ fn find_hold(
         // An evacuation that finds no host would put a stopped instance in error, so ask Placement first. Its figures
         // are of use only once the other instances have claimed their room.
         if !are_others_being_placed(turn, incident) {
-            let has_room = placement::poll_for_room(turn, server, host_instances);
-            if has_room == Some(false) {
+            let room = placement::poll_for_room(turn, server, host_instances);
+            if room == Room::Lacking {
                 return Some((Hold::Busy, "no other host has room for it".to_owned()));
             }
         }
@@ -245,11 +278,10 @@ fn find_hold(
     // An instance that keeps being evacuated may be what makes its hosts fail, and would take the next host down too.
     // So an operator has to approve a further evacuation. Ordering a drill counts as that approval.
     let is_approved = instance.is_approved || incident.drill.is_some();
-    if !is_approved
-        && turn
-            .fleet
-            .is_repeated(id, Some(incident.id), turn.timer.now)
-    {
+    let is_frequent = turn
+        .fleet
+        .was_evacuated_too_often(id, Some(incident.id), turn.timer.now);
+    if is_frequent && !is_approved {
         let why = "it was evacuated twice within an hour";
         return Some((Hold::Repeated, why.to_owned()));
     }
@@ -282,13 +314,13 @@ fn find_delay(
         Some("the fence has not been confirmed again")
     } else if !turn.are_rights_recent() || !host_instances.is_checked(server) {
         Some("the decider's rights have not been tested")
-    } else if entry.is_some_and(|entry| entry.is_in_doubt(server)) {
+    } else if entry.is_some_and(|entry| entry.is_stop_unexplained(server)) {
         Some("Nova has not shown who has stopped an instance")
     } else if timer.age(instance.since) < instance.refusal_pause() {
         Some("a refused request is repeated after a pause")
     } else if !have_nfs_locks_expired && host_instances.has_nfs_disk(id) {
         Some("the host's NFS locks have not expired")
-    } else if awaits_higher_priority(turn, incident, server, host_instances) {
+    } else if awaits_higher_priority_evacuation(turn, incident, server, host_instances) {
         Some("an instance with a higher priority is not running yet")
     } else if !should_run && are_others_being_placed(turn, incident) {
         Some("instances that should run are placed first")
@@ -304,7 +336,7 @@ fn find_delay(
 /// Whether this instance has to wait for one with a higher priority, as an application server waits for its database.
 /// An instance that is blocked or has failed delays no other. Neither does one whose first request is older than
 /// `priority_wait`.
-fn awaits_higher_priority(
+fn awaits_higher_priority_evacuation(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -324,13 +356,11 @@ fn awaits_higher_priority(
         };
         is_under_way && is_within_priority_wait && instance.running_at.is_none()
     };
-    let mut others = host_instances.servers.iter();
-    others.any(|other| {
-        incident
-            .instances
-            .get(&other.id)
-            .is_some_and(is_expected_to_run_soon)
-            && incident.goal(&other.id) == Some(Goal::Start)
+    host_instances.servers.iter().any(|other| {
+        let instance = incident.instances.get(&other.id);
+        let should_run = incident.goal(&other.id) == Some(Goal::Start);
+        should_run
+            && instance.is_some_and(is_expected_to_run_soon)
             && other.outranks(server, policy)
     })
 }
@@ -387,8 +417,8 @@ impl Instance {
         // Nova records the progress in the instance's oldest `accepted` migration, which need not be the new one.
         self.reused_migration = host_instances
             .evacuations_of(id)
-            .filter(|row| row.is_unclaimed())
-            .map(|row| row.id)
+            .filter(|migration| migration.is_unclaimed())
+            .map(|migration| migration.id)
             .min();
     }
 

@@ -2,6 +2,11 @@
 //!
 //! A report stays current for three polls, so one lost message makes a guest that has migrated look like a duplicate.
 //! A copy therefore counts only once both hosts have listed it again, or if it has appeared after its own evacuation.
+//!
+//! Such a guest is a *duplicate*, and a `Sighting` is what the decider remembers about it between steps. Its `Standing`
+//! says whether Nova has the instance on this host, has it elsewhere, or leaves a doubt. Only a copy that Nova has
+//! elsewhere is *misplaced*, and gets its host fenced. A *survey* is one reading of Nova's records and the agents'
+//! lists.
 
 use std::time::Duration;
 
@@ -46,21 +51,27 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
         assess_duplicate(turn, &id, &mut sighting);
         turn.memory.on_duplicate_seen(id, sighting);
     }
-    let ages = turn
-        .memory
-        .duplicates()
+    poll_survey_for_duplicates(turn, incident);
+}
+
+/// Surveys the host while it has a duplicate: at once for a new one, and less often the older the newest one is.
+fn poll_survey_for_duplicates(turn: &mut Turn<'_>, incident: Option<&Incident>) {
+    let sightings = turn.memory.duplicates();
+    let ages = sightings
         .values()
         .map(|sighting| turn.timer.age(sighting.since));
-    if let Some(age) = ages.min() {
-        let is_unassessed =
-            |sighting: &Sighting| sighting.standing.is_none() && !sighting.is_journalled;
-        let interval = if turn.memory.duplicates().values().any(is_unassessed) {
-            Duration::ZERO
-        } else {
-            backoff(age)
-        };
-        ledger::poll_survey(turn, incident, Pace::Urgent(interval));
-    }
+    let Some(newest_age) = ages.min() else {
+        return;
+    };
+    let has_unassessed = sightings
+        .values()
+        .any(|sighting| sighting.standing.is_none() && !sighting.is_journalled);
+    let interval = if has_unassessed {
+        Duration::ZERO
+    } else {
+        backoff(newest_age)
+    };
+    ledger::poll_survey(turn, incident, Pace::Urgent(interval));
 }
 
 /// Compares one duplicate with Nova's records, journals it, and counts it if the host must be fenced for it.
@@ -73,21 +84,20 @@ fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
         return;
     };
     let Some(server) = host_instances.server(id) else {
-        return journal_duplicate(turn, sighting, id, "Nova does not know the instance");
+        journal_duplicate(turn, sighting, id, "Nova does not know the instance");
+        return;
     };
     let Some(copies) = Copies::find(server, host_instances) else {
         sighting.standing = None;
         return;
     };
     let standing = copies.standing(turn, host_instances);
-    // The standing says whether this host's copy is the right one. `since` is when that standing was first found, and
-    // both agents have to list the guest again after it. It starts again if the standing changes, or if the clock was
-    // set back.
-    let unchanged = sighting
-        .standing
-        .take()
-        .filter(|(old, at)| *old == standing && *at <= timer.now);
-    let since = unchanged.map_or(timer.now, |(_, since)| since);
+    // Both agents have to list the guest again after this standing was first found. That time starts again if the
+    // standing changes, or if the clock was set back.
+    let since = match &sighting.standing {
+        Some((earlier, since)) if *earlier == standing && *since <= timer.now => *since,
+        _ => timer.now,
+    };
     let was_listed_again = |guest: &Guest| {
         let listed_at = host_instances.polled_at.get(&guest.host);
         listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
@@ -121,7 +131,7 @@ fn survey_since_sighting<'a>(
 ) -> Option<HostInstances<'a>> {
     let survey = turn.memory.reads.last_survey()?;
     let is_newer = turn.timer.age(survey.sent_at) <= turn.timer.age(sighting.since);
-    if is_newer && turn.memory.reads.surveyed().contains(id) {
+    if is_newer && turn.memory.reads.looked_up_ids().contains(id) {
         turn.host_instances()
     } else {
         None
@@ -136,7 +146,7 @@ fn journal_duplicate(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, 
     sighting.is_journalled = true;
     let hosts: Vec<&str> = sighting.hosts.iter().map(String::as_str).collect();
     let message = format!("{label} runs on both {}; {detail}", hosts.join(" and "));
-    turn.log(EventKind::Duplicate, message);
+    turn.journal(EventKind::Duplicate, message);
 }
 
 impl<'a> Copies<'a> {
@@ -149,18 +159,18 @@ impl<'a> Copies<'a> {
             .find(|copy| copy.is_running())?;
         // Skip the evacuation records that no host has begun. When Nova reuses an older record for a request, the newer
         // one stays `accepted` forever, and would hide the one that shows what happened.
-        let rows = host_instances
+        let migrations = host_instances
             .migrations_of(&server.id)
-            .filter(|row| !row.is_unclaimed())
-            .filter(|row| {
-                host_instances.is_host(row.source.as_deref())
-                    || host_instances.is_host(row.destination.as_deref())
+            .filter(|migration| !migration.is_unclaimed())
+            .filter(|migration| {
+                host_instances.is_host(migration.source.as_deref())
+                    || host_instances.is_host(migration.destination.as_deref())
             });
         Some(Copies {
             own,
             other,
             server,
-            migration: rows.max_by_key(|row| row.id),
+            migration: migrations.max_by_key(|migration| migration.id),
         })
     }
 
@@ -173,10 +183,14 @@ impl<'a> Copies<'a> {
             return Standing::InDoubt(why);
         }
         // Unless its latest migration has taken the instance away from this host, this copy may be the right one.
-        if let Some(row) = self.migration {
-            let has_left = row.has_succeeded() && host_instances.is_host(row.source.as_deref());
+        if let Some(migration) = self.migration {
+            let has_left =
+                migration.has_succeeded() && host_instances.is_host(migration.source.as_deref());
             if !has_left {
-                return Standing::InDoubt(format!("migration {} is {}", row.id, row.status));
+                return Standing::InDoubt(format!(
+                    "migration {} is {}",
+                    migration.id, migration.status
+                ));
             }
         }
         match &self.server.host {
@@ -204,10 +218,10 @@ impl<'a> Copies<'a> {
     /// Whether a live or cold migration could explain the reports.
     fn may_be_migrating(&self) -> bool {
         let own_copy_is_older = self.own.since <= self.other.since;
-        self.migration.is_some_and(|row| {
+        self.migration.is_some_and(|migration| {
             // After a successful migration, the source's last report may still show the guest, although it has left.
-            let may_be_outdated = row.has_succeeded() && own_copy_is_older;
-            !row.is_evacuation() && (row.is_open() || may_be_outdated)
+            let may_be_outdated = migration.has_succeeded() && own_copy_is_older;
+            !migration.is_evacuation() && (migration.is_open() || may_be_outdated)
         })
     }
 

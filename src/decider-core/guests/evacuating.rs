@@ -2,10 +2,16 @@
 //!
 //! Both phases run the same loop. The incident is `evacuated` while it waits for no instance to move and for no guest
 //! to run. It returns to `evacuating` if that changes, for example because a guest crashes on its new host.
+//!
+//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
+//! that the agents see in libvirt (`Guest`). The incident's *ledger* has a *goal* for each guest, such as `start` for
+//! one that should run and is down. An instance is *settled* when nothing more has to be done for it. A *level* is a
+//! fence device.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::instances::Change;
 use super::{dispatch, guard, instance_needs, instances, lost, reconciler};
 use crate::fence::fencing;
 use crate::ledger;
@@ -35,42 +41,46 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     apply_answers(turn, incident);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
-        forget_returned(incident, host_instances);
-        ledger::enter_guests(turn, incident, host_instances);
+        replan_returned_instances(incident, host_instances);
+        ledger::update_goals(turn, incident, host_instances);
         plan_instances(turn, incident, host_instances);
         update_instances(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
-    if incident.phase == Phase::Evacuated && incident.owes_evacuated_guests() {
-        return turn.enter(
+    if incident.phase == Phase::Evacuated && incident.has_unfinished_evacuations() {
+        turn.enter_phase(
             incident,
             Phase::Evacuating,
             "an instance has yet to move or to run",
         );
+        return;
     }
     if let Some(host_instances) = host_instances {
         // Nova evacuates only a host whose service is down.
         if turn.services.is_forced_down(&turn.case.name) {
-            lost::end_stuck(turn, incident, host_instances);
+            lost::reset_stuck_evacuations(turn, incident, host_instances);
             dispatch::request_evacuations(turn, incident, host_instances);
         }
         if incident.phase == Phase::Evacuating {
             let is_complete = track_completion(turn, incident, host_instances);
             if is_complete {
-                return turn.enter(incident, Phase::Evacuated, &summarize_evacuation(incident));
+                turn.enter_phase(incident, Phase::Evacuated, &summarize_evacuation(incident));
+                return;
             }
         }
     }
     if incident.phase == Phase::Evacuating && turn.memory.reads.survey().is_none() {
-        turn.wait("Nova has not listed the host's instances");
+        turn.note_wait("Nova has not listed the host's instances");
     }
-    schedule_reads(turn, incident);
+    let activity = Activity::of(turn, incident);
+    poll_nova(turn, incident, &activity);
+    reconfirm_or_repeat_fence(turn, incident, &activity);
     instance_needs::raise_needs(turn, incident);
 }
 
 /// Plans an instance again if the incident has it as moved, but Nova has it on the host again. That can happen when the
 /// incident was restored from a backup of the database. What it knows of that instance is then outdated.
-fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
+fn replan_returned_instances(incident: &mut Incident, host_instances: HostInstances<'_>) {
     for server in host_instances.residents() {
         if incident.has_moved(&server.id) {
             incident.instances.remove(&server.id);
@@ -86,34 +96,55 @@ fn forget_returned(incident: &mut Incident, host_instances: HostInstances<'_>) {
 
 impl Incident {
     /// Whether an instance has yet to move or to run, or a guest that Nova has on another host has yet to run.
-    fn owes_evacuated_guests(&self) -> bool {
-        let is_due_without_instance =
-            |(id, entry): (&String, &Entry)| entry.is_due() && !self.instances.contains_key(id);
-        self.owed_instances().next().is_some() || self.ledger.iter().any(is_due_without_instance)
+    fn has_unfinished_evacuations(&self) -> bool {
+        let is_due_without_instance = |(id, entry): (&String, &Entry)| {
+            entry.needs_start_or_stop() && !self.instances.contains_key(id)
+        };
+        self.awaited_instances().next().is_some() || self.ledger.iter().any(is_due_without_instance)
     }
 }
 
-/// Schedules the reads on which the next requests depend. They are frequent only while something is happening.
-fn schedule_reads(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let quiet_for = turn.timer.age(incident.changed_at());
-    let has_instance_to_request = incident.any_instance(Instance::is_planned_without_hold);
-    let has_move_or_quick_retry =
-        incident.any_instance(|instance| instance.is_in_flight() || instance.will_be_retried());
-    let is_idle =
-        incident.phase == Phase::Evacuated && !has_move_or_quick_retry && !has_instance_to_request;
-    let interval = if has_move_or_quick_retry && quiet_for < FAST_POLL_PERIOD {
-        // The survey and the evacuations both load Nova. So the longer the last survey took, the longer the pause.
-        let survey = turn.memory.reads.last_survey();
-        let survey_duration =
-            survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
-        survey_duration.clamp(seconds(1), seconds(3))
-    } else if has_instance_to_request {
-        backoff(Duration::ZERO)
-    } else {
-        backoff(quiet_for)
-    };
+/// How busy the evacuation is, which decides how often Nova and the fence device are read.
+struct Activity {
+    /// The time since the incident last changed.
+    unchanged_for: Duration,
+    has_instance_to_request: bool,
+    /// Whether the phase is `evacuated`, and nothing is moving or about to move.
+    is_idle: bool,
+    /// The pause between surveys, unless the evacuation is idle.
+    interval: Duration,
+}
 
-    if is_idle && turn.memory.reads.survey().is_some() {
+impl Activity {
+    fn of(turn: &Turn<'_>, incident: &Incident) -> Activity {
+        let unchanged_for = turn.timer.age(incident.changed_at());
+        let has_instance_to_request = incident.any_instance(Instance::is_planned_without_hold);
+        let has_move_or_quick_retry =
+            incident.any_instance(|instance| instance.is_in_flight() || instance.will_be_retried());
+        let is_busy = has_move_or_quick_retry || has_instance_to_request;
+        let interval = if has_move_or_quick_retry && unchanged_for < FAST_POLL_PERIOD {
+            // The survey and the evacuations both load Nova. So the longer the last survey took, the longer the pause.
+            let survey = turn.memory.reads.last_survey();
+            let survey_duration =
+                survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
+            survey_duration.clamp(seconds(1), seconds(3))
+        } else if has_instance_to_request {
+            backoff(Duration::ZERO)
+        } else {
+            backoff(unchanged_for)
+        };
+        Activity {
+            unchanged_for,
+            has_instance_to_request,
+            is_idle: incident.phase == Phase::Evacuated && !is_busy,
+            interval,
+        }
+    }
+}
+
+/// Requests the readings of Nova on which the next evacuations depend.
+fn poll_nova(turn: &mut Turn<'_>, incident: &Incident, activity: &Activity) {
+    if activity.is_idle && turn.memory.reads.survey().is_some() {
         let is_reviewing = incident.any_instance(|instance| instance.is_under_review(turn.timer));
         let idle_interval = if is_reviewing {
             REVIEW_INTERVAL
@@ -122,23 +153,26 @@ fn schedule_reads(turn: &mut Turn<'_>, incident: &mut Incident) {
         };
         ledger::poll_survey(turn, Some(incident), Pace::Routine(idle_interval));
     } else {
-        turn.poll_services(Pace::Routine(backoff(quiet_for)));
-        ledger::poll_survey(turn, Some(incident), Pace::Urgent(interval));
+        turn.poll_services(Pace::Routine(backoff(activity.unchanged_for)));
+        ledger::poll_survey(turn, Some(incident), Pace::Urgent(activity.interval));
         turn.poll_rights();
     }
+}
 
-    // An evacuation is requested only if the fence was confirmed in the last few seconds, so keep reading the fence
-    // device. If that keeps failing while instances wait, fence again, which also tries the other devices.
+/// Keeps reading the fence device, because an evacuation is requested only if the fence was confirmed in the last few
+/// seconds. If that keeps failing while instances wait, fences the host again, which also tries the other devices.
+fn reconfirm_or_repeat_fence(turn: &mut Turn<'_>, incident: &mut Incident, activity: &Activity) {
     let Some(level) = fencing::watched_level(&turn.case, incident) else {
         return;
     };
-    let pace = if is_idle {
-        Pace::Routine(interval.max(seconds(10)))
+    let pace = if activity.is_idle {
+        Pace::Routine(activity.interval.max(seconds(10)))
     } else {
-        Pace::Urgent(interval.max(seconds(2)))
+        Pace::Urgent(activity.interval.max(seconds(2)))
     };
     turn.poll_power(&level, pace);
-    let has_waited_too_long = has_instance_to_request && quiet_for >= UNCONFIRMED_MAX;
+    let has_waited_too_long =
+        activity.has_instance_to_request && activity.unchanged_for >= UNCONFIRMED_MAX;
     if has_waited_too_long && is_fence_unreadable(&turn.memory.reads, incident, &level) {
         let why = format!("{level} no longer confirms that the host is off");
         fencing::fence_again(turn, incident, &why);
@@ -187,24 +221,35 @@ fn plan_instances(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: 
         // The incident ignores migration records with an ID up to the floor, as belonging to the past. If an evacuation
         // from before the fence is still unresolved, put the instance's floor just below it, so that it is followed.
         let unresolved = host_instances.unresolved_evacuation(server);
-        let floor = unresolved.map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
+        let floor = unresolved.map_or(floor, |migration| floor.min(migration.id.saturating_sub(1)));
         incident.add_instance(server, floor, now);
     }
+    add_guests_unknown_to_nova(turn, incident, host_instances, floor);
+}
+
+/// Adds each active guest that Nova does not know as `ineligible`, so that an operator learns of it.
+fn add_guests_unknown_to_nova(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+    migration_floor: u64,
+) {
     for guest in host_instances
         .own_guests()
         .filter(|guest| guest.is_active())
     {
         let id = &guest.instance;
         let is_unknown_to_nova =
-            turn.memory.reads.surveyed().contains(id) && host_instances.server(id).is_none();
-        if is_unknown_to_nova
-            && !incident.instances.contains_key(id)
-            && !incident.ledger.contains_key(id)
-        {
-            let mut instance = Instance::new("unknown to Nova", 0, floor, now);
+            turn.memory.reads.looked_up_ids().contains(id) && host_instances.server(id).is_none();
+        let is_tracked = incident.instances.contains_key(id) || incident.ledger.contains_key(id);
+        if is_unknown_to_nova && !is_tracked {
+            let priority = 0;
+            let mut instance =
+                Instance::new("unknown to Nova", priority, migration_floor, turn.timer.now);
             instance.hold = Some(Hold::Unlisted);
             let reason = "the agent reported this guest, but Nova does not list it".to_owned();
-            instances::apply_change(turn, id, &mut instance, Some((State::Ineligible, reason)));
+            let change = Change::with_detail(State::Ineligible, reason);
+            instances::apply_change(turn, id, &mut instance, Some(change));
             incident.instances.insert(id.clone(), instance);
         }
     }
@@ -216,7 +261,10 @@ fn update_instances(
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
 ) {
-    let has_new_target = turn.memory.evacuation.note_targets(turn.case.nova.targets);
+    let has_new_target = turn
+        .memory
+        .evacuation
+        .update_target_count(turn.case.nova.targets);
     let staying: BTreeSet<&String> = host_instances
         .residents()
         .filter(|server| stays_on_host(turn, incident, server, host_instances))
@@ -228,24 +276,24 @@ fn update_instances(
         let change = match server {
             Some(_) if staying.contains(id) => {
                 let why = "it is in error and was not running, and an evacuation would start it";
-                Some((State::OptedOut, why.to_owned()))
+                Some(Change::with_detail(State::OptedOut, why.to_owned()))
             }
             Some(server) => {
                 if instance.hold == Some(Hold::Unlisted) {
                     instance.hold = None;
                 }
-                instance.follow(turn, server, host_instances)
+                instance.update_from_survey(turn, server, host_instances)
             }
             None if is_deleted(&turn.memory.reads, id, instance) => {
-                Some((State::Deleted, String::new()))
+                Some(Change::to(State::Deleted))
             }
             None => None,
         };
         instances::apply_change(turn, id, instance, change);
 
         if has_server_error_left_nothing(&turn.memory.reads, instance) {
-            let change =
-                instance.refuse("Nova answered with an error, and has not begun it".to_owned());
+            let change = instance
+                .count_refusal("Nova answered with an error, and has not begun it".to_owned());
             instances::apply_change(turn, id, instance, Some(change));
         }
 
@@ -259,7 +307,7 @@ fn update_instances(
         let has_new_room = has_new_target || has_untried_reserve;
         let is_retry_due = instance.poll_for_retry(turn, server, host_instances, has_new_room);
         if is_retry_due {
-            let change = instance.retry(id, host_instances);
+            let change = instance.plan_retry(id, host_instances);
             instances::apply_change(turn, id, instance, change);
         }
     }
@@ -268,7 +316,9 @@ fn update_instances(
 /// Whether an instance that is missing from the survey has just been deleted. A listing can be incomplete, so the
 /// survey must have asked for it by its ID. A guest that Nova has never listed (`Hold::Unlisted`) does not count.
 fn is_deleted(reads: &Reads, id: &String, instance: &Instance) -> bool {
-    !instance.is_settled() && reads.surveyed().contains(id) && instance.hold != Some(Hold::Unlisted)
+    !instance.is_settled()
+        && reads.looked_up_ids().contains(id)
+        && instance.hold != Some(Hold::Unlisted)
 }
 
 /// Whether Nova has answered the request with 500, and a later survey shows neither a task nor a migration. Nova
@@ -309,9 +359,9 @@ fn track_completion(
     host_instances: HostInstances<'_>,
 ) -> bool {
     let is_tracked_or_read_by_id = |id: &String| {
-        incident.instances.contains_key(id) || turn.memory.reads.surveyed().contains(id)
+        incident.instances.contains_key(id) || turn.memory.reads.looked_up_ids().contains(id)
     };
-    let is_settled = !incident.owes_evacuated_guests()
+    let is_settled = !incident.has_unfinished_evacuations()
         && host_instances
             .own_guests()
             .all(|guest| is_tracked_or_read_by_id(&guest.instance));

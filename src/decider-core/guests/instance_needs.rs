@@ -1,4 +1,8 @@
 //! Notifies the operator of instances whose evacuation has stalled or is impossible.
+//!
+//! It does so by raising a *need*, which has a code and a message, and lasts only while every step raises it again. A
+//! *hold* is a condition that keeps a planned evacuation from being requested. A request is *lost* if Nova has made no
+//! progress with it, but may still carry it out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,10 +34,10 @@ pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
     // While the decider may not act, a stall raises no new need, but an existing one stays.
     let may_report_stall = turn.may_act() || incident.has_need(NeedCode::InstanceBlocked);
     let is_stalled = may_report_stall
-        && !owed_instances(incident).any(Instance::is_in_flight)
+        && !awaited_instances(incident).any(Instance::is_in_flight)
         && is_unchanged_for_too_long();
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
-    for instance in owed_instances(incident) {
+    for instance in awaited_instances(incident) {
         if let Some(code) = need_code(instance, now, is_stalled) {
             groups.entry(code).or_default().push(instance);
         }
@@ -43,14 +47,14 @@ pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
     let has_survey_failed = survey.is_some_and(|survey| survey.result.is_err());
     if has_survey_failed && incident.phase != Phase::Evacuated && is_unchanged_for_too_long() {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
-        turn.need(NeedCode::NovaRefuses, message);
+        turn.raise_need(NeedCode::NovaRefuses, message);
     }
 
     // If a need with the same code carries over from the last step, raise that one with its old message, and drop the
     // group from which a new message would be built.
     for need in lasting_needs(turn, incident) {
         groups.remove(&need.code);
-        turn.raise(need);
+        turn.raise_built_need(need);
     }
     for (code, group) in groups {
         let names: Vec<&str> = group
@@ -61,12 +65,12 @@ pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
         if let Some(first) = group.iter().find(|instance| !instance.detail.is_empty()) {
             message += &format!(" ({}: {})", first.name, first.detail);
         }
-        turn.need(code, message);
+        turn.raise_need(code, message);
     }
 }
 
-fn owed_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
-    incident.owed_instances().map(|(_, instance)| instance)
+fn awaited_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
+    incident.awaited_instances().map(|(_, instance)| instance)
 }
 
 /// Returns the needs of the last step that stay raised while an instance is being retried.
@@ -75,8 +79,9 @@ fn owed_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
 /// raise no need, so the need would end and begin again with every attempt. Needs that this step has already raised are
 /// left out.
 fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
-    let retried =
-        || owed_instances(incident).filter(|instance| is_being_retried(instance, turn.timer.now));
+    let retried = || {
+        awaited_instances(incident).filter(|instance| is_being_retried(instance, turn.timer.now))
+    };
     if retried().next().is_none() {
         return Vec::new();
     }

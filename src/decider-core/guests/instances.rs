@@ -9,13 +9,21 @@
 //!    └↔ ineligible, opted_out
 //! ```
 //!
-//! A request is retried for as long as it takes, but only if it has left no copy of the guest. `lost` deals with one that
-//! may not have ended. An evacuation that someone else requested is detected and tracked in any state.
+//! A request is retried for as long as it takes, but only if it has left no copy of the guest. `lost` deals with one
+//! that may not have ended. An evacuation that someone else requested is detected and tracked in any state.
+//!
+//! An [`Instance`] counts three kinds of setback: `refusals` of the request, `errors` in which the scheduler found no
+//! host, and `failures` of an evacuation that had begun. The first few refusals and failures get *quick retries*. After
+//! those, or after any error, the instance is *retried slowly*.
+//!
+//! The methods here update such counters, but only return the new state as a [`Change`]. The caller passes it to
+//! [`apply_change`].
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::placement::Room;
 use super::{connections, placement};
 use crate::data::records::RETRIES_MAX;
 use crate::memory::targets::Fit;
@@ -38,8 +46,22 @@ const ERRORS_MAX: u32 = 12;
 /// is not enough, because another request may take the room that Placement has shown.
 const NAMED_ATTEMPTS: usize = 4;
 
-/// An instance's new state, and the reason for it.
-pub(crate) type Change = (State, String);
+/// An instance's new state, which [`apply_change`] stores and journals.
+pub(crate) struct Change {
+    pub(crate) state: State,
+    /// The reason for it; empty if that is obvious.
+    pub(crate) detail: String,
+}
+
+impl Change {
+    pub(crate) fn to(state: State) -> Change {
+        Change::with_detail(state, String::new())
+    }
+
+    pub(crate) fn with_detail(state: State, detail: String) -> Change {
+        Change { state, detail }
+    }
+}
 
 impl Incident {
     /// Returns the instances whose evacuation the incident still waits for.
@@ -47,7 +69,7 @@ impl Incident {
     /// The decider also tries to evacuate an instance that should not run, such as one that its owner has stopped. If
     /// that instance cannot move, it is left out here, so it neither delays the incident nor notifies anyone. The
     /// exception is an instance with a lost request, because the host has to stay off until that instance has left.
-    pub(crate) fn owed_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
+    pub(crate) fn awaited_instances(&self) -> impl Iterator<Item = (&String, &Instance)> {
         self.instances.iter().filter(|(id, instance)| {
             if instance.is_settled() {
                 return false;
@@ -122,7 +144,7 @@ impl Instance {
         };
         if why != self.detail {
             let message = format!("{} ({id}) is blocked: {why}", self.name);
-            turn.log(EventKind::Instance, message);
+            turn.journal(EventKind::Instance, message);
         }
         self.hold = Some(hold);
         self.detail = why;
@@ -138,10 +160,12 @@ impl Instance {
             return None;
         }
         let Err(failure) = result else {
-            return Some((State::Moving, String::new()));
+            return Some(Change::to(State::Moving));
         };
         match failure.kind {
-            FailureKind::NotSent | FailureKind::Refused => Some(self.refuse(failure.message)),
+            FailureKind::NotSent | FailureKind::Refused => {
+                Some(self.count_refusal(failure.message))
+            }
             // In these two cases the request may have taken effect, so only a later survey can decide.
             FailureKind::Unknown => None,
             FailureKind::ServerError => {
@@ -153,12 +177,12 @@ impl Instance {
 
     /// Counts a request that has had no effect, for example because Nova rejected it. The instance goes back to
     /// `planned` for the first `RETRIES_MAX` refusals (the quick retries), and becomes `refused` after that.
-    pub(crate) fn refuse(&mut self, why: String) -> Change {
+    pub(crate) fn count_refusal(&mut self, why: String) -> Change {
         self.refusals += 1;
         if self.refusals > RETRIES_MAX {
-            (State::Refused, why)
+            Change::with_detail(State::Refused, why)
         } else {
-            (State::Planned, why)
+            Change::with_detail(State::Planned, why)
         }
     }
 
@@ -203,7 +227,7 @@ impl Instance {
             }
             State::NoCapacity => {
                 age >= retry_pause(self.errors)
-                    && placement::poll_for_room(turn, server, host_instances) == Some(true)
+                    && placement::poll_for_room(turn, server, host_instances) == Room::Possible
             }
             // Nova never answered the request, so it may still arrive and launch the guest. A repeat is safe only if it
             // goes to the same host, where libvirt runs one domain per instance. So the first request must have named
@@ -225,7 +249,7 @@ impl Instance {
         let candidates = host_instances.candidates();
         let failed_attempts = self.errors as usize;
         if let Some(guest) = host_instances.own_guest(id)
-            && candidates.are_mixed(guest)
+            && candidates.some_lack_storage(guest)
         {
             candidates
                 .with_fit(Fit::Has, guest)
@@ -238,14 +262,18 @@ impl Instance {
     }
 
     /// Plans a retry. The instance's earlier evacuations are marked as abandoned, so that they do not block the retry.
-    pub(crate) fn retry(&mut self, id: &str, host_instances: HostInstances<'_>) -> Option<Change> {
+    pub(crate) fn plan_retry(
+        &mut self,
+        id: &str,
+        host_instances: HostInstances<'_>,
+    ) -> Option<Change> {
         if self.state == State::Unanswered {
             self.unanswered_target.clone_from(&self.target);
         }
         self.given_up = host_instances.last_evacuation_of(id);
         self.migration_floor = self.given_up;
         self.awaits_retry = false;
-        Some((State::Planned, String::new()))
+        Some(Change::to(State::Planned))
     }
 
     /// Whether the instance's old host may hold the only original of a disk. nova-compute would delete that disk when
@@ -276,14 +304,17 @@ impl Instance {
             Comparison::Kept => self.are_disks_accepted = true,
             Comparison::Pending => {}
             Comparison::Replaced(how) => {
-                return Some((State::DiskReplaced, format!("on {host}; {how}")));
+                return Some(Change::with_detail(
+                    State::DiskReplaced,
+                    format!("on {host}; {how}"),
+                ));
             }
         }
         None
     }
 
     /// Updates the instance from a survey that includes it, and returns the resulting state change.
-    pub(crate) fn follow(
+    pub(crate) fn update_from_survey(
         &mut self,
         turn: &Turn<'_>,
         server: &Server,
@@ -293,7 +324,7 @@ impl Instance {
             return None;
         }
         if server.vm_state == "soft-delete" {
-            return Some((State::Deleted, String::new()));
+            return Some(Change::to(State::Deleted));
         }
         match self.state {
             State::DiskReplaced => return None,
@@ -309,22 +340,25 @@ impl Instance {
         // The records up to `migration_floor` belong to earlier evacuations.
         let newest = host_instances
             .evacuations_of(&server.id)
-            .filter(|row| row.id > self.migration_floor)
-            .max_by_key(|row| row.id);
+            .filter(|migration| migration.id > self.migration_floor)
+            .max_by_key(|migration| migration.id);
         if host_instances.has_moved(server, newest) {
             self.destination.clone_from(&server.host);
             let host = server.host.as_deref().unwrap_or_default();
-            return Some((State::Moved, format!("on {host}")));
+            return Some(Change::with_detail(State::Moved, format!("on {host}")));
         }
-        let record = newest.map(|row| self.record_in_use(row, host_instances));
+        let record = newest.map(|migration| self.record_in_use(migration, host_instances));
         // A migration record in `error` means that the scheduler found no host, so nothing has changed. If the decider
         // has no request of its own for the instance, such a record is ignored.
-        let is_attempted = !matches!(
+        let has_no_own_request = matches!(
             self.state,
             State::Planned | State::Ineligible | State::OptedOut | State::Refused
         );
-        match record.filter(|row| is_attempted || row.status != "error") {
-            Some(row) => Some(self.follow_migration(row, server, host_instances)),
+        match record {
+            Some(migration) if migration.status == "error" && has_no_own_request => {
+                self.follow_without_migration(turn, server, host_instances)
+            }
+            Some(migration) => Some(self.follow_migration(migration, server, host_instances)),
             None => self.follow_without_migration(turn, server, host_instances),
         }
     }
@@ -338,8 +372,8 @@ impl Instance {
         newest: &'a Migration,
         host_instances: HostInstances<'a>,
     ) -> &'a Migration {
-        let mut rows = host_instances.evacuations_of(&newest.instance);
-        match rows.find(|row| Some(row.id) == self.reused_migration) {
+        let mut migrations = host_instances.evacuations_of(&newest.instance);
+        match migrations.find(|migration| Some(migration.id) == self.reused_migration) {
             Some(reused) if newest.is_unclaimed() && !reused.is_unclaimed() => reused,
             _ => newest,
         }
@@ -348,39 +382,39 @@ impl Instance {
     /// Derives the instance's state from the record of its evacuation, and counts each error or failure once.
     fn follow_migration(
         &mut self,
-        row: &Migration,
+        migration: &Migration,
         server: &Server,
         host_instances: HostInstances<'_>,
     ) -> Change {
-        if row.destination.is_some() {
-            self.target.clone_from(&row.destination);
+        if migration.destination.is_some() {
+            self.target.clone_from(&migration.destination);
         }
         let cause = server.evacuation_error.as_ref().or(server.fault.as_ref());
         let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
-        let Migration { id, status, .. } = row;
+        let Migration { id, status, .. } = migration;
         if status == "error" {
             // Every survey shows the same record, so count it only when the state changes.
             if self.state != State::NoCapacity {
                 self.errors += 1;
             }
             let detail = format!("migration {id} ended in error{cause}");
-            return (State::NoCapacity, detail);
+            return Change::with_detail(State::NoCapacity, detail);
         }
         // If Nova fails before any target has begun the evacuation, the record stays `accepted`. Only the error in the
         // instance's action history then shows the failure.
-        let has_failed_unclaimed = row.is_unclaimed() && server.evacuation_error.is_some();
+        let has_failed_unclaimed = migration.is_unclaimed() && server.evacuation_error.is_some();
         let has_ended = status == "failed"
             || has_failed_unclaimed
-            || is_open_on_fenced_target(row, server, host_instances);
+            || is_open_on_fenced_target(migration, server, host_instances);
         let detail = if has_ended {
-            match &row.destination {
+            match &migration.destination {
                 Some(host) => format!("migration {id} to {host} failed{cause}"),
                 None => format!("migration {id} failed{cause}"),
             }
-        } else if row.is_open() && server.is_idle_in_error() {
+        } else if migration.is_open() && server.is_idle_in_error() {
             format!("migration {id} is {status}, but the instance is in error{cause}")
         } else {
-            return (State::Moving, String::new());
+            return Change::to(State::Moving);
         };
         if self.state != State::Failed {
             self.failures += 1;
@@ -389,7 +423,7 @@ impl Instance {
         // have ended or have been given up by the decider, which then has reset the instance.
         let has_copy = host_instances.copies(&server.id).next().is_some();
         self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
-        (State::Failed, detail)
+        Change::with_detail(State::Failed, detail)
     }
 
     /// Derives the instance's state while Nova has no record of its current evacuation.
@@ -400,36 +434,43 @@ impl Instance {
         host_instances: HostInstances<'_>,
     ) -> Option<Change> {
         let timer = turn.timer;
+        let is_answer_overdue =
+            self.server_error_at.is_none() && timer.observed_for(self.since) >= LOST_AFTER;
         match self.state {
             // Nova's API set the task to `rebuilding`, but failed before it created the migration record. The decider
             // has since cleared that task, so the evacuation can be retried like a failed one.
             State::Moving if self.is_reset_complete(server, timer.now) => {
                 self.failures += 1;
                 self.awaits_retry = true;
-                Some((State::Failed, "Nova has created no migration".to_owned()))
+                Some(Change::with_detail(
+                    State::Failed,
+                    "Nova has created no migration".to_owned(),
+                ))
             }
             State::Requested | State::Unanswered if server.is_rebuilding() => {
-                Some((State::Moving, String::new()))
+                Some(Change::to(State::Moving))
             }
-            State::Requested
-                if self.server_error_at.is_none()
-                    && timer.observed_for(self.since) >= LOST_AFTER =>
-            {
-                let is_near_request_time = |started| between(started, self.since) < LOST_AFTER;
-                let detail = if server
-                    .evacuation_started_at
-                    .is_some_and(is_near_request_time)
-                {
-                    "Nova recorded an evacuate action, but no migration"
-                } else {
-                    "Nova has no trace of the request"
-                };
-                Some((State::Unanswered, detail.to_owned()))
+            State::Requested if is_answer_overdue => {
+                let detail = self.describe_unanswered(server);
+                Some(Change::with_detail(State::Unanswered, detail.to_owned()))
             }
             State::Planned | State::Ineligible | State::OptedOut => {
                 Some(state_by_eligibility(turn, server, host_instances))
             }
             _ => None,
+        }
+    }
+
+    /// Says what Nova knows of a request that got no answer.
+    fn describe_unanswered(&self, server: &Server) -> &'static str {
+        let is_near_request_time = |started_at| between(started_at, self.since) < LOST_AFTER;
+        if server
+            .evacuation_started_at
+            .is_some_and(is_near_request_time)
+        {
+            "Nova recorded an evacuate action, but no migration"
+        } else {
+            "Nova has no trace of the request"
         }
     }
 
@@ -459,14 +500,14 @@ impl Instance {
 /// Whether a target began the evacuation and was then confirmed off, while Nova still has the instance on the old host.
 /// Only that target could have closed the record, so the evacuation has failed although it looks open.
 fn is_open_on_fenced_target(
-    row: &Migration,
+    migration: &Migration,
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
-    let is_begun = row.is_open() && !row.is_unclaimed();
+    let is_begun = migration.is_open() && !migration.is_unclaimed();
     is_begun
         && host_instances.is_here(server)
-        && row
+        && migration
             .destination
             .as_ref()
             .is_some_and(|target| host_instances.is_fenced_off(target))
@@ -479,14 +520,14 @@ fn state_by_eligibility(
     host_instances: HostInstances<'_>,
 ) -> Change {
     match host_instances.exclusion(server) {
-        Some(Exclusion::OptedOut(_)) => (State::OptedOut, String::new()),
-        Some(Exclusion::Ineligible(obstacle)) => (
+        Some(Exclusion::OptedOut(_)) => Change::to(State::OptedOut),
+        Some(Exclusion::Ineligible(obstacle)) => Change::with_detail(
             State::Ineligible,
             format!("{obstacle}; {}", obstacle.remedy()),
         ),
         None => match connections::volume_obstacle(turn, server) {
-            Some(why) => (State::Ineligible, why),
-            None => (State::Planned, String::new()),
+            Some(why) => Change::with_detail(State::Ineligible, why),
+            None => Change::to(State::Planned),
         },
     }
 }
@@ -498,7 +539,7 @@ pub(crate) fn apply_change(
     instance: &mut Instance,
     change: Option<Change>,
 ) {
-    let Some((state, detail)) = change else {
+    let Some(Change { state, detail }) = change else {
         return;
     };
     let is_new_state = state != instance.state;
@@ -513,7 +554,7 @@ pub(crate) fn apply_change(
         _ => format!("is {state}: {detail}"),
     };
     let message = format!("{} ({id}) {change}", instance.name);
-    turn.log(EventKind::Instance, message);
+    turn.journal(EventKind::Instance, message);
     if is_new_state {
         instance.state = state;
         instance.since = turn.timer.now;

@@ -9,14 +9,15 @@
 //!   domain for each instance.
 //! - A request that loses sets the task again, which would admit a third. So only one request is ever given up.
 //!
-//! `docs/development/evacuations.md` shows this from Nova's source.
+//! [`reset_stuck_evacuations`] does the reset, and [`allowed_repeat`] then says where the new request may go.
+//! `docs/development/evacuations.md` derives these rules from Nova's source.
 
 use std::collections::BTreeSet;
 
 use ha_model::{UtcTime, is_same_host};
 
 use super::instances;
-use super::instances::LOST_AFTER;
+use super::instances::{Change, LOST_AFTER};
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -34,7 +35,7 @@ pub(crate) enum Repeat {
 
 /// Gives up the evacuations that have made no progress for `LOST_AFTER`, by resetting their instances in Nova. A later
 /// survey then shows them as failed, and they are retried like any other.
-pub(crate) fn end_stuck(
+pub(crate) fn reset_stuck_evacuations(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
@@ -47,22 +48,27 @@ pub(crate) fn end_stuck(
         let is_overdue = turn.timer.observed_for(instance.last_progress()) >= LOST_AFTER;
         if instance.state == State::Moving && is_overdue {
             if let Some(why) = reason_to_wait(&turn.case, server, instance, host_instances) {
-                instances::apply_change(turn, id, instance, Some((State::Moving, why)));
+                let change = Change::with_detail(State::Moving, why);
+                instances::apply_change(turn, id, instance, Some(change));
             } else if server.is_rebuilding() {
                 reset_state(turn, server, instance);
             }
         } else if instance.state == State::Planned && instance.was_reset && server.is_rebuilding() {
             // The task is `rebuilding` again after the reset, which blocks the retry. Either a request that lost the
-            // race for the launch has set it while failing, or the old request is still at work. Reset it again once no
-            // host is rebuilding the instance or the wait is overdue, unless a target has created a domain.
-            let open_rebuilds = server.open_rebuilds.as_ref();
-            let has_no_open_rebuild = open_rebuilds.is_some_and(|open| open.is_empty());
-            let has_domain = leftover_domain(server, host_instances, None).is_some();
-            if (has_no_open_rebuild || is_overdue) && !has_domain {
+            // race for the launch has set it while failing, or the old request is still at work.
+            if may_reset_again(server, is_overdue, host_instances) {
                 reset_state(turn, server, instance);
             }
         }
     }
+}
+
+/// Whether no host is rebuilding the instance or the wait for that is overdue, and no target has created a domain.
+fn may_reset_again(server: &Server, is_overdue: bool, host_instances: HostInstances<'_>) -> bool {
+    let open_rebuilds = server.open_rebuilds.as_ref();
+    let has_no_open_rebuild = open_rebuilds.is_some_and(|open| open.is_empty());
+    let has_domain = leftover_domain(server, host_instances, None).is_some();
+    (has_no_open_rebuild || is_overdue) && !has_domain
 }
 
 /// Returns where the next evacuation request may send an instance, given that an earlier request may still be running.
@@ -93,8 +99,8 @@ pub(crate) fn allowed_repeat(
         // guest that no agent reports.
         let silent_targets = host_instances
             .unfinished_moves(&server.id)
-            .filter(|row| row.is_evacuation() && !row.is_unclaimed())
-            .filter_map(|row| row.destination.as_ref())
+            .filter(|migration| migration.is_evacuation() && !migration.is_unclaimed())
+            .filter_map(|migration| migration.destination.as_ref())
             .filter(|host| is_silent(turn, host));
         busy_hosts.extend(silent_targets);
     }
@@ -108,18 +114,27 @@ pub(crate) fn allowed_repeat(
         (Some(first), Some(second)) => Repeat::Blocked(format!(
             "{first} and {second} may both still be rebuilding it"
         )),
-        (Some(host), None) => {
-            let mut targets = host_instances.candidates().all();
-            if let Some(why) = leftover_domain(server, host_instances, Some(host)) {
-                Repeat::Blocked(why)
-            } else if targets.any(|target| target.host.eq_ignore_ascii_case(host)) {
-                Repeat::OnlyTo(host.clone())
-            } else {
-                Repeat::Blocked(format!(
-                    "{host} may still be rebuilding it, and is not up and enabled"
-                ))
-            }
-        }
+        (Some(host), None) => repeat_to_busy_host(host, server, host_instances),
+    }
+}
+
+/// Limits the repeat to the one host that may still launch the guest, unless that host cannot take it.
+fn repeat_to_busy_host(
+    host: &String,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Repeat {
+    if let Some(why) = leftover_domain(server, host_instances, Some(host)) {
+        return Repeat::Blocked(why);
+    }
+    let mut targets = host_instances.candidates().all();
+    let is_up_and_enabled = targets.any(|target| target.host.eq_ignore_ascii_case(host));
+    if is_up_and_enabled {
+        Repeat::OnlyTo(host.clone())
+    } else {
+        Repeat::Blocked(format!(
+            "{host} may still be rebuilding it, and is not up and enabled"
+        ))
     }
 }
 
@@ -132,8 +147,10 @@ fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
         "resetting {}, whose evacuation makes no progress",
         server.label()
     );
-    let is_sent = turn.act_with_retries(action, &what);
-    instance.was_reset |= is_sent;
+    let is_sent = turn.send_effect_with_retries(action, &what);
+    if is_sent {
+        instance.was_reset = true;
+    }
 }
 
 /// Updates `progressed_at` of each evacuation that a target has begun.
@@ -176,11 +193,15 @@ fn reason_to_wait(
     let id = &server.id;
     let mut open = host_instances
         .evacuations_of(id)
-        .filter(|row| row.is_open());
-    let in_unknown_status = open.find(|row| !row.is_unclaimed() && !row.is_claimed());
+        .filter(|migration| migration.is_open());
+    let in_unknown_status =
+        open.find(|migration| !migration.is_unclaimed() && !migration.is_claimed());
     let is_rebuilt_from_image = disks::obstacle(server, host_instances.own_guest(id)).is_some();
-    if let Some(row) = in_unknown_status {
-        Some(format!("migration {} is {}", row.id, row.status))
+    if let Some(migration) = in_unknown_status {
+        Some(format!(
+            "migration {} is {}",
+            migration.id, migration.status
+        ))
     } else if let Some(why) = leftover_domain(server, host_instances, None) {
         Some(why)
     } else if instance.is_repeat {
@@ -217,7 +238,7 @@ fn leftover_domain(
 fn is_claimed(id: &str, host_instances: HostInstances<'_>) -> bool {
     host_instances
         .evacuations_of(id)
-        .any(|row| row.is_claimed())
+        .any(|migration| migration.is_claimed())
 }
 
 /// Whether the host that Nova calls `nova_host` has an agent, and is not known to be alive.

@@ -30,6 +30,17 @@ pub(crate) enum Destination {
     RoomUnknown,
 }
 
+/// Whether another host has room for an instance, according to Placement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// Placement has not answered yet.
+    Unknown,
+    /// No host that could run the instance has room.
+    Lacking,
+    /// Some host has room, or may have it. A failed reading counts, so that an outage of Placement stops no evacuation.
+    Possible,
+}
+
 /// Returns for how long a target has been unable to run the instance, or None if nothing shows that it is unable.
 ///
 /// A target is unfit if it has lost storage that the instance uses, or if it has just fallen silent. A silent host is
@@ -70,26 +81,31 @@ pub(crate) fn has_target(turn: &Turn<'_>, id: &str, host_instances: HostInstance
 }
 
 /// Asks Placement for the hosts' free resources if a reading is due, and evaluates the latest one.
-///
-/// Returns None before the first answer, and `Some(false)` if no fit target has room for the instance. Otherwise it
-/// returns `Some(true)`, also if the reading has failed, so that an outage of Placement stops no evacuation.
 pub(crate) fn poll_for_room(
     turn: &mut Turn<'_>,
     server: &Server,
     host_instances: HostInstances<'_>,
-) -> Option<bool> {
+) -> Room {
     let pace = Pace::Routine(ROOM_INTERVAL);
     if turn.is_due(turn.memory.reads.room(), pace) {
-        turn.read(Action::MeasureRoom, pace);
+        turn.send_read(Action::MeasureRoom, pace);
     }
-    let Ok(free) = &turn.memory.reads.room()?.result else {
-        return Some(true);
+    let Some(reading) = turn.memory.reads.room() else {
+        return Room::Unknown;
+    };
+    let Ok(free) = &reading.result else {
+        return Room::Possible;
     };
     let targets = host_instances
         .candidates()
         .all()
         .filter(|target| unfit_for(turn, target, &server.id, host_instances).is_none());
-    Some(free_resources(free, targets).any(|free| may_fit(server, free)))
+    let may_have_room = free_resources(free, targets).any(|free| may_fit(server, free));
+    if may_have_room {
+        Room::Possible
+    } else {
+        Room::Lacking
+    }
 }
 
 /// Whether the instance fits into a host's free resources, or those are unknown.
@@ -139,24 +155,11 @@ pub(crate) fn choose_destination(
     host_instances: HostInstances<'_>,
 ) -> Destination {
     let id = &server.id;
-    let failed_targets = host_instances.failed_destinations(id);
-    let mut avoided = Vec::new();
-    let mut unfit = Vec::new();
-    // Nova stops scheduling to a dead host within `DOWN_WITHIN`. A host that has only lost its storage keeps reporting,
-    // so Nova keeps offering it. This flag says that some target has been unfit for that long.
-    let mut has_long_unfit_target = false;
-    for target in host_instances.candidates().all() {
-        let unfit_for = unfit_for(turn, target, id, host_instances);
-        let host = turn.facts.hosts.get(&target.agent);
-        let is_excused = host.is_some_and(|host| host.excuse.is_some());
-        if unfit_for.is_some() || is_excused || failed_targets.contains(&&target.host) {
-            avoided.push(&target.host);
-        }
-        if let Some(age) = unfit_for {
-            unfit.push(&target.host);
-            has_long_unfit_target |= age >= DOWN_WITHIN;
-        }
-    }
+    let BadTargets {
+        mut avoided,
+        unfit,
+        has_long_unfit_target,
+    } = find_bad_targets(turn, id, host_instances);
 
     // Naming a target has a risk: if that host is full, the evacuation fails, and a stopped instance ends up in error.
     // So the scheduler chooses for a stopped instance, and also after Nova has refused a request or found no room. The
@@ -168,20 +171,64 @@ pub(crate) fn choose_destination(
     }
     let excluded: &[&String] = if has_long_unfit_target { &unfit } else { &[] };
 
-    match choose_target(turn, incident, id, &avoided, excluded, host_instances) {
-        Some(host) => {
-            // Once Nova has found no room, do not guess again: wait until Placement shows which hosts are full.
-            if instance.errors > 0 {
-                let has_room = poll_for_room(turn, server, host_instances);
-                if has_room.is_none() {
-                    return Destination::RoomUnknown;
-                }
-            }
-            Destination::Named(host)
-        }
-        None if !unfit.is_empty() && !has_long_unfit_target => Destination::NotYet,
-        None => Destination::Any,
+    let Some(host) = choose_target(turn, incident, id, &avoided, excluded, host_instances) else {
+        let will_nova_drop_unfit_soon = !unfit.is_empty() && !has_long_unfit_target;
+        return if will_nova_drop_unfit_soon {
+            Destination::NotYet
+        } else {
+            Destination::Any
+        };
+    };
+    // Once Nova has found no room, do not guess again: wait until Placement shows which hosts are full.
+    let has_lacked_room = instance.errors > 0;
+    if has_lacked_room && poll_for_room(turn, server, host_instances) == Room::Unknown {
+        return Destination::RoomUnknown;
     }
+    Destination::Named(host)
+}
+
+/// The hosts that Nova might choose for an instance, but should not.
+#[derive(Default)]
+struct BadTargets<'a> {
+    /// Those that are unfit, are expected to go down, or have failed to take the instance before.
+    avoided: Vec<&'a String>,
+    /// Those that cannot run the instance; see [`unfit_for`].
+    unfit: Vec<&'a String>,
+    /// Whether one has been unfit for `DOWN_WITHIN`. Nova would have dropped a dead host by then, so this one has only
+    /// lost its storage, and Nova will keep offering it.
+    has_long_unfit_target: bool,
+}
+
+fn find_bad_targets<'a>(
+    turn: &Turn<'_>,
+    id: &str,
+    host_instances: HostInstances<'a>,
+) -> BadTargets<'a> {
+    let failed_targets = host_instances.failed_destinations(id);
+    let mut bad = BadTargets::default();
+    for target in host_instances.candidates().all() {
+        let unfit_for = unfit_for(turn, target, id, host_instances);
+        let host = turn.facts.hosts.get(&target.agent);
+        let is_excused = host.is_some_and(|host| host.excuse.is_some());
+        if unfit_for.is_some() || is_excused || failed_targets.contains(&&target.host) {
+            bad.avoided.push(&target.host);
+        }
+        if let Some(age) = unfit_for {
+            bad.unfit.push(&target.host);
+            bad.has_long_unfit_target |= age >= DOWN_WITHIN;
+        }
+    }
+    bad
+}
+
+/// Returns a host to name only if some hosts lack the guest's storage. Otherwise the scheduler chooses.
+pub(crate) fn choose_target_by_storage(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    id: &str,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    choose_target(turn, incident, id, &[], &[], host_instances)
 }
 
 /// Returns the host to name in the request, or None to let the scheduler choose. The scheduler still validates a named
@@ -190,7 +237,7 @@ pub(crate) fn choose_destination(
 /// A host has to be named if only some targets have the guest's storage, or if any is `excluded`. The hosts in
 /// `avoided` are merely undesirable: to keep the instance from them, a host is named only if it is healthy and in the
 /// same zone.
-pub(crate) fn choose_target(
+fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,
     id: &str,
@@ -200,7 +247,7 @@ pub(crate) fn choose_target(
 ) -> Option<String> {
     let guest = host_instances.own_guest(id)?;
     let candidates = host_instances.candidates();
-    let only_some_have_storage = candidates.are_mixed(guest);
+    let only_some_have_storage = candidates.some_lack_storage(guest);
     let must_name = only_some_have_storage || !excluded.is_empty();
     if !must_name && avoided.is_empty() {
         return None;
@@ -213,7 +260,7 @@ pub(crate) fn choose_target(
         let is_target = |name: &Option<String>| name.as_ref() == Some(&target.host);
         let attempts = host_instances
             .evacuations_of(id)
-            .filter(|row| is_target(&row.destination));
+            .filter(|migration| is_target(&migration.destination));
         let arrivals = incident
             .instances
             .values()

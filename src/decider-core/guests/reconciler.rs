@@ -3,6 +3,10 @@
 //!
 //! An entry ends when its guest has run for 30 s with its ports and volumes, or its owner has stopped or deleted it.
 //! If neither happens in time, the incident raises a need, which asks an operator for help.
+//!
+//! A *ledger* has an `Entry` with a *goal* for each guest: `start` until it has run, and then `done`; or `stop` until
+//! it has stopped, and then `off`. A *survey* (`HostInstances`) is one reading of Nova's records of the host's
+//! instances (`Server`), and of the guests that the agents see in libvirt (`Guest`). "Here" is the incident's host.
 
 use std::time::Duration;
 
@@ -31,17 +35,7 @@ const NOT_RETURNED: &str = "it has not run since the host's return";
 /// guest that is still on the incident's host is left alone until that host is back, in the phase `releasing`.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(host_instances) = turn.fresh_host_instances() else {
-        // Without a recent survey, the decider cannot tell whether the guests run by now. A need ends unless it is
-        // raised in every step, so raise the earlier ones again.
-        if incident.has_guests_to_start_or_stop() {
-            let earlier = incident
-                .needs
-                .iter()
-                .filter(|need| need.code == NeedCode::NotRunning);
-            for need in earlier {
-                turn.raise(need.clone());
-            }
-        }
+        keep_earlier_needs(turn, incident);
         return;
     };
 
@@ -54,7 +48,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     for (id, mut entry) in entries {
         let Some(server) = host_instances.server(&id) else {
             // A listing can be incomplete, so only a read by its ID shows that the instance was deleted.
-            if turn.memory.reads.surveyed().contains(&id) {
+            if turn.memory.reads.looked_up_ids().contains(&id) {
                 entry.set(Goal::Off, turn.timer.now);
                 incident.ledger.insert(id, entry);
             }
@@ -76,7 +70,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         };
         let progress = reconcile(turn, Some(incident), server, host_instances, &mut entry);
         let waited = between(waiting_since, turn.timer.now);
-        overdue.note(turn, server, is_here, progress, waited);
+        overdue.record_wait(turn, server, is_here, progress, waited);
         if !is_here && let Some(instance) = incident.instances.get_mut(&id) {
             let change = instance.follow_guest(&entry, server, host_instances);
             instances::apply_change(turn, &id, instance, change);
@@ -84,6 +78,19 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         incident.ledger.insert(id, entry);
     }
     overdue.raise_needs(turn, incident.id);
+}
+
+/// Raises the previous step's needs about guests again. A need ends unless it is raised in every step, and without a
+/// recent survey the decider cannot tell whether the guests run by now.
+fn keep_earlier_needs(turn: &mut Turn<'_>, incident: &Incident) {
+    if !incident.has_guests_to_start_or_stop() {
+        return;
+    }
+    for need in &incident.needs {
+        if need.code == NeedCode::NotRunning {
+            turn.raise_built_need(need.clone());
+        }
+    }
 }
 
 /// Takes one guest a step towards its goal.
@@ -126,13 +133,14 @@ pub(super) fn reconcile(
     if let Some(guest) = guest {
         // An active guest only has to keep running. The exception is one whose instance a late request has marked as
         // `stopped`: Nova will stop that guest, so it is treated like one that is down.
-        if guest.is_active() && !is_marked_stopped(turn.timer, server, guest) {
+        let will_keep_running = guest.is_active() && !is_marked_stopped(timer, server, guest);
+        if will_keep_running {
             return confirm_running(turn, server, guest, host_instances, entry);
         }
         if server.vm_state != "error" && was_shut_down_before_takeover(turn, incident, guest, entry)
         {
             let message = format!("{} has run and was shut down", server.label());
-            turn.log(EventKind::Instance, message);
+            turn.journal(EventKind::Instance, message);
             entry.set(Goal::Off, timer.now);
             return Progress::Reached;
         }
@@ -155,7 +163,7 @@ struct Problem<'a> {
 
 impl<'a> OverdueGuests<'a> {
     /// Records why the incident waits for a guest, and keeps the guest if it has `waited` for too long.
-    fn note(
+    fn record_wait(
         &mut self,
         turn: &mut Turn<'_>,
         server: &'a Server,
@@ -168,15 +176,15 @@ impl<'a> OverdueGuests<'a> {
             Progress::Reached => return,
             Progress::Stuck(why) | Progress::Declined(why) => (&mut self.not_running, why),
             Progress::Blocked(why) => {
-                turn.wait(format!("{} is blocked: {why}", server.label()));
+                turn.note_wait(format!("{} is blocked: {why}", server.label()));
                 (&mut self.not_running, why)
             }
             Progress::Disconnected(why) => {
-                turn.wait(format!("{} is not usable: {why}", server.label()));
+                turn.note_wait(format!("{} is not usable: {why}", server.label()));
                 (&mut self.not_usable, why)
             }
             Progress::Waiting(why) if is_here => {
-                turn.wait(why);
+                turn.note_wait(why);
                 (&mut self.not_running, NOT_RETURNED.to_owned())
             }
             Progress::Waiting(_) => (&mut self.not_running, NOT_SEEN.to_owned()),
@@ -195,14 +203,14 @@ impl<'a> OverdueGuests<'a> {
                 "{}: not running as it should ({name}: {why}); check the guest, then start it or run `compute-ha approve {incident}`",
                 list_names(&self.not_running)
             );
-            turn.need(NeedCode::NotRunning, message);
+            turn.raise_need(NeedCode::NotRunning, message);
         }
         if let Some(Problem { name, why }) = self.not_usable.first() {
             let message = format!(
                 "{}: not usable ({name}: {why})",
                 list_names(&self.not_usable)
             );
-            turn.need(NeedCode::NotRunning, message);
+            turn.raise_need(NeedCode::NotRunning, message);
         }
     }
 }
@@ -226,7 +234,7 @@ fn confirm_running(
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    let progress = assess_run(server, guest, entry, turn.timer);
+    let progress = track_run(server, guest, entry, turn.timer);
     // This check also repairs a port that is bound to another host. It comes before the early return, so that the guest
     // gets its network at once instead of after its first 30 s.
     let check = connections::check_running_guest(turn, server, host_instances);
@@ -245,7 +253,7 @@ fn confirm_running(
     entry.set(Goal::Done, turn.timer.now);
     if let Some(remark) = remark {
         entry.is_unchecked = true;
-        turn.log(
+        turn.journal(
             EventKind::Instance,
             format!("{} runs, but {remark}", server.label()),
         );
@@ -255,7 +263,7 @@ fn confirm_running(
 
 /// Returns `Reached` if an active guest has run for long enough without I/O errors. Notes its start and its I/O errors
 /// in the entry.
-fn assess_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> Progress {
+fn track_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> Progress {
     if guest.state == GuestState::IoError {
         entry.io_error_at = Some(guest.since);
     }
@@ -326,7 +334,7 @@ fn stop_guest(
         return Progress::Reached;
     }
     if server.task_state.is_none() {
-        turn.act_with_retries(action, &format!("stopping {}", server.label()));
+        turn.send_effect_with_retries(action, &format!("stopping {}", server.label()));
     }
     Progress::Blocked("its owner wants it stopped, but Nova has not stopped it".to_owned())
 }
@@ -399,14 +407,26 @@ impl Instance {
         }
 
         match (entry.goal, self.state) {
-            (Goal::Done, State::Moved) => Some((State::Recovered, format!("running on {host}"))),
-            (Goal::Off, State::Moved) => Some((State::Recovered, format!("stopped on {host}"))),
+            (Goal::Done, State::Moved) => Some(Change::with_detail(
+                State::Recovered,
+                format!("running on {host}"),
+            )),
+            (Goal::Off, State::Moved) => Some(Change::with_detail(
+                State::Recovered,
+                format!("stopped on {host}"),
+            )),
             (Goal::Start, state) => {
                 let guest = guest?;
                 if guest.state == GuestState::IoError {
-                    Some((State::Moved, format!("on {host}, with I/O errors")))
+                    Some(Change::with_detail(
+                        State::Moved,
+                        format!("on {host}, with I/O errors"),
+                    ))
                 } else if state == State::Recovered && entry.is_crash {
-                    Some((State::Moved, format!("on {host}, where it has crashed")))
+                    Some(Change::with_detail(
+                        State::Moved,
+                        format!("on {host}, where it has crashed"),
+                    ))
                 } else {
                     None
                 }

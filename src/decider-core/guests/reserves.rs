@@ -1,6 +1,9 @@
 //! Enables reserved hosts for a failover that lacks room, and reserves them again if nothing landed there.
 //!
 //! As with InstanceHA, a host is reserved if its service is disabled with `reserved` in the reason.
+//!
+//! An incident stores a [`Reserve`] for each host that it has asked Nova to enable. It has no `enabled_at` until Nova
+//! lists the host as enabled, and is *released* once the incident has finished with that host.
 
 use std::time::Duration;
 
@@ -53,11 +56,15 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     // Enable one host at a time: the next only when the instances have tried the previous one.
     let needs_room =
         incident.phase == Phase::Evacuating && incident.any_instance(Instance::lacks_room);
-    let is_not_enabled_or_untried = |reserve: &Reserve| {
-        !reserve.is_released && (reserve.enabled_at.is_none() || has_yet_to_try(incident, reserve))
+    let may_still_help = |reserve: &Reserve| {
+        let is_being_enabled = !reserve.is_released && reserve.enabled_at.is_none();
+        is_being_enabled || has_yet_to_try(incident, reserve)
     };
-    if needs_room && !reserves.iter().any(is_not_enabled_or_untried) {
-        reserves.extend(enable_next(turn, &reserves));
+    if needs_room
+        && !reserves.iter().any(may_still_help)
+        && let Some(next) = enable_next(turn, &reserves)
+    {
+        reserves.push(next);
     }
     incident.reserves = reserves;
 }
@@ -98,7 +105,7 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
 fn enable_reserve(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> bool {
     let service = service.id.clone();
     let what = format!("enabling the reserved host {}", reserve.host);
-    turn.act_with_retries(Action::Enable { service }, &what)
+    turn.send_effect_with_retries(Action::Enable { service }, &what)
 }
 
 /// Takes one step for a reserved host that the incident has asked for. It first waits until Nova shows the host as
@@ -106,6 +113,7 @@ fn enable_reserve(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) -> 
 /// way, `is_released` is set in the end, which means that the incident has finished with the host.
 fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
     let Some(service) = turn.services.of(&reserve.host) else {
+        // The service is gone, unless Nova has not been asked yet.
         reserve.is_released = turn.services.listing.is_some();
         return;
     };
@@ -126,24 +134,35 @@ fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reser
     if turn.fresh_service().is_none() {
         return;
     }
-    match (service.is_enabled, reserve.enabled_at) {
-        (true, None) => reserve.enabled_at = Some(turn.timer.now),
-        (false, None)
-            if service.is_reserved()
-                && turn.timer.observed_for(reserve.requested_at) < ENABLE_TIMEOUT =>
-        {
-            enable_reserve(turn, reserve, service);
+
+    let was_seen_enabled = reserve.enabled_at.is_some();
+    if service.is_enabled {
+        if was_seen_enabled {
+            reserve_again(turn, reserve, service);
+        } else {
+            reserve.enabled_at = Some(turn.timer.now);
         }
-        // It is reserved again, someone else has disabled it, or Nova has not enabled it in time.
-        (false, _) => reserve.is_released = true,
-        (true, Some(_)) => {
-            let action = Action::Disable {
-                service: service.id.clone(),
-                reason: reserve.reason.clone(),
-            };
-            let host = &reserve.host;
-            let what = format!("reserving {host} again, since nothing landed there");
-            turn.act_with_retries(action, &what);
-        }
+        return;
     }
+    let is_in_time = turn.timer.observed_for(reserve.requested_at) < ENABLE_TIMEOUT;
+    let is_being_enabled = !was_seen_enabled && service.is_reserved() && is_in_time;
+    if is_being_enabled {
+        enable_reserve(turn, reserve, service);
+    } else {
+        // It is reserved again, someone else has disabled it, or Nova has not enabled it in time.
+        reserve.is_released = true;
+    }
+}
+
+/// Asks Nova to disable the service with its original reason.
+fn reserve_again(turn: &mut Turn<'_>, reserve: &Reserve, service: &Service) {
+    let action = Action::Disable {
+        service: service.id.clone(),
+        reason: reserve.reason.clone(),
+    };
+    let what = format!(
+        "reserving {} again, since nothing landed there",
+        reserve.host
+    );
+    turn.send_effect_with_retries(action, &what);
 }

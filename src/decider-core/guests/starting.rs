@@ -3,6 +3,11 @@
 //! A guest is started once. If it dies again, or has crashed, a further start counts against
 //! `crash_restarts_per_hour`. Beyond that limit, a guest that has not run since its host's failure is still tried every
 //! two minutes.
+//!
+//! [`start`] is called in every step until the guest runs, and returns a [`Progress`] that says what the guest waits
+//! for. An `Entry` is the stored record that the guest should run, and of its starts so far. A *survey*
+//! (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests that the
+//! agents see in libvirt (`Guest`). "Here" is the host being processed; an evacuated instance is no longer here.
 
 use std::time::Duration;
 
@@ -40,7 +45,7 @@ struct DownGuest<'a> {
     died_at: Option<UtcTime>,
     /// Whether a start would follow a crash or an earlier start, and so count against `crash_restarts_per_hour`.
     is_restart: bool,
-    /// Whether it is a restart, and the report shows a crash.
+    /// Whether the report shows a crash. That counts only for a restart.
     has_crashed: bool,
 }
 
@@ -69,11 +74,11 @@ pub(super) fn start(
     {
         return progress;
     }
-    if entry.is_in_doubt(server) {
+    if entry.is_stop_unexplained(server) {
         return Progress::Waiting("Nova has not shown who has stopped an instance");
     }
-    if incident
-        .is_some_and(|incident| awaits_higher_priority(turn, incident, server, host_instances))
+    if let Some(incident) = incident
+        && awaits_higher_priority_start(turn, incident, server, host_instances)
     {
         return Progress::Waiting("an instance with a higher priority is not running yet");
     }
@@ -143,8 +148,9 @@ fn host_objection(
 
     let is_here = host_instances.is_here(server);
     if !is_here {
-        if home_service.is_some_and(|(agent, _)| is_in_ledger_of(agent, &server.id, host_instances))
-        {
+        let is_started_by_new_host = home_service
+            .is_some_and(|(agent, _)| is_in_ledger_of(agent, &server.id, host_instances));
+        if is_started_by_new_host {
             return Some(Progress::Waiting("its new host's trouble comes first"));
         }
         if let Some(progress) = move_objection(incident, server, host_instances) {
@@ -212,10 +218,10 @@ fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bo
     let has_reported = case
         .nova
         .report()
-        .is_some_and(|report| report.after.id > turn.memory.reads.phase_mark());
+        .is_some_and(|report| report.after.id > turn.memory.reads.last_request_before_phase());
     let is_stale = case
         .time_without_nova_report()
-        .is_some_and(|still_for| still_for >= case.stale_period());
+        .is_some_and(|silent_for| silent_for >= case.stale_period());
     incident.is_some_and(|incident| incident.has_forced_down) && has_reported && !is_stale
 }
 
@@ -283,8 +289,9 @@ fn restart_refusal(turn: &Turn<'_>, server: &Server) -> Option<Progress> {
     }
 }
 
-/// Whether a guest with a higher priority on the same host was started within `priority_wait`, and does not run yet.
-fn awaits_higher_priority(
+/// Whether the guest has to wait for one with a higher priority on the same host, as an application server waits for
+/// its database. That wait ends when the other guest runs, or after `priority_wait`.
+fn awaits_higher_priority_start(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -297,21 +304,23 @@ fn awaits_higher_priority(
     if !host_instances.is_here(server) {
         return false;
     }
-    let is_being_started = |entry: &Entry| {
+    let is_expected_to_run_soon = |other: &Server| {
+        let Some(entry) = incident.ledger.get(&other.id) else {
+            return false;
+        };
+        let is_running = host_instances
+            .own_guest(&other.id)
+            .is_some_and(Guest::is_active);
         let awaited_since = entry.started_at.unwrap_or(incident.phase_since);
-        entry.goal == Goal::Start && turn.timer.age(awaited_since) < limit
+        entry.goal == Goal::Start && !is_running && turn.timer.age(awaited_since) < limit
     };
-    host_instances.residents().any(|other| {
-        other.outranks(server, policy)
-            && incident.ledger.get(&other.id).is_some_and(is_being_started)
-            && !host_instances
-                .own_guest(&other.id)
-                .is_some_and(Guest::is_active)
-    })
+    host_instances
+        .residents()
+        .any(|other| other.outranks(server, policy) && is_expected_to_run_soon(other))
 }
 
-/// Chooses the request that starts an instance in its present state, or returns why none can be sent yet. Nova starts an
-/// instance that is active or in error only with a hard reboot.
+/// Chooses the request that starts an instance in its present state, or returns why none can be sent yet. Nova starts
+/// an instance that is active or in error only with a hard reboot.
 fn choose_action(
     turn: &mut Turn<'_>,
     server: &Server,
@@ -336,8 +345,8 @@ fn choose_action(
     let has_waited_enough =
         state == "active" && is_first_start_here && is_power_sync_overdue(turn, guest);
     if has_waited_enough {
-        let rights = check_reboot_rights(turn, server, host_instances);
-        if rights.is_ok() {
+        let may_reboot = check_reboot_rights(turn, server, host_instances).is_ok();
+        if may_reboot {
             return Ok(Action::Reboot { instance });
         }
     }
@@ -373,8 +382,7 @@ fn check_reboot_rights(
     let last_test = turn.memory.reads.rights();
     let is_test_recent = last_test.is_some_and(|test| turn.timer.age(test.at) <= RIGHTS_AGE_MAX);
     if !is_test_recent {
-        let is_drill = false;
-        turn.check_rights(is_drill);
+        turn.check_rights();
     }
     let Some(preflight) = host_instances.preflight else {
         return Err(UNTESTED);
@@ -427,11 +435,11 @@ fn send_start(
     let earlier_reboot_may_have_worked =
         is_reboot && !timer.is_due(entry.started_at.max(reporting_since), REBOOT_RETRY);
     let is_sent = if is_new_start {
-        turn.act(action, what)
+        turn.send_effect(action, what)
     } else if earlier_reboot_may_have_worked {
         false
     } else {
-        turn.act_with_retries(action, &what)
+        turn.send_effect_with_retries(action, &what)
     };
 
     if is_sent {
@@ -439,10 +447,7 @@ fn send_start(
         connections::forget(turn, server);
         // A restart counts against `crash_restarts_per_hour`.
         if guest.is_restart {
-            let is_restarted = true;
-            turn.case
-                .record
-                .note_crash(&server.id, timer.now, is_restarted, timer);
+            turn.case.record.note_restart(&server.id, timer);
         }
     }
     match last_failure {

@@ -1,14 +1,20 @@
-//! Finds the guests that a host reboot has stopped. The decider has to restart them, because nothing else is allowed to
-//! start guests at boot.
+//! Finds the guests that a host's reboot has stopped. The decider has to restart them, because nothing else is allowed
+//! to start guests at boot.
 //!
-//! This uses only the stored boot ID and the agents' reports, so it also works if the decider was not running during
-//! the reboot.
+//! The agent on each host reports the kernel's boot ID, and the decider stores the last one that it has handled. A
+//! reboot shows as a difference between the two, even if the decider was not running at the time.
+//!
+//! 1. [`BootChanges::find`] compares the IDs for the whole fleet.
+//! 2. Each host that has rebooted is then processed on its own, through a [`Turn`]. [`poll_for_reboot`] waits for its
+//!    agent's list of guests, picks those that were running before, and stores the new ID.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::turn::Turn;
-use crate::{Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, seconds, seek};
+use crate::{
+    Facts, Guest, GuestList, GuestState, Host, Mode, Policy, Report, Stored, seconds, seek,
+};
 
 /// How long to wait for a host's guest list after a boot. After this timeout, the last list from before the boot is
 /// used.
@@ -21,53 +27,78 @@ const FIRST_BOOT_IDS_MAX: usize = 200;
 /// scan of all records.
 const SPARSE_RATIO: usize = 10;
 
-/// Stores the boot IDs that need no action. Returns the hosts that have rebooted, and whether boot IDs remain to be
-/// stored in the next step.
-pub(crate) fn track_boots(
-    policy: &Policy,
-    stored: &mut Stored,
-    facts: &Facts,
-    hosts: &[(&String, &Host)],
-    report: &mut Report,
-) -> (Vec<String>, bool) {
-    let mut rebooted = Vec::new();
-    let mut to_store = Vec::new();
-    let mut records = stored.hosts.iter().peekable();
-    let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
-    for &(name, host) in hosts {
-        let record = if is_sparse {
-            stored.hosts.get(name)
-        } else {
-            seek(&mut records, name)
-        };
-        let stored_boot_id = record.and_then(|record| record.boot_id.as_ref());
-        let has_unstored_boot_id =
-            host.boot_id.is_some() && host.boot_id.as_ref() != stored_boot_id;
-        if !has_unstored_boot_id || !host.is_compute || !host.is_alive() {
-            continue;
-        }
-        let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
-            || policy.mode_of(&host.cluster) == Mode::Observe
-            || !facts.decider.has_nova;
-        if stored_boot_id.is_none() {
-            // The decider sees this host for the first time, so there is no earlier boot ID and no reboot to handle.
-            // The ID is only stored, for later comparisons.
-            if to_store.len() < FIRST_BOOT_IDS_MAX {
-                to_store.push((name, host));
+/// The hosts whose reported boot ID differs from the stored one.
+#[derive(Default)]
+pub(crate) struct BootChanges<'a> {
+    /// The hosts that have rebooted, and may have guests to restart.
+    pub(crate) rebooted: Vec<String>,
+    /// The hosts whose boot ID only has to be stored: they are new, or the decider must not start their guests.
+    to_store: Vec<(&'a String, &'a Host)>,
+}
+
+impl<'a> BootChanges<'a> {
+    /// Compares the boot IDs of `hosts`, which are sorted by name, with the stored ones.
+    pub(crate) fn find(
+        policy: &Policy,
+        stored: &Stored,
+        facts: &Facts,
+        hosts: &[(&'a String, &'a Host)],
+    ) -> BootChanges<'a> {
+        let mut changes = BootChanges::default();
+        let are_lookups_faster = hosts.len() * SPARSE_RATIO < stored.hosts.len();
+        let mut remaining_records = stored.hosts.iter().peekable();
+        for &(name, host) in hosts {
+            // Both branches find the same record. `seek` advances the sorted iterator to that name.
+            let record = if are_lookups_faster {
+                stored.hosts.get(name)
+            } else {
+                seek(&mut remaining_records, name)
+            };
+            let stored_boot_id = record.and_then(|record| record.boot_id.as_ref());
+            if !reports_new_boot_id(host, stored_boot_id) {
+                continue;
             }
-        } else if is_left_to_operator {
-            to_store.push((name, host));
-        } else {
-            rebooted.push(name.clone());
+
+            let is_new_host = stored_boot_id.is_none();
+            if is_new_host {
+                if changes.to_store.len() < FIRST_BOOT_IDS_MAX {
+                    changes.to_store.push((name, host));
+                }
+                continue;
+            }
+            let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
+                || policy.mode_of(&host.cluster) == Mode::Observe
+                || !facts.decider.has_nova;
+            if is_left_to_operator {
+                changes.to_store.push((name, host));
+            } else {
+                changes.rebooted.push(name.clone());
+            }
+        }
+        changes
+    }
+
+    /// Whether `FIRST_BOOT_IDS_MAX` was reached, so that some new hosts may have been skipped.
+    pub(crate) fn may_be_incomplete(&self) -> bool {
+        self.to_store.len() >= FIRST_BOOT_IDS_MAX
+    }
+
+    /// Writes the boot IDs that need no further action to the hosts' records, and has the report commit them.
+    pub(crate) fn store_boot_ids(&self, stored: &mut Stored, report: &mut Report) {
+        for &(name, host) in &self.to_store {
+            let record = stored.hosts.entry(name.clone()).or_default();
+            record.boot_id.clone_from(&host.boot_id);
+            report.write_host(name, record);
         }
     }
-    let has_backlog = to_store.len() >= FIRST_BOOT_IDS_MAX;
-    for (name, host) in to_store {
-        let record = stored.hosts.entry(name.clone()).or_default();
-        record.boot_id.clone_from(&host.boot_id);
-        report.write_host(name, record);
-    }
-    (rebooted, has_backlog)
+}
+
+/// Whether this is a running compute host, and it reports a boot ID other than the stored one.
+fn reports_new_boot_id(host: &Host, stored_boot_id: Option<&String>) -> bool {
+    let Some(boot_id) = &host.boot_id else {
+        return false;
+    };
+    stored_boot_id != Some(boot_id) && host.is_compute && host.is_alive()
 }
 
 impl Turn<'_> {
@@ -89,40 +120,47 @@ impl Turn<'_> {
 pub(crate) struct Reboot {
     /// The ID of the boot in which they ran.
     pub(crate) ended_boot: Option<String>,
+    /// The IDs of their instances.
     pub(crate) stopped: BTreeSet<String>,
 }
 
-/// Returns the guests that a reboot has stopped, if any, and polls the agent's guest list until it shows them. It then
-/// stores the new boot ID in the host's record, so each reboot is reported only once.
+/// Returns the guests that a reboot has stopped, once for each reboot. Call this in every step.
+///
+/// Returns None if the host has not rebooted, if its guest list has been requested but has not arrived, or if no guest
+/// was running.
 pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
-    if !turn.has_new_boot() || !turn.case.host.is_alive() {
+    let is_up_after_reboot = turn.has_new_boot() && turn.case.host.is_alive();
+    if !is_up_after_reboot {
         turn.memory.observed.forget_new_boot();
         return None;
     }
-    let booted_at = turn.memory.observed.on_new_boot(turn.timer.now);
-    let is_overdue = turn.timer.age(booted_at) >= LIST_WAIT;
-    let list = turn.guests_since(booted_at);
-    let Some(list) = list.filter(|list| list.is_complete || is_overdue) else {
-        turn.poll_guests();
-        return None;
-    };
-    let was_stopped_by_reboot = |guest: &&Guest| match guest.state {
-        GuestState::Stopped => list.interrupted.contains(&guest.instance),
-        // This guest is not listed as stopped. A complete list shows the new boot, so the guest needs no start. An
-        // incomplete list may still show the old boot, and the guest then counts as stopped by the reboot.
-        _ => !list.is_complete,
+
+    let noticed_at = turn.memory.observed.on_new_boot(turn.timer.now);
+    let has_waited_enough = turn.timer.age(noticed_at) >= LIST_WAIT;
+    let list = match turn.guests_since(noticed_at) {
+        Some(list) if list.is_complete || has_waited_enough => list,
+        _ => {
+            turn.poll_guests();
+            return None;
+        }
     };
     let stopped: BTreeSet<String> = list
         .guests
         .iter()
-        .filter(was_stopped_by_reboot)
+        .filter(|guest| was_stopped_by_reboot(guest, list))
         .map(|guest| guest.instance.clone())
         .collect();
+
+    // The agent dates each guest's state from when it first reported it. After a boot, all stopped guests therefore
+    // seem to have just stopped. That time is stored, so that it is not mistaken for a real stop later.
     let inactive = list.guests.iter().filter(|guest| !guest.is_active());
     turn.case.record.relisted_at = inactive.map(|guest| guest.since).max();
+
+    // Storing the new ID marks the reboot as handled.
     let ended_boot = turn.case.record.boot_id.take();
     turn.case.record.boot_id = turn.case.host.boot_id.clone();
     turn.memory.observed.forget_new_boot();
+
     if stopped.is_empty() {
         return None;
     }
@@ -130,4 +168,15 @@ pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
         ended_boot,
         stopped,
     })
+}
+
+/// Whether the guest ran before the reboot, and is not known to have run since.
+fn was_stopped_by_reboot(guest: &Guest, list: &GuestList) -> bool {
+    if guest.state == GuestState::Stopped {
+        // `interrupted` tells these guests from those that their owners had stopped earlier.
+        return list.interrupted.contains(&guest.instance);
+    }
+    // The guest is listed as running, for example. A complete list shows the new boot, so it really is. An incomplete
+    // list may still show the old boot, which has taken the guest down with it.
+    !list.is_complete
 }

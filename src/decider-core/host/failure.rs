@@ -1,4 +1,9 @@
 //! Decides whether a host needs an incident, and provides what a failover and a drain share when it fails.
+//!
+//! An *incident* follows one failure of a host. Normally it opens with a failure *verdict*, and leads to a *fence*,
+//! which powers the host off so that its guests can be started elsewhere. It also opens if a host has long been down
+//! without such a verdict, so that an operator is notified. In `observe` mode, the decider only records what it would
+//! do.
 
 use std::time::Duration;
 
@@ -42,14 +47,15 @@ impl Turn<'_> {
         let hung_wait = 2 * case.policy.hung_after;
         let may_be_hung = case
             .time_without_nova_report()
-            .is_some_and(|still| still >= hung_wait)
-            && self.has_waited(hung_wait);
-        let is_long_unreachable = !case.host.answers_pings() && self.has_waited(UNFENCED_MAX);
+            .is_some_and(|silent_for| silent_for >= hung_wait)
+            && self.is_overdue_for_escalation(hung_wait);
+        let is_long_unreachable =
+            !case.host.answers_pings() && self.is_overdue_for_escalation(UNFENCED_MAX);
         may_be_hung || is_long_unreachable
     }
 
     /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
-    pub(crate) fn has_waited(&self, period: Duration) -> bool {
+    pub(crate) fn is_overdue_for_escalation(&self, period: Duration) -> bool {
         let since = self.memory.observed.down_since();
         since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
     }
@@ -94,7 +100,7 @@ impl Turn<'_> {
         if !self.is_handing_over() {
             let message =
                 "the only decider runs on this host and never fences it; start one on another host";
-            self.need(NeedCode::OwnHost, message);
+            self.raise_need(NeedCode::OwnHost, message);
         }
     }
 
@@ -102,6 +108,7 @@ impl Turn<'_> {
     /// the incident lets the decider recognise its own earlier changes in Nova.
     pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
         incident.boot_id.clone_from(&self.case.host.boot_id);
+        // Only a drain's running cold migrations are kept, because they still have to be confirmed.
         incident
             .instances
             .retain(|_, instance| instance.is_cold && instance.is_in_flight());
@@ -116,6 +123,8 @@ impl Turn<'_> {
             incident.drain = None;
         }
         incident.reserves.retain(|reserve| !reserve.is_released);
+
+        // Forget the rest of the earlier failure, its fence and the host's return.
         incident.approval = None;
         incident.fenced_at = None;
         incident.kdump_at = None;
@@ -126,6 +135,6 @@ impl Turn<'_> {
         incident.must_stay_off = false;
         self.memory.reads.discard_survey();
         self.case.impact = None;
-        self.enter(incident, Phase::Failed, why);
+        self.enter_phase(incident, Phase::Failed, why);
     }
 }

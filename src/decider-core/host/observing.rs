@@ -1,4 +1,12 @@
 //! Gathers the evidence about a host that is not healthy, and journals changes of its verdict.
+//!
+//! The *verdict*, such as `healthy` or `failed_dead`, is derived elsewhere. This module requests the readings from
+//! which it is derived: Nova's service list, a *survey* of the host's instances, the power state from its first fence
+//! device (*level*), and kdump's notices. The answers arrive in a later step. A [`Pace`] says how often a read is
+//! repeated.
+//!
+//! A host is *late* when it has just missed a heartbeat, and *silent* shortly after. It has an *excuse* if it is in
+//! maintenance, or has announced a reboot or power-off.
 
 use std::time::Duration;
 
@@ -17,39 +25,47 @@ const KDUMP_PAUSE: Duration = seconds(5);
 /// How often a healthy host is surveyed while Nova would evacuate it.
 const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
 
-/// Tracks and journals changes of the verdict. A failure verdict without an incident is skipped here, because it is
-/// journalled when the incident opens.
+/// Remembers this step's verdict and the state of the host's Nova service, and journals a change of the verdict.
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let verdict = turn.finding.verdict;
     let observed = &mut turn.memory.observed;
-    let since = observed.follow_verdict(verdict, turn.timer.now);
+    let verdict_since = observed.follow_verdict(verdict, turn.timer.now);
     let is_down_or_excused =
         turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some();
     observed.follow_service(is_down_or_excused, turn.timer);
-    if verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance {
+
+    // A host whose incident an operator has abandoned gets no new one until it has been back in service.
+    let is_in_service =
+        verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance;
+    if is_in_service {
         turn.case.record.is_abandoned = false;
     }
-    let is_worth_journalling =
-        verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
-    if !is_worth_journalling {
-        return;
+
+    let is_conclusive = verdict.is_failure() || verdict == Verdict::Healthy;
+    if is_conclusive || turn.timer.age(verdict_since) >= LOG_AFTER {
+        journal_verdict_if_new(turn, incident);
     }
-    let has_verdict_changed = turn.memory.journalled.note_verdict(verdict);
-    if !has_verdict_changed {
-        return;
-    }
+}
+
+/// Journals the verdict if it has changed. A failure without an incident is skipped, because it is journalled when the
+/// incident opens. So is any verdict once the incident has left its first phase.
+fn journal_verdict_if_new(turn: &mut Turn<'_>, incident: Option<&Incident>) {
+    let verdict = turn.finding.verdict;
+    let is_new = turn.memory.journalled.note_verdict(verdict);
     let belongs_in_journal = match incident {
         Some(incident) => incident.phase == Phase::Failed,
         None => !verdict.is_failure(),
     };
-    if belongs_in_journal {
+    if is_new && belongs_in_journal {
         let message = format!("{verdict}: {}", turn.finding.evidence);
-        turn.log(EventKind::Verdict, message);
+        turn.journal(EventKind::Verdict, message);
     }
 }
 
-/// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
-/// left to the caller, at the returned pace.
+/// Requests the readings that decide whether an unfenced host has failed, and may be fenced.
+///
+/// For a troubled host, this returns the pace of the reads. A caller with an incident then requests the survey itself
+/// at that pace, since it knows which instances to include.
 pub(crate) fn gather_evidence(
     turn: &mut Turn<'_>,
     incident: Option<&mut Incident>,
@@ -65,45 +81,63 @@ pub(crate) fn gather_evidence(
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
     let is_troubled = is_silent || verdict.is_failure() || has_incident;
     if !is_troubled {
-        // Nova lets an administrator evacuate any host whose service is down, even one whose guests still run. Such a
-        // host is surveyed regularly, so that the decider notices if a guest is started a second time elsewhere.
-        if turn.memory.observed.service_down_at().is_some() && turn.case.host.excuse.is_none() {
-            turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
-        }
-        if turn.case.host.is_late() {
-            read_ahead(turn);
-        }
+        watch_untroubled_host(turn);
         return None;
     }
 
     let pace = polling_pace(turn);
     poll_service_reports(turn, pace);
-    // Keep surveying while the service is down, because Nova then also accepts evacuation requests from other clients.
-    let is_service_down = turn.service().is_some_and(|service| !service.is_up);
     if has_incident {
         turn.poll_rights();
-    } else if is_service_down || turn.memory.reads.survey().is_none() {
-        turn.poll_survey(pace);
-    }
-    let answers_nowhere = is_silent && !turn.case.host.answers_pings();
-    if answers_nowhere && !has_incident && turn.memory.reads.rights().is_none() {
-        // Test the rights during the grace period, so that the fence need not wait for them.
-        turn.poll_rights();
-    }
-    if answers_nowhere && turn.case.power != Some(Power::Off) {
-        turn.poll_bmc_log(pace);
+    } else {
+        prepare_for_incident(turn, is_silent, pace);
     }
     if is_silent {
-        let level = turn.case.levels().next().cloned();
-        if let Some(level) = level {
-            turn.poll_power(&level, pace);
-        }
+        poll_fence_device(turn, pace);
         await_kdump(turn, incident);
     } else {
         // A power reading from an earlier outage must not be used in the next one.
         turn.memory.reads.discard_power();
     }
     Some(pace)
+}
+
+/// Requests the few reads that a host needs although nothing shows that it has failed.
+fn watch_untroubled_host(turn: &mut Turn<'_>) {
+    // Nova lets an administrator evacuate any host whose service is down, even one whose guests still run. Such a host
+    // is surveyed regularly, so that the decider notices if a guest is started a second time elsewhere.
+    let was_service_down = turn.memory.observed.service_down_at().is_some();
+    if was_service_down && turn.case.host.excuse.is_none() {
+        turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
+    }
+    if turn.case.host.is_late() {
+        read_ahead(turn);
+    }
+}
+
+/// Reads a troubled host's instances and tests the decider's permissions early, so that a fence need not wait for that.
+fn prepare_for_incident(turn: &mut Turn<'_>, is_silent: bool, pace: Pace) {
+    // Keep surveying while the service is down, because Nova then also accepts evacuation requests from other clients.
+    let is_service_down = turn.service().is_some_and(|service| !service.is_up);
+    if is_service_down || turn.memory.reads.survey().is_none() {
+        turn.poll_survey(pace);
+    }
+    let answers_nowhere = is_silent && !turn.case.host.answers_pings();
+    if answers_nowhere && turn.memory.reads.rights().is_none() {
+        turn.poll_rights();
+    }
+}
+
+/// Reads the power state of a silent host and, if it may have crashed, its BMC's event log.
+fn poll_fence_device(turn: &mut Turn<'_>, pace: Pace) {
+    let may_have_crashed = !turn.case.host.answers_pings() && turn.case.power != Some(Power::Off);
+    if may_have_crashed {
+        turn.poll_bmc_log(pace);
+    }
+    let first_level = turn.case.levels().next().cloned();
+    if let Some(level) = first_level {
+        turn.poll_power(&level, pace);
+    }
 }
 
 /// Drops the survey of a host that is in maintenance or has announced a reboot or power-off, unless something uses the
@@ -176,7 +210,7 @@ fn would_show_stale_service(turn: &Turn<'_>) -> bool {
     let is_listing_too_old = turn
         .case
         .time_without_nova_report()
-        .is_none_or(|still| still < period);
+        .is_none_or(|silent_for| silent_for < period);
     nova.error.is_none() && has_period_passed && is_listing_too_old
 }
 
@@ -184,7 +218,7 @@ fn would_show_stale_service(turn: &Turn<'_>) -> bool {
 fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     match turn.case.kdump {
         KdumpWait::Over => {}
-        KdumpWait::Listening => turn.read(Action::AwaitKdump, Pace::URGENT),
+        KdumpWait::Listening => turn.send_read(Action::AwaitKdump, Pace::URGENT),
         KdumpWait::Dumping(since) => {
             if let Some(incident) = incident
                 && incident.kdump_at.is_none()
@@ -192,12 +226,12 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
                 incident.kdump_at = Some(since);
                 let limit = turn.case.policy.kdump_max.as_secs();
                 let message = format!("the host is writing a crash dump; waiting up to {limit} s");
-                turn.log(EventKind::Kdump, message);
+                turn.journal(EventKind::Kdump, message);
             }
             let last_wait = turn.memory.reads.kdump();
             let has_paused = last_wait.is_some_and(|wait| turn.timer.age(wait.at) >= KDUMP_PAUSE);
             if has_paused && turn.timer.observed_for(since) < turn.case.policy.kdump_max {
-                turn.read(Action::AwaitKdump, Pace::URGENT);
+                turn.send_read(Action::AwaitKdump, Pace::URGENT);
             }
         }
     }

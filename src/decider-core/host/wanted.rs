@@ -11,12 +11,18 @@
 //! | no incident | | ended | |
 //!
 //! Only the decider's own changes are undone.
+//!
+//! A request takes effect only in a later step. So [`reconcile`] is called in every step, sends what is still missing,
+//! and returns true once nothing is.
+//!
+//! A *level* is a fence device, such as a BMC. The *probation* is the time for which a returning host must reach its
+//! storage before it gets new instances.
 
 use std::time::Duration;
 
 use crate::memory::services::disabled_reason;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Guest, Incident, NeedCode, Phase, Service, Storage, between, seconds};
+use crate::{Action, Guest, Incident, NeedCode, Phase, Storage, between, seconds};
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
@@ -50,7 +56,11 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         Phase::Drained => true,
         _ => false,
     };
-    let is_maintenance_as_wanted = set_maintenance(turn, wants_maintenance);
+    let is_maintenance_as_wanted = if wants_maintenance {
+        start_maintenance(turn)
+    } else {
+        end_maintenance(turn)
+    };
     let is_service_as_wanted = match service_goal(turn, incident) {
         ServiceGoal::Untouched => true,
         ServiceGoal::Disabled => disable_service(turn, incident),
@@ -101,18 +111,8 @@ pub(crate) fn was_drain_host_enabled(turn: &Turn<'_>, incident: &Incident) -> bo
             .is_some_and(|service| service.is_enabled)
 }
 
-/// Starts the host's maintenance, or ends the one that the decider has started. An operator's window is left to expire,
-/// and is then continued. Returns whether nothing is left to do.
-pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
-    if is_wanted {
-        start_maintenance(turn)
-    } else {
-        end_maintenance(turn)
-    }
-}
-
 /// Starts a maintenance once the host is seen to have no active guest. Returns whether the host is in maintenance
-/// already, or is no longer known.
+/// already, or is no longer known. An operator's window is left to expire, and is then continued.
 fn start_maintenance(turn: &mut Turn<'_>) -> bool {
     // The case always shows a drained host as in maintenance, so the real state has to come from the facts.
     let host = turn.facts.hosts.get(&turn.case.name);
@@ -124,12 +124,12 @@ fn start_maintenance(turn: &mut Turn<'_>) -> bool {
         return false;
     }
     let Some(is_empty) = is_seen_empty(turn) else {
-        turn.read(Action::ListGuests, Pace::URGENT);
+        turn.send_read(Action::ListGuests, Pace::URGENT);
         return false;
     };
     if is_empty {
         let start = Action::SetMaintenance { is_on: true };
-        let is_sent = turn.act_with_retries(start, "starting the host's maintenance");
+        let is_sent = turn.send_effect_with_retries(start, "starting the host's maintenance");
         if is_sent {
             turn.case.record.has_maintenance = true;
         }
@@ -138,7 +138,7 @@ fn start_maintenance(turn: &mut Turn<'_>) -> bool {
 }
 
 /// Ends the maintenance that the decider has started, if any. Returns whether none is left.
-fn end_maintenance(turn: &mut Turn<'_>) -> bool {
+pub(crate) fn end_maintenance(turn: &mut Turn<'_>) -> bool {
     let start = Action::SetMaintenance { is_on: true };
     let end = Action::SetMaintenance { is_on: false };
     if turn
@@ -151,8 +151,8 @@ fn end_maintenance(turn: &mut Turn<'_>) -> bool {
     // The end waits for a pending request that starts the maintenance. That request could otherwise take effect
     // afterwards, and leave the host in maintenance.
     if turn.case.record.has_maintenance && !turn.is_pending(&start) {
-        turn.act_with_retries(end, "ending the host's maintenance");
-        turn.wait("the host's maintenance has not ended");
+        turn.send_effect_with_retries(end, "ending the host's maintenance");
+        turn.note_wait("the host's maintenance has not ended");
     }
     !turn.case.record.has_maintenance
 }
@@ -184,7 +184,7 @@ fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             service: service.id.clone(),
             reason: disabled_reason(incident.id),
         };
-        let is_sent = turn.act_with_retries(action, "disabling the Nova service");
+        let is_sent = turn.send_effect_with_retries(action, "disabling the Nova service");
         if is_sent {
             incident.has_disabled = true;
         }
@@ -207,11 +207,13 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         }
     }
     turn.poll_services(Pace::URGENT);
-    turn.wait("the Nova service is not forced down yet");
+    turn.note_wait("the Nova service is not forced down yet");
     if let Some(service) = dead_service {
-        let is_down = true;
-        let action = force_down_action(service, is_down);
-        let is_sent = turn.act_with_retries(action, "forcing the Nova service down");
+        let action = Action::ForceDown {
+            service: service.id.clone(),
+            is_down: true,
+        };
+        let is_sent = turn.send_effect_with_retries(action, "forcing the Nova service down");
         if is_sent {
             incident.has_forced_down = true;
         }
@@ -223,35 +225,34 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",
             None => "Nova lists no service for this host; check Nova and the host's name",
         };
-        turn.need(NeedCode::NovaRefuses, message);
+        turn.raise_need(NeedCode::NovaRefuses, message);
     }
     false
 }
 
-/// The action that sets the service's `forced_down` to `is_down`.
-fn force_down_action(service: &Service, is_down: bool) -> Action {
-    let service = service.id.clone();
-    Action::ForceDown { service, is_down }
-}
-
-/// Reverts the decider's changes to the Nova service. Returns whether all are reverted.
+/// Reverts the decider's changes to the Nova service, one per step and only while the host is healthy. Returns whether
+/// none is left to revert for now.
 fn restore_service(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let Some(service) = turn.fresh_service() else {
-        // A host without a Nova service has nothing to restore.
-        return !incident.has_disabled && !incident.has_forced_down && turn.is_unknown_to_nova();
+        let has_changed_service = incident.has_disabled || incident.has_forced_down;
+        return !has_changed_service && turn.is_unknown_to_nova();
     };
-    let id = service.id.clone();
-    let (action, what) = if incident.has_forced_down && service.is_forced_down {
-        let what = "clearing forced_down on the Nova service";
-        let is_down = false;
-        (force_down_action(service, is_down), what)
-    } else if service.is_disabled_for(incident.id) && !incident.is_on_probation {
-        (Action::Enable { service: id }, "enabling the Nova service")
-    } else {
+    let must_clear_forced_down = incident.has_forced_down && service.is_forced_down;
+    let must_enable = service.is_disabled_for(incident.id) && !incident.is_on_probation;
+    if !must_clear_forced_down && !must_enable {
         return true;
-    };
+    }
     if turn.case.host.is_healthy() {
-        turn.act_with_retries(action, what);
+        let service = service.id.clone();
+        if must_clear_forced_down {
+            let action = Action::ForceDown {
+                service,
+                is_down: false,
+            };
+            turn.send_effect_with_retries(action, "clearing forced_down on the Nova service");
+        } else {
+            turn.send_effect_with_retries(Action::Enable { service }, "enabling the Nova service");
+        }
     }
     false
 }
@@ -292,7 +293,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
             continue;
         }
         let what = format!("powering on through {level}");
-        turn.act_with_retries(action, &what);
+        turn.send_effect_with_retries(action, &what);
         // The next level waits for this one's answer, but a level that has failed does not hold it up.
         if !has_ended {
             return;

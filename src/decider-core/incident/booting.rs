@@ -2,10 +2,15 @@
 //!
 //! Nothing is evacuated while a host boots, because a starting nova-compute would take that evacuation for finished. A
 //! host that does not come up must therefore not keep guests that could run elsewhere.
+//!
+//! The host was *fenced*, and has since been powered on by the decider or has started by itself. The functions here
+//! only give the reason for interrupting its boot; the caller powers it off. A function named `poll_` may also request
+//! a reading, which arrives in a later step. A *level* is a fence device, such as a BMC.
 
 use std::time::Duration;
 
 use super::power;
+use crate::guests::placement::Room;
 use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
@@ -33,7 +38,7 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
     }
     if let Some(host_instances) = turn.fresh_host_instances()
         && (host_instances.open_evacuation().is_some()
-            || power::starts_copies(incident, host_instances))
+            || power::would_boot_start_strays(incident, host_instances))
     {
         return Some("someone has evacuated the starting host".to_owned());
     }
@@ -45,7 +50,7 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
     }
     let why = why?;
     let may_interrupt = turn.may_act()
-        && !turn.outbox.requests().has_effect(&incident.host)
+        && !turn.outbox.requests().has_pending_effect(&incident.host)
         && turn.case.host.excuse.is_none();
     may_interrupt.then_some(why)
 }
@@ -72,61 +77,78 @@ fn poll_for_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
 /// Returns why the decider should stop waiting for the host to boot, or None to keep waiting. A boot for which no guest
 /// waits is never cut short, since it may be a firmware update.
 fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
-    let host_instances = turn.host_instances()?;
-    let waiting: Vec<&Server> = host_instances
-        .residents()
-        .filter(|server| incident.goal(&server.id) == Some(Goal::Start))
-        .collect();
-    let mut movable_count = 0_usize;
-    for server in &waiting {
-        let is_movable = poll_movability(turn, incident, server, host_instances);
-        if is_movable {
-            movable_count += 1;
-        }
-    }
-    if !waiting.is_empty() {
-        turn.poll_rights();
-    }
+    let guests = poll_waiting_guests(turn, incident)?;
     let host = &turn.case.host;
-
-    // An operator who approves an evacuation wants it now, but nothing is evacuated from a booting host. The boot is
-    // therefore interrupted without waiting for the boot time, if every waiting guest can move or an instance has the
-    // hold `Repeated`. That hold marks an instance that was recently evacuated from other hosts and may be what makes
-    // them fail, so it moves only with an approval.
-    let has_repeated_hold = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
-    let are_all_movable = movable_count == waiting.len();
-    if !host.is_alive()
-        && is_evacuation_approved(incident)
-        && (are_all_movable || has_repeated_hold)
-    {
+    if !host.is_alive() && does_operator_want_evacuation(incident, &guests) {
         return Some("the host has not come back yet, and its instances may now run elsewhere");
     }
 
     let answers_nowhere = host.is_silent() && !host.answers_pings();
-    if !answers_nowhere && !turn.finding.verdict.is_failure() {
+    let is_down = answers_nowhere || turn.finding.verdict.is_failure();
+    if !is_down {
         return None;
     }
-    // The previous boot may have been interrupted only because it was slow, so each attempt gets more time: once, twice
-    // and then three times `domain_grace`. A host that is not known to have power gets no such extension.
-    let has_power = turn.case.power == Some(Power::On);
-    let attempt = if has_power {
-        incident.returns.clamp(1, RETURNS_MAX)
-    } else {
-        1
-    };
-    let boot_time = turn.case.policy.domain_grace * attempt;
-    if movable_count > 0 && turn.timer.observed_for(incident.phase_since) >= boot_time {
+    let boot_time = allowed_boot_time(turn, incident);
+    if guests.movable > 0 && turn.timer.observed_for(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
     // No guest can be evacuated, or the time for that has not come. A power cycle may still help if the boot is stuck
     // and guests need this host, either its own or those of another failed host. After `RETURNS_MAX` attempts, the host
     // is no longer cycled for this reason.
-    let is_needed_by_guests = !waiting.is_empty() || power::is_room_needed(turn, incident);
-    let can_be_cycled = has_power && incident.returns < RETURNS_MAX;
+    let is_needed_by_guests = guests.total > 0 || power::is_room_needed(turn, incident);
+    let can_be_cycled = turn.case.power == Some(Power::On) && incident.returns < RETURNS_MAX;
     if is_needed_by_guests && can_be_cycled && booting_for(turn, incident) >= boot_time {
         return Some("the host has not come back");
     }
     None
+}
+
+/// The guests that should run, and are still on the booting host.
+#[derive(Default)]
+struct WaitingGuests {
+    total: usize,
+    /// How many of them could be evacuated.
+    movable: usize,
+}
+
+/// Counts the waiting guests, and requests the readings that show whether they can move. Returns None until Nova has
+/// listed the host's instances.
+fn poll_waiting_guests(turn: &mut Turn<'_>, incident: &Incident) -> Option<WaitingGuests> {
+    let host_instances = turn.host_instances()?;
+    let mut guests = WaitingGuests::default();
+    for server in host_instances.residents() {
+        if incident.goal(&server.id) != Some(Goal::Start) {
+            continue;
+        }
+        guests.total += 1;
+        let is_movable = poll_movability(turn, incident, server, host_instances);
+        if is_movable {
+            guests.movable += 1;
+        }
+    }
+    if guests.total > 0 {
+        turn.poll_rights();
+    }
+    Some(guests)
+}
+
+/// Whether an operator's approval of an evacuation ends the boot at once. It does if every waiting guest can move, or
+/// if an instance was waiting for just that approval, because it had been evacuated repeatedly (`Hold::Repeated`).
+fn does_operator_want_evacuation(incident: &Incident, guests: &WaitingGuests) -> bool {
+    let has_repeated_hold = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
+    let are_all_movable = guests.movable == guests.total;
+    is_evacuation_approved(incident) && (are_all_movable || has_repeated_hold)
+}
+
+/// The previous boot may have been interrupted only because it was slow, so each attempt gets more time: once, twice
+/// and then three times `domain_grace`. A host that is not known to have power gets no such extension.
+fn allowed_boot_time(turn: &Turn<'_>, incident: &Incident) -> Duration {
+    let first_attempt_time = turn.case.policy.domain_grace;
+    if turn.case.power == Some(Power::On) {
+        first_attempt_time * incident.returns.clamp(1, RETURNS_MAX)
+    } else {
+        first_attempt_time
+    }
 }
 
 /// Whether an operator has approved an evacuation during this return, or one that was held for an approval.
@@ -179,8 +201,7 @@ fn poll_movability(
         return false;
     }
     if instance.lacks_room() || instance.is_approved {
-        let may_have_room = placement::poll_for_room(turn, server, host_instances);
-        return may_have_room == Some(true);
+        return placement::poll_for_room(turn, server, host_instances) == Room::Possible;
     }
     true
 }

@@ -1,7 +1,12 @@
 //! Rehearses a failover on a healthy host: checks that it is safe, powers the host off, and brings it back.
 //!
 //! A drill is an ordinary incident that an operator opens. It may use a fence level that is not verified yet, and
-//! verifies it if the host goes off. A drill of the storage level evacuates the running host, and powers it off afterwards.
+//! verifies it if the host goes off. A drill of the storage level evacuates the running host, and powers it off
+//! afterwards.
+//!
+//! A *level* is one way to fence the host: a power device, or Ceph's blocklist (the *storage level*). It is *verified*
+//! once it is known to control this host. A *gate* is a safety check before a fence. The checks need readings that take
+//! several steps, so the command is answered with `Pending`, and sent again, until they have arrived.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +54,7 @@ pub(crate) fn apply_order(
     if !have_inputs_arrived {
         return Response::Pending;
     }
-    turn.memory.drill_checks.end();
+    turn.memory.drill_checks.stop();
     let host_instances = turn.host_instances();
     let devices = &turn.case.devices;
     // The command numbers the levels from 1.
@@ -71,25 +76,37 @@ pub(crate) fn apply_order(
         && !order.is_dry_run
         && let Some(level) = level
     {
-        let drill = Drill {
-            by: command.by.clone(),
-            level,
-            instances: report
-                .instances
-                .iter()
-                .map(|instance| instance.id.clone())
-                .collect(),
-            failure: None,
-        };
-        let message = format!("drill: ordered by {}", command.author());
-        turn.log(EventKind::Opened, message);
-        let mut opened = turn.new_incident(id, Verdict::Drill);
-        opened.failed_at = turn.timer.now;
-        opened.drill = Some(drill);
-        *incident = Some(opened);
+        *incident = Some(open_incident(turn, command, level, &report, id));
         report.incident = Some(id);
     }
     Response::Drill(Box::new(report))
+}
+
+/// Journals the start of a drill, and returns its incident.
+fn open_incident(
+    turn: &mut Turn<'_>,
+    command: &Command,
+    level: String,
+    report: &DrillReport,
+    id: u64,
+) -> Incident {
+    let drill = Drill {
+        by: command.by.clone(),
+        level,
+        instances: report
+            .instances
+            .iter()
+            .map(|instance| instance.id.clone())
+            .collect(),
+        failure: None,
+    };
+    let message = format!("drill: ordered by {}", command.author());
+    turn.journal(EventKind::Opened, message);
+    Incident {
+        failed_at: turn.timer.now,
+        drill: Some(drill),
+        ..turn.new_incident(id, Verdict::Drill)
+    }
 }
 
 /// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
@@ -100,11 +117,11 @@ fn poll_check_inputs(turn: &mut Turn<'_>) -> bool {
         turn.memory.reads.discard_survey();
         turn.memory.reads.discard_rights();
     }
-    let since = turn.memory.drill_checks.begin(turn.timer.now);
+    let since = turn.memory.drill_checks.start(turn.timer.now);
     let are_devices_checked = turn.case.devices.all_levels().next().is_none()
         || turn.case.record.checked_at.is_some_and(|at| at > since);
     if !are_devices_checked {
-        turn.read(Action::CheckDevices, Pace::URGENT);
+        turn.send_read(Action::CheckDevices, Pace::URGENT);
     }
     turn.poll_services(Pace::URGENT);
     if turn.service().is_none() {
@@ -114,8 +131,7 @@ fn poll_check_inputs(turn: &mut Turn<'_>) -> bool {
     if turn.memory.reads.last_survey().is_none() {
         turn.poll_survey(Pace::URGENT);
     } else if turn.memory.reads.rights().is_none() {
-        let is_drill = true;
-        turn.check_rights(is_drill);
+        turn.check_rights_for_drill();
     }
     are_devices_checked && turn.memory.reads.rights().is_some()
 }
@@ -133,7 +149,7 @@ fn run_checks(
     };
     let mut checks = vec![
         named_check("mode", mode),
-        named_check("cluster", check_cluster(&turn.case, 0)),
+        named_check("cluster", check_cluster(turn.case.peers.failed)),
     ];
     for gate in relevant_gates(&turn.case) {
         checks.push(DrillCheck {
@@ -181,10 +197,8 @@ fn relevant_gates(case: &Case) -> impl Iterator<Item = GateReport> {
     })
 }
 
-/// Checks that no other host has failed. `own_failures` is the number of failures that the drill itself contributes: 0
-/// before its incident is open, and 1 afterwards.
-fn check_cluster(case: &Case, own_failures: usize) -> CheckResult {
-    let failed = case.peers.failed.saturating_sub(own_failures);
+/// Checks that no other host of the cluster has failed.
+fn check_cluster(failed: usize) -> CheckResult {
     if failed > 0 {
         return Err(format!(
             "other hosts that failed or were fenced recently: {failed}"
@@ -324,8 +338,8 @@ fn check_no_others(
     }
 }
 
-/// Runs the `failed` phase of a drill. Waits until the host's Nova service is disabled, and checks that no new instance has
-/// arrived on the host.
+/// Runs the `failed` phase of a drill. Waits until the host's Nova service is disabled, and checks that no new instance
+/// has arrived on the host.
 pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Drill) {
     turn.poll_services(Pace::URGENT);
     if turn.timer.observed_for(incident.phase_since) >= PREPARE_TIMEOUT {
@@ -346,16 +360,20 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     let Some(host_instances) = turn.fresh_host_instances() else {
         return;
     };
+    if let Err(why) = check_no_others(host_instances, &drill.instances) {
+        turn.abort_drill(incident, why);
+        return;
+    }
+    // The drill's incident is open by now, and counts as one failure in its cluster.
+    let other_failures = turn.case.peers.failed.saturating_sub(1);
+    if let Err(why) = check_cluster(other_failures) {
+        turn.abort_drill(incident, why);
+        return;
+    }
     let is_ready = turn.finding.verdict == Verdict::Healthy
         && turn.may_act()
         && relevant_gates(&turn.case).all(|gate| gate.is_open);
-    // The drill's incident is open by now, and counts as one failure in its cluster.
-    let own_failures = 1;
-    let checked = check_no_others(host_instances, &drill.instances)
-        .and_then(|()| check_cluster(&turn.case, own_failures));
-    match checked {
-        Err(why) => turn.abort_drill(incident, why),
-        Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, FENCING_REASON),
-        Ok(_) => {}
+    if is_ready {
+        turn.enter_phase(incident, Phase::Fencing, FENCING_REASON);
     }
 }

@@ -1,4 +1,9 @@
 //! The `failed` phase: waits for the grace period and the gates, or for the host to come back.
+//!
+//! This is an incident's first phase. A host with a failure *verdict* gets a *grace period* in which to recover. After
+//! that it is *fenced* (powered off), but only if all *gates* are open; each gate is one safety check, such as that not
+//! too many hosts have failed at once. A *need* is a problem that an operator is asked to solve. A *survey* is one
+//! reading of the host's instances from Nova.
 
 use std::time::Duration;
 
@@ -15,7 +20,7 @@ use crate::{
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
-const HOLD_AFTER: Duration = seconds(5);
+const REPORT_GATES_AFTER: Duration = seconds(5);
 
 /// Delay after which an incident is escalated to an operator if OpenStack is still unavailable.
 const OPENSTACK_WAIT: Duration = seconds(30);
@@ -30,11 +35,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     // over, so the approval is dropped and cannot be used to power off the new boot.
     if incident.approval.is_some() && turn.has_new_boot() {
         incident.approval = None;
-        turn.log(
+        turn.journal(
             EventKind::Held,
             "the approval is void, since the host has rebooted",
         );
-        turn.refresh(Some(incident));
+        turn.copy_incident_to_case(Some(incident));
     }
     // The incident records the latest failure verdict. If this incident has itself sent `off`, the verdict
     // `failed_powered_off` may be just the result of that, so the incident keeps the verdict that led to the fence.
@@ -57,7 +62,7 @@ pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) 
         incident
             .migration_floor
             .get_or_insert(host_instances.last_evacuation());
-        ledger::enter_guests(turn, incident, host_instances);
+        ledger::update_goals(turn, incident, host_instances);
         let lost_disks = turn.case.host.lost_disks();
         turn.case.impact = Some(host_instances.impact(&lost_disks, Some(incident)));
     }
@@ -80,14 +85,14 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
                 storage_fence::read_ahead(turn);
             }
             if !grace.detail.is_empty() {
-                turn.wait(format!("the grace period has not ended ({})", grace.detail));
+                turn.note_wait(format!("the grace period has not ended ({})", grace.detail));
             }
         }
         return;
     }
     if assessment.closed_gates().next().is_some() {
-        let is_time_to_report = journal_closed_gates(turn, incident, &assessment);
-        if is_time_to_report {
+        if is_time_to_report_gates(turn, incident) {
+            journal_closed_gates(turn, &assessment);
             raise_gate_needs(turn, incident, &assessment);
         }
         return;
@@ -96,7 +101,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     // step in which all of them are recent.
     poll_evidence(turn, incident);
     if !is_evidence_fresh(turn) {
-        turn.wait("Nova or the fence device has not answered the last check");
+        turn.note_wait("Nova or the fence device has not answered the last check");
         return;
     }
     if !turn.may_act() {
@@ -109,10 +114,10 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else {
         "the grace period has ended and all gates are open"
     };
-    turn.enter(incident, Phase::Fencing, why);
+    turn.enter_phase(incident, Phase::Fencing, why);
     // A device that has not answered since the host fell silent is tried last, so that it does not delay the others.
     let unresponsive = fencing::unresponsive_level(turn);
-    turn.memory.round.defer(unresponsive);
+    turn.memory.round.set_deferred_level(unresponsive);
 }
 
 /// Refreshes the stale evidence behind the verdict and the gates.
@@ -149,7 +154,9 @@ fn record_would_fence(turn: &mut Turn<'_>, incident: &mut Incident, assessment: 
     let lacks_only_configuration =
         |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
     if !assessment.closed_gates().all(lacks_only_configuration) {
-        journal_closed_gates(turn, incident, assessment);
+        if is_time_to_report_gates(turn, incident) {
+            journal_closed_gates(turn, assessment);
+        }
         return;
     }
     incident.would_fence_at = Some(turn.timer.now);
@@ -157,14 +164,15 @@ fn record_would_fence(turn: &mut Turn<'_>, incident: &mut Incident, assessment: 
     if !assessment.missing.is_empty() {
         message += &format!("; facts lacking: {}", assessment.missing.join("; "));
     }
-    turn.log(EventKind::WouldFence, message);
+    turn.journal(EventKind::WouldFence, message);
 }
 
-/// Journals a change of the closed gates. Returns false while it is too early to report them.
-fn journal_closed_gates(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
-    if turn.timer.age(incident.opened_at) < HOLD_AFTER {
-        return false;
-    }
+fn is_time_to_report_gates(turn: &Turn<'_>, incident: &Incident) -> bool {
+    turn.timer.age(incident.opened_at) >= REPORT_GATES_AFTER
+}
+
+/// Journals the closed gates, if they differ from those journalled last.
+fn journal_closed_gates(turn: &mut Turn<'_>, assessment: &Assessment) {
     let closed: Vec<Gate> = assessment
         .closed_gates()
         .map(|report| report.gate)
@@ -176,9 +184,8 @@ fn journal_closed_gates(turn: &mut Turn<'_>, incident: &Incident, assessment: &A
             .map(|report| format!("{} ({})", report.gate, report.detail))
             .collect();
         let message = format!("not fencing; closed gates: {}", reasons.join(", "));
-        turn.log(EventKind::Held, message);
+        turn.journal(EventKind::Held, message);
     }
-    true
 }
 
 /// Raises a need for each closed gate that an operator can open.
@@ -204,7 +211,7 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
                 "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id} --reason 'powered off by hand'`",
                 gate.remedy
             );
-            turn.need_for(NeedCode::Identity, Some(cause), message);
+            turn.raise_need_with_cause(NeedCode::Identity, Some(cause), message);
             continue;
         }
         match cause {
@@ -212,7 +219,7 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
                 let message = format!(
                     "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
                 );
-                turn.need(NeedCode::NovaRefuses, message);
+                turn.raise_need(NeedCode::NovaRefuses, message);
             }
             Cause::OwnHost => turn.report_own_host(),
             Cause::PowerOffLimit => turn.report_power_off_limit(),
@@ -225,7 +232,7 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
             "fencing needs approval ({}); check `compute-ha explain {host}`, then run `compute-ha approve {id}`",
             approvable.join("; ")
         );
-        turn.need(NeedCode::Approval, message);
+        turn.raise_need(NeedCode::Approval, message);
     }
 }
 
@@ -247,11 +254,11 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if awaits_survey(turn, healthy_since) {
-        turn.wait("Nova has not shown whether someone has evacuated the host's guests");
+        turn.note_wait("Nova has not shown whether someone has evacuated the host's guests");
         return;
     }
     if turn.has_new_boot() {
-        turn.wait("the agent has not listed its guests since the reboot");
+        turn.note_wait("the agent has not listed its guests since the reboot");
         return;
     }
     let outage = between(incident.failed_at, returned_at).as_secs();
@@ -263,9 +270,9 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     let has_tracked_guests =
         incident.has_guests_to_start_or_stop() || !incident.instances.is_empty();
     if has_changes_to_undo || has_tracked_guests || incident.resumes_drain() {
-        turn.enter(incident, Phase::Releasing, &why);
+        turn.enter_phase(incident, Phase::Releasing, &why);
     } else {
-        turn.close(incident, Ending::Cancelled, why);
+        turn.close_incident(incident, Ending::Cancelled, why);
     }
 }
 

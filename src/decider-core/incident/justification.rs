@@ -2,6 +2,14 @@
 //!
 //! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
 //! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
+//!
+//! Every `recheck` function returns true if the fence may go ahead. Otherwise it either records what the fence waits
+//! for, or moves the incident to another phase. There are two situations:
+//!
+//! - The host was never fenced. Then the usual conditions must still hold: a failure *verdict*, an ended grace period,
+//!   and open *gates* (the safety checks).
+//! - It was fenced before, and runs again. Then it is fenced only if it might write to the disks of a guest that has
+//!   been evacuated, or might execute an outdated request from its message queue.
 
 use std::time::Duration;
 
@@ -61,11 +69,11 @@ fn recheck_still_due(
         let verdict = assessment.verdict;
         let is_undecided = verdict == Verdict::Unknown || verdict.is_failure();
         if is_undecided && host.is_silent() && !host.answers_pings() {
-            turn.wait("the host has fallen silent, and does not count as dead yet");
+            turn.note_wait("the host has fallen silent, and does not count as dead yet");
             return is_between_rounds;
         }
         let why = format!("no fence was confirmed, and the verdict is now {verdict}");
-        turn.enter(incident, Phase::Failed, &why);
+        turn.enter_phase(incident, Phase::Failed, &why);
         return false;
     }
     if is_between_rounds {
@@ -79,10 +87,10 @@ fn recheck_still_due(
         let only_delays = gate.opened_by == Some(Opener::Waiting) || cause == Cause::StopFile;
         if !only_delays {
             let why = format!("no fence was confirmed, and {}", cause.summary());
-            turn.enter(incident, Phase::Failed, &why);
+            turn.enter_phase(incident, Phase::Failed, &why);
             return false;
         }
-        turn.wait(cause.summary());
+        turn.note_wait(cause.summary());
         are_gates_open = false;
     }
     are_gates_open
@@ -98,10 +106,11 @@ fn recheck_protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     };
     turn.poll_services(pace);
     ledger::poll_survey(turn, Some(incident), pace);
-    if turn.case.misplaced > 0 || power::runs_stray_guest(turn, incident) {
+    let runs_second_copy = turn.case.misplaced > 0;
+    if runs_second_copy || power::runs_stray_guest(turn, incident) {
         return true;
     }
-    let has_queued_request = incident.queued_requests().is_some();
+    let has_queued_request = incident.describe_queued_requests().is_some();
     // The host would execute a queued request as soon as its nova-compute starts, so there is no time to wait for Nova.
     // Nova is needed only to rule out an outdated incident from a backup, and this leader has seen the fence confirmed
     // itself.
@@ -124,21 +133,17 @@ fn recheck_with_nova(
     service: &Service,
 ) -> bool {
     // The host may be starting, and may be safe to leave on. That is checked again here, because a new leader has only
-    // now read Nova, and a host whose boot took too long may have come up since. After a failed return or under a
-    // blocklist, a mere sign of power is not enough: the host must be healthy.
-    let is_starting = if incident.tried_return_at.is_some() || incident.blocklist.is_some() {
-        turn.case.host.is_healthy()
-    } else {
-        fencing::evidence_of_running(turn, incident).is_some()
-    };
+    // now read Nova, and a host whose boot took too long may have come up since.
+    let is_starting = is_coming_back(turn, incident);
     let is_restoring_entries = turn.memory.round.is_storage_first();
     if is_starting && !is_restoring_entries {
-        let is_left_on = power::leave_on(turn, incident);
+        let is_left_on = power::try_leave_on(turn, incident);
         if is_left_on {
             return false;
         }
     }
-    // This host has failed to return, and nobody has returned it to service.
+
+    // A host that has failed to come back, and that nobody has returned to service, is powered off again.
     let has_stayed_down = incident.tried_return_at.is_some()
         && service.is_forced_down
         && !turn.case.host.is_healthy();
@@ -146,25 +151,48 @@ fn recheck_with_nova(
         return true;
     }
     if service.is_forced_down && !incident.is_queue_harmless() {
-        let has_queued_request = incident.queued_requests().is_some();
+        let has_queued_request = incident.describe_queued_requests().is_some();
         if !has_queued_request {
-            turn.wait("Nova has not shown whether a request is queued for the host");
+            turn.note_wait("Nova has not shown whether a request is queued for the host");
         }
         return has_queued_request;
     }
 
     // Nothing suggests that the host runs or will start an evacuated guest. Someone has returned it to service, or the
-    // incident was restored from a backup. The fence is not repeated, except for a blocklisted host that has neither
-    // rebooted nor been returned.
-    let phase = if let Some(blocklist) = &incident.blocklist {
-        // A service that is not forced down suggests that someone has returned the host. That holds only once the
-        // incident has instances, because before then the decider may not have forced it down yet.
-        let was_returned = !service.is_forced_down && !incident.instances.is_empty();
-        // A blocklisted host's guests have lost their disks, and only a reboot terminates them.
-        if !turn.has_rebooted(blocklist.boot_id.as_ref()) && !was_returned {
-            return true;
-        }
-        // Only `recovering` removes the blocklist entries.
+    // incident was restored from a backup.
+    if needs_reboot_after_blocklist(turn, incident, service) {
+        return true;
+    }
+    give_up_fence(turn, incident);
+    false
+}
+
+/// Whether there is a sign that the host runs. After a failed return or under a blocklist, it must even be healthy.
+fn is_coming_back(turn: &Turn<'_>, incident: &Incident) -> bool {
+    if incident.tried_return_at.is_some() || incident.blocklist.is_some() {
+        turn.case.host.is_healthy()
+    } else {
+        fencing::evidence_of_running(turn, incident).is_some()
+    }
+}
+
+/// Whether the host is blocklisted, and has neither rebooted nor been returned to service. Its guests have lost their
+/// disks, and only a reboot terminates them.
+fn needs_reboot_after_blocklist(turn: &Turn<'_>, incident: &Incident, service: &Service) -> bool {
+    let Some(blocklist) = &incident.blocklist else {
+        return false;
+    };
+    // A service that is not forced down suggests that someone has returned the host. That holds only once the incident
+    // has instances, because before then the decider may not have forced it down yet.
+    let was_returned = !service.is_forced_down && !incident.instances.is_empty();
+    let has_rebooted = turn.has_rebooted(blocklist.boot_id.as_ref());
+    !has_rebooted && !was_returned
+}
+
+/// Leaves the host on, and moves the incident to the phase that returns it to service.
+fn give_up_fence(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // Only `recovering` removes blocklist entries.
+    let phase = if incident.blocklist.is_some() {
         Phase::Recovering
     } else {
         Phase::Releasing
@@ -172,8 +200,7 @@ fn recheck_with_nova(
     incident.fence = None;
     incident.levels_off.clear();
     let why = "the host is running again, and has none of the evacuated guests";
-    turn.enter(incident, phase, why);
-    false
+    turn.enter_phase(incident, phase, why);
 }
 
 /// Whether the host may still run an evacuated guest. nova-compute completes an evacuation when it has destroyed the
@@ -201,7 +228,7 @@ fn may_run_evacuated_guest(
 
 /// Decides whether to repeat the fence when Nova's data is unavailable, and only the agent's list is left.
 fn recheck_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
-    turn.wait("Nova has not shown whether the host has evacuated guests");
+    turn.note_wait("Nova has not shown whether the host has evacuated guests");
     let will_nova_answer = turn.case.nova.error.is_none() && turn.service().is_some();
     if will_nova_answer {
         return false;
@@ -227,7 +254,7 @@ fn recheck_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     }
     if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
         let message = "the fenced host is running, and Nova does not show whether someone has returned it to service; unless they have, power it off";
-        turn.need(NeedCode::NovaRefuses, message);
+        turn.raise_need(NeedCode::NovaRefuses, message);
     }
     false
 }

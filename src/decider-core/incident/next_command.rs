@@ -1,24 +1,40 @@
-//! Derives the commands with which an operator can move an incident on. Notifications and the dashboard show these.
+//! Suggests the `compute-ha` commands with which an operator can move an incident on. Notifications and the dashboard
+//! show them.
 //!
-//! They follow from codes and states only, because a message can contain text from a tenant.
+//! An *incident* follows one host through a failure or a drain. After a failure, the host is *fenced* (powered off, or
+//! blocklisted in Ceph), its instances are *evacuated* to other hosts, and it is then *recovered*. A *drain* instead
+//! migrates the instances off a running host. Whenever the decider cannot go on by itself, the incident has a *need*.
+//!
+//! Suggestions come from the needs and from the incident's phase. They depend only on codes and states, never on a
+//! need's message, because that can contain text from a tenant.
 
 use crate::{Cause, Incident, Instance, InstanceState, Need, NeedCode, Phase};
 
-/// A command that applies to an incident now.
+/// A command that applies to an incident now. Suggestions are listed in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NextCommand {
+    /// Allows the decider to fence the host.
     ApproveFence,
+    /// Allows the decider to start a drain.
     ApproveDrain,
+    /// States that the configured fence devices really control this host.
     ConfirmIdentity,
+    /// States that the operator has powered the host off, which then counts as its fence.
     ConfirmOff,
-    /// `approve`, for evacuations that have not succeeded.
+    /// Repeats the evacuations that have not succeeded.
     RetryEvacuations,
+    /// Returns the host to service.
     Recover {
+        /// Accepts that the host deletes the original disks of instances that were evacuated without them.
         accepts_disks: bool,
+        /// States that the host's message queue was deleted, so that it will not execute outdated requests.
         is_queue_purged: bool,
     },
+    /// Orders a stalled drain again.
     RetryDrain,
+    /// Cancels a drain, or returns the drained host to service.
     EndDrain,
+    /// Closes the incident, and leaves the host to the operator.
     Abandon,
 }
 
@@ -37,13 +53,14 @@ impl NextCommand {
                 accepts_disks,
                 is_queue_purged,
             } => {
-                let disks = if accepts_disks { " --accept-disks" } else { "" };
-                let queue = if is_queue_purged {
-                    " --queue-purged"
-                } else {
-                    ""
-                };
-                format!("recover {incident}{disks}{queue}")
+                let mut arguments = format!("recover {incident}");
+                if accepts_disks {
+                    arguments += " --accept-disks";
+                }
+                if is_queue_purged {
+                    arguments += " --queue-purged";
+                }
+                arguments
             }
             NextCommand::RetryDrain => format!("drain {host}"),
             NextCommand::EndDrain => format!("drain --end {host}"),
@@ -64,11 +81,11 @@ impl Incident {
             .iter()
             .filter_map(|need| self.command_for(need))
             .collect();
-        // `confirm-identity` is refused for any other problem of identity, such as a missing device.
-        let is_unverified = |need: &Need| need.cause == Some(Cause::IdentityUnverified);
-        if self.needs.iter().any(is_unverified) {
+        if self.has_need_caused_by(Cause::IdentityUnverified) {
             commands.push(NextCommand::ConfirmIdentity);
         }
+
+        // These apply in their phases even without a need.
         if self.phase == Phase::Evacuating {
             commands.extend(self.retry_command());
         }
@@ -78,6 +95,8 @@ impl Incident {
         if self.is_draining() {
             commands.push(NextCommand::EndDrain);
         }
+
+        // An operator who is asked for help can always give the incident up.
         if !self.needs.is_empty() {
             commands.push(NextCommand::Abandon);
         }
@@ -90,11 +109,9 @@ impl Incident {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn command_for(&self, need: &Need) -> Option<NextCommand> {
         match need.code {
-            NeedCode::Approval if self.is_draining() => Some(NextCommand::ApproveDrain),
-            NeedCode::Approval if self.awaits_consent() => Some(NextCommand::ApproveFence),
-            NeedCode::Approval => Some(NextCommand::RetryEvacuations),
+            NeedCode::Approval => Some(self.approval_command()),
             NeedCode::Identity | NeedCode::FenceFailed => self
-                .accepts_confirmation()
+                .accepts_confirm_off()
                 .then_some(NextCommand::ConfirmOff),
             NeedCode::NoCapacity
             | NeedCode::NovaRefuses
@@ -104,6 +121,7 @@ impl Incident {
                 self.return_command()
             }
             NeedCode::DrainStalled => Some(NextCommand::RetryDrain),
+            // These have no command of their own.
             NeedCode::OwnHost
             | NeedCode::InstanceBlocked
             | NeedCode::NotRunning
@@ -113,23 +131,42 @@ impl Incident {
         }
     }
 
-    /// Returns `recover` with the assurances that it needs, unless it would be refused even so.
+    /// Returns `recover` with the options that it needs, or None if the decider would refuse it even with them.
     pub fn return_command(&self) -> Option<NextCommand> {
-        let is_queue_purged = self.has_need(NeedCode::QueuedRequest);
-        let accepts_disks = self.any_instance(Instance::may_have_left_a_disk);
-        // `--accept-disks` lets the returning host delete the original disks. It is suggested only once the need
-        // `disk_replaced` has been raised, and not while the disks have merely not been compared yet.
-        let awaits_disk_comparison = accepts_disks && !self.has_need(NeedCode::DiskReplaced);
-        let would_be_accepted = match self.phase {
-            Phase::Evacuating | Phase::Evacuated => !self.must_stay_off && !awaits_disk_comparison,
-            Phase::Recovering => is_queue_purged && !awaits_disk_comparison,
-            Phase::Drained => true,
-            _ => false,
+        let may_have_queued_request = self.has_need(NeedCode::QueuedRequest);
+        let may_hold_original_disk = self.any_instance(Instance::may_have_left_a_disk);
+        let recover = NextCommand::Recover {
+            accepts_disks: may_hold_original_disk,
+            is_queue_purged: may_have_queued_request,
         };
-        would_be_accepted.then_some(NextCommand::Recover {
-            accepts_disks,
-            is_queue_purged,
-        })
+        if self.phase == Phase::Drained {
+            return Some(recover);
+        }
+
+        // `--accept-disks` can destroy data. So it is suggested only once a disk is known to have been replaced, and
+        // not while the decider still compares the disks on the old and the new host.
+        let is_comparing_disks = may_hold_original_disk && !self.has_need(NeedCode::DiskReplaced);
+        if is_comparing_disks {
+            return None;
+        }
+        match self.phase {
+            Phase::Evacuating | Phase::Evacuated if self.must_stay_off => None,
+            Phase::Evacuating | Phase::Evacuated => Some(recover),
+            // The recovery has begun, so the command is useful only for its `--queue-purged`.
+            Phase::Recovering if may_have_queued_request => Some(recover),
+            _ => None,
+        }
+    }
+
+    /// Returns what `approve` would mean in the incident's present phase.
+    fn approval_command(&self) -> NextCommand {
+        if self.is_draining() {
+            NextCommand::ApproveDrain
+        } else if self.can_approve_fence_or_drain() {
+            NextCommand::ApproveFence
+        } else {
+            NextCommand::RetryEvacuations
+        }
     }
 
     /// Returns `approve` if an evacuation has not succeeded, and the incident's phase accepts a retry.
@@ -138,23 +175,28 @@ impl Incident {
         let has_unsuccessful_evacuation = self.any_instance(|instance| {
             matches!(instance.state, NoCapacity | Refused | Unanswered | Failed)
         });
-        let would_be_accepted = self.is_evacuating() || self.is_returning_by_itself();
-        (has_unsuccessful_evacuation && would_be_accepted).then_some(NextCommand::RetryEvacuations)
+        // A host that is booting without an operator's command can still be fenced again and evacuated.
+        let can_still_evacuate = self.is_evacuating() || self.is_returning_by_itself();
+        (has_unsuccessful_evacuation && can_still_evacuate).then_some(NextCommand::RetryEvacuations)
     }
 
-    /// Whether an approval would allow a fence or a drain, or the power-off of a blocklisted host.
-    pub(super) fn awaits_consent(&self) -> bool {
-        let has_role_down_need = self
-            .needs
-            .iter()
-            .any(|need| need.cause == Some(Cause::RoleDown));
-        matches!(self.phase, Phase::Failed | Phase::Degraded)
-            || (self.is_storage_fenced() && has_role_down_need)
+    /// Whether an approval would allow a fence or a drain, as opposed to a retry.
+    pub(super) fn can_approve_fence_or_drain(&self) -> bool {
+        let has_not_begun = matches!(self.phase, Phase::Failed | Phase::Degraded);
+        // Powering a blocklisted host off needs approval if it also has a storage or control role, and another host
+        // with that role is down.
+        let awaits_power_off = self.is_storage_fenced() && self.has_need_caused_by(Cause::RoleDown);
+        has_not_begun || awaits_power_off
     }
 
-    /// Whether the host has yet to be confirmed as off.
-    pub(super) fn accepts_confirmation(&self) -> bool {
+    /// Whether `confirm-off` applies: the host is not fenced yet, or is only blocklisted and not being recovered.
+    pub(super) fn accepts_confirm_off(&self) -> bool {
+        let is_unfenced = matches!(self.phase, Phase::Failed | Phase::Fencing);
         let is_only_blocklisted = self.is_storage_fenced() && self.phase != Phase::Recovering;
-        matches!(self.phase, Phase::Failed | Phase::Fencing) || is_only_blocklisted
+        is_unfenced || is_only_blocklisted
+    }
+
+    fn has_need_caused_by(&self, cause: Cause) -> bool {
+        self.needs.iter().any(|need| need.cause == Some(cause))
     }
 }

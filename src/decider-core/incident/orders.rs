@@ -1,4 +1,10 @@
 //! Validates and applies operator commands. A refused command changes nothing.
+//!
+//! A command is handled in two parts. [`resolve_hosts`] finds the hosts that it concerns, and [`apply`] then runs while
+//! each of them is processed. Both return the text for the operator: an `Err` is a refusal.
+//!
+//! To *fence* a host is to power it off or to blocklist it in Ceph, and a *level* is a device that does so. A *need* is
+//! a problem that an operator is asked to solve.
 
 use ha_model::{HostNames, Resolved, UtcTime};
 
@@ -6,6 +12,7 @@ use super::{power, queued};
 use crate::drain::drain_order;
 use crate::fence::fencing;
 use crate::guests::instances;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
     Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode, Order,
@@ -95,7 +102,8 @@ fn resolve_compute_host(facts: &Facts, name: &str) -> Result<String, String> {
 fn approvable_host(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let may_evacuate = incident.is_evacuating() || incident.is_returning_by_itself();
     let can_retry = may_evacuate && incident.any_instance(|instance| instance.is_retryable(now));
-    if incident.awaits_consent() || can_retry || incident.has_need(NeedCode::NotRunning) {
+    if incident.can_approve_fence_or_drain() || can_retry || incident.has_need(NeedCode::NotRunning)
+    {
         Ok(incident.host.clone())
     } else {
         Err(format!(
@@ -118,9 +126,11 @@ pub(crate) fn apply(
         (Order::Recover { .. }, Some(incident)) if incident.is_draining() => {
             drain_order::end(turn, Some(incident), &command.by)
         }
-        (Order::Approve { until, .. }, Some(incident)) if incident.awaits_consent() => Ok(
-            approve_fence_or_drain(turn.timer, incident, command, *until),
-        ),
+        (Order::Approve { until, .. }, Some(incident)) if incident.can_approve_fence_or_drain() => {
+            Ok(approve_fence_or_drain(
+                turn.timer, incident, command, *until,
+            ))
+        }
         (Order::Approve { .. }, Some(incident)) => approve_retries(turn, incident),
         (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
         (
@@ -131,23 +141,42 @@ pub(crate) fn apply(
             },
             Some(incident),
         ) => {
-            // `--accept-disks` and `--queue-purged` are the operator's assurances. They are applied to a copy of the
-            // incident, because `recover` may still be refused, and a refused command must change nothing.
-            let mut assured = incident.clone();
-            queued::track_departures(turn, &mut assured);
-            if is_queue_purged {
-                assured.clear_queue();
-            }
-            for instance in assured.instances.values_mut() {
-                if accepts_disks && instance.may_have_left_a_disk() {
-                    instance.are_disks_accepted = true;
-                }
-            }
+            let assurances = Assurances {
+                accepts_disks,
+                is_queue_purged,
+            };
+            let assured = with_assurances(turn, incident, assurances);
             recover(turn, incident, assured, &command.by)
         }
         (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, &command.by)),
         _ => Err("the incident has just been closed".to_owned()),
     }
+}
+
+/// What an operator states with the options of `recover`.
+#[derive(Clone, Copy)]
+struct Assurances {
+    /// The host may delete the original disks of evacuated instances.
+    accepts_disks: bool,
+    /// The host's message queue was deleted.
+    is_queue_purged: bool,
+}
+
+/// Applies the assurances to a copy of the incident, because `recover` may still be refused.
+fn with_assurances(turn: &Turn<'_>, incident: &Incident, assurances: Assurances) -> Incident {
+    let mut assured = incident.clone();
+    queued::track_departures(turn, &mut assured);
+    if assurances.is_queue_purged {
+        assured.clear_queue();
+    }
+    if assurances.accepts_disks {
+        for instance in assured.instances.values_mut() {
+            if instance.may_have_left_a_disk() {
+                instance.are_disks_accepted = true;
+            }
+        }
+    }
+    assured
 }
 
 /// Stores an approval that is valid up to `until`, and describes it.
@@ -212,20 +241,13 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
         }
     }
     for (id, instance) in retryable {
-        instance.refusals = 0;
-        instance.errors = 0;
-        instance.failures = 0;
-        instance.is_approved = true;
-        let change = instance.retry(id, host_instances);
-        // By approving, the operator vouches that no earlier evacuation request can still arrive, so the records of
-        // such requests are cleared.
-        instance.was_reset = false;
-        instance.unanswered_target = None;
-        instances::apply_change(turn, id, instance, change);
+        retry_with_approval(turn, id, instance, host_instances);
     }
-    for entry in incident.ledger.values_mut() {
-        if has_not_running_need && entry.goal == Goal::Start {
-            entry.is_approved = true;
+    if has_not_running_need {
+        for entry in incident.ledger.values_mut() {
+            if entry.goal == Goal::Start {
+                entry.is_approved = true;
+            }
         }
     }
     Ok(format!(
@@ -234,11 +256,30 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
     ))
 }
 
+/// Plans the instance's evacuation again, as if it had never been tried.
+fn retry_with_approval(
+    turn: &mut Turn<'_>,
+    id: &str,
+    instance: &mut Instance,
+    host_instances: HostInstances<'_>,
+) {
+    instance.refusals = 0;
+    instance.errors = 0;
+    instance.failures = 0;
+    instance.is_approved = true;
+    let change = instance.plan_retry(id, host_instances);
+    // By approving, the operator vouches that no earlier evacuation request can still arrive, so the records of such
+    // requests are cleared.
+    instance.was_reset = false;
+    instance.unanswered_target = None;
+    instances::apply_change(turn, id, instance, change);
+}
+
 /// Records an operator's confirmation that the host is off as its fence, unless there is a sign of the host.
 fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
     let id = incident.id;
     let host = incident.host.clone();
-    if !incident.accepts_confirmation() {
+    if !incident.accepts_confirm_off() {
         let why = format!(
             "incident {id} is {} and needs no confirmation",
             incident.phase
@@ -280,7 +321,7 @@ fn recover(
             _ => format!("{host} is already being returned to service"),
         });
     }
-    if let Some(requests) = assured.queued_requests() {
+    if let Some(requests) = assured.describe_queued_requests() {
         let remedy = queued::recovery_advice(turn, incident);
         return Err(format!("{host} must stay off: {requests}; {remedy}"));
     }
@@ -291,7 +332,7 @@ fn recover(
         return Err(format!("{host} must stay off: {blocker}"));
     }
     *incident = assured;
-    turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
+    turn.enter_phase(incident, Phase::Recovering, &format!("ordered by {by}"));
     let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
     let how = if has_device {
         "will be powered on"
@@ -309,7 +350,12 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     // needs it only if the decider has started a maintenance, because the host may be switched off when that ends.
     turn.case.record.is_abandoned = !incident.is_draining() || turn.case.record.has_maintenance;
     drain_order::record_declined(turn, incident);
-    turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
+    turn.close_incident(incident, Ending::Abandoned, format!("ordered by {by}"));
+    describe_what_is_left(turn, incident)
+}
+
+/// Tells the operator what an abandoned incident leaves as it is, and whether starting the host is dangerous.
+fn describe_what_is_left(turn: &Turn<'_>, incident: &Incident) -> String {
     let id = incident.id;
     let host = &incident.host;
     let mut text = format!(
@@ -324,7 +370,7 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     }
     let is_evacuating =
         incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
-    let mut problem = incident.queued_requests();
+    let mut problem = incident.describe_queued_requests();
     if problem.is_none() && (is_evacuating || incident.is_queue_unknown()) {
         problem = Some("its queue may hold a request for an evacuated instance".to_owned());
     }

@@ -21,6 +21,10 @@
 //! - `releasing` → `failed`: it has failed again, or runs a duplicate.
 //!
 //! `draining` describes the phases of a drain.
+//!
+//! To *fence* a host is to power it off, or to blocklist it in Ceph; a *level* is one way to do that. A *gate* is a
+//! safety check before a fence. A *duplicate* is a guest that also runs on another host. A *need* is a problem that an
+//! operator is asked to solve.
 
 use super::{
     drill, failed, justification, power, queued, recovering, releasing, shared_directory, watchdog,
@@ -47,7 +51,8 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let is_due = shows_trouble && !case.record.is_abandoned && turn.needs_incident();
     // A host that runs a second copy of another host's guest always gets an incident, even if an operator has abandoned
     // its last one, because two copies may write to one disk.
-    if !is_due && case.misplaced == 0 {
+    let runs_second_copy = case.misplaced > 0;
+    if !is_due && !runs_second_copy {
         return None;
     }
     let verdict = if turn.finding.verdict.is_failure() {
@@ -65,7 +70,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     {
         message += &format!("; the grace period ends in {} s", grace.remaining_seconds);
     }
-    turn.log(EventKind::Opened, message);
+    turn.journal(EventKind::Opened, message);
     Some(incident)
 }
 
@@ -79,7 +84,7 @@ pub(crate) fn handle_reboot(
     let incident = incident.get_or_insert_with(|| {
         let count = reboot.stopped.len();
         let message = format!("rebooted: guests that were running: {count}");
-        turn.log(EventKind::Opened, message);
+        turn.journal(EventKind::Opened, message);
         Incident {
             phase: Phase::Releasing,
             returned_at: Some(turn.timer.now),
@@ -94,11 +99,28 @@ pub(crate) fn handle_reboot(
 /// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.is_handing_over() && (turn.must_be_fenced() || incident.phase == Phase::Fencing) {
-        turn.read(Action::HandOver, Pace::URGENT);
+        turn.send_read(Action::HandOver, Pace::URGENT);
     }
     queued::track_departures(turn, incident);
     power::track_power_and_evacuations(turn, incident);
-    turn.refresh(Some(incident));
+    turn.copy_incident_to_case(Some(incident));
+    run_phases_until_one_waits(turn, incident);
+
+    // These matter in several phases.
+    if incident.phase == Phase::Fencing || incident.fence.is_some() {
+        power::update_boot_safety(turn, incident);
+    }
+    reserves::advance(turn, incident);
+    queued::advance(turn, incident);
+    if incident.fenced_at.is_some() && incident.phase < Phase::Releasing {
+        connections::watch_volumes(turn, incident);
+        shared_directory::report_hazard(turn, incident);
+    }
+    report_if_unable_to_act(turn, incident);
+    watchdog::check(turn, incident);
+}
+
+fn run_phases_until_one_waits(turn: &mut Turn<'_>, incident: &mut Incident) {
     // The bound ensures that the step ends even if two phases keep entering each other.
     for _ in Phase::ALL {
         let phase = incident.phase;
@@ -109,26 +131,21 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             break;
         }
     }
-    if incident.phase == Phase::Fencing || incident.fence.is_some() {
-        power::assess_boot(turn, incident);
-    }
-    reserves::advance(turn, incident);
-    queued::advance(turn, incident);
-    if incident.fenced_at.is_some() && incident.phase < Phase::Releasing {
-        connections::watch_volumes(turn, incident);
-        shared_directory::report_hazard(turn, incident);
-    }
-    let needs_effects = !matches!(
+}
+
+/// Says why the decider may change nothing at present, if the incident's phase depends on changes.
+fn report_if_unable_to_act(turn: &mut Turn<'_>, incident: &Incident) {
+    let is_waiting_anyway = matches!(
         incident.phase,
         Phase::Failed | Phase::Evacuated | Phase::Degraded | Phase::Drained
     );
-    if needs_effects {
-        turn.report_suspension();
-        if let Some(cause) = turn.case.reason_not_to_act() {
-            turn.wait_only_for(cause.summary());
-        }
+    if is_waiting_anyway {
+        return;
     }
-    watchdog::check(turn, incident);
+    turn.report_suspension();
+    if let Some(cause) = turn.case.reason_not_to_act() {
+        turn.replace_waits(cause.summary());
+    }
 }
 
 /// Runs the incident's current phase once: checks the host, brings it to its wanted state, and does the phase's work.
@@ -156,15 +173,15 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Fencing => advance_fencing(turn, incident),
         Phase::Fenced if is_as_wanted => {
             let why = "the Nova service is forced down";
-            turn.enter(incident, Phase::Evacuating, why);
+            turn.enter_phase(incident, Phase::Evacuating, why);
         }
         Phase::Fenced => read_for_evacuation(turn, incident),
         Phase::Evacuated if incident.drill.is_some() => {
             // A drill ends by bringing the host back. A host that is only blocklisted must reboot first, so the drill
             // waits here until it has been powered off, or a round of attempts to do so has failed.
-            if !incident.is_storage_fenced() || turn.memory.round.has_failed() {
+            if !incident.is_storage_fenced() || turn.memory.round.has_any_round_failed() {
                 let why = "the drill brings the host back";
-                turn.enter(incident, Phase::Recovering, why);
+                turn.enter_phase(incident, Phase::Recovering, why);
             }
         }
         Phase::Evacuating | Phase::Evacuated => {
@@ -181,23 +198,34 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// to `recovering`.
 fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     if power::is_starting(turn, incident) && !turn.is_powering_off() {
-        let is_left_on = power::leave_on(turn, incident);
+        let is_left_on = power::try_leave_on(turn, incident);
         if is_left_on {
             return;
         }
     }
     if incident.is_storage_fenced() {
-        // A blocklist holds even if the host runs, so the evacuations go on during the power-off.
-        let needs_power_off = storage_fence::maintain(turn, incident);
-        if needs_power_off {
-            let is_justified = justification::recheck(turn, incident);
-            if is_justified {
-                fencing::try_power(turn, incident);
-            }
-        }
+        watch_blocklisted_host(turn, incident);
     } else if let Some(sign) = fencing::evidence_of_running(turn, incident) {
         let why = format!("the fenced host is running: {sign}");
         fencing::fence_again(turn, incident, &why);
+    }
+}
+
+/// Keeps the host's blocklist entries in place, and powers it off too if that is needed. A blocklist holds even if the
+/// host runs, so the evacuations go on during the power-off.
+fn watch_blocklisted_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let is_fencing_again = storage_fence::fence_again_if_entry_missing(turn, incident);
+    if is_fencing_again {
+        return;
+    }
+    storage_fence::watch_entries(turn, incident);
+    let should_power_off = storage_fence::decide_power_off(turn, incident);
+    if !should_power_off {
+        return;
+    }
+    let is_justified = justification::recheck(turn, incident);
+    if is_justified {
+        fencing::try_power(turn, incident);
     }
 }
 
@@ -235,7 +263,7 @@ fn advance_failed(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     // A real failure supersedes a drill.
     incident.drill = None;
-    turn.refresh(Some(incident));
+    turn.copy_incident_to_case(Some(incident));
     failed::advance(turn, incident);
 }
 

@@ -8,6 +8,14 @@
 //!
 //! The reasons are an open evacuation, a copy that could start, a disk that the boot could delete, and an
 //! operator's word. `booting` watches the host from there.
+//!
+//! [`return_if_wanted`] powers such a host on, and [`try_leave_on`] accepts one that has started by itself. Both move
+//! the incident to the phase `recovering`.
+//!
+//! A host is *fenced* when it is confirmed off, or is blocklisted in Ceph; a *level* is a device that does so. A
+//! *stray* domain is one on this host whose instance has left. An instance is *stranded* if no other host can take it.
+//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
+//! that the agents see in libvirt (`Guest`).
 
 use std::time::Duration;
 
@@ -40,7 +48,7 @@ impl Incident {
 }
 
 /// Updates [`Incident::is_boot_safe`] and [`Incident::must_stay_off`], if Nova has answered.
-pub(crate) fn assess_boot(turn: &Turn<'_>, incident: &mut Incident) {
+pub(crate) fn update_boot_safety(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
         incident.is_boot_safe = is_boot_safe(turn, incident, host_instances);
         incident.must_stay_off = !incident.is_boot_safe
@@ -100,8 +108,8 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Moves the incident of a fenced host that is starting to `recovering`, unless the host must be off. Returns whether
 /// the host is left on.
-pub(crate) fn leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    assess_boot(turn, incident);
+pub(crate) fn try_leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    update_boot_safety(turn, incident);
     // `recovering` is only for a host that is still out of service. One whose Nova service is no longer forced down has
     // been returned by someone else. In `fenced`, the decider may not have forced the service down yet.
     let is_out_of_service = incident.phase == Phase::Fenced
@@ -157,8 +165,8 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(host_instances) = turn.host_instances() else {
         return;
     };
-    if starts_copies(incident, host_instances) {
-        turn.wait(
+    if would_boot_start_strays(incident, host_instances) {
+        turn.note_wait(
             "the host stays off, since libvirt may start guests of other hosts when it boots",
         );
     }
@@ -168,7 +176,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     match power_on_reason {
         Some(why) => begin_return(turn, incident, why),
         // `auto_recover_after` acts like the command `recover`, so `booting` does not watch this return.
-        None => turn.enter(incident, Phase::Recovering, "automatic recovery is due"),
+        None => turn.enter_phase(incident, Phase::Recovering, "automatic recovery is due"),
     }
 }
 
@@ -176,7 +184,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.returns += 1;
     incident.tried_return_at = Some(turn.timer.now);
-    turn.enter(incident, Phase::Recovering, why);
+    turn.enter_phase(incident, Phase::Recovering, why);
 }
 
 /// Whether the evacuation ended at least `period` ago. Without a period, that is never the case.
@@ -232,10 +240,11 @@ fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) ->
     }
     // The wait normally counts from the fence. It counts from when the host was found off if that was after the fence,
     // or more than `CONFIRM_TIMEOUT` before it, as when a closed gate has delayed the fence.
-    let off_since = incident
-        .found_off_at
-        .filter(|at| *at > fence.at || between(*at, fence.at) > fencing::CONFIRM_TIMEOUT)
-        .unwrap_or(fence.at);
+    let off_since = match incident.found_off_at {
+        Some(found_at) if found_at > fence.at => found_at,
+        Some(found_at) if between(found_at, fence.at) > fencing::CONFIRM_TIMEOUT => found_at,
+        _ => fence.at,
+    };
     turn.timer.observed_for(off_since) >= wait
 }
 
@@ -300,7 +309,7 @@ fn is_boot_safe(turn: &Turn<'_>, incident: &Incident, host_instances: HostInstan
         return false;
     }
     let has_copy_that_could_start =
-        !incident.is_queue_harmless() || starts_copies(incident, host_instances);
+        !incident.is_queue_harmless() || would_boot_start_strays(incident, host_instances);
     !has_copy_that_could_start && !incident.any_instance(has_unanswered_evacuation)
 }
 
@@ -311,7 +320,10 @@ fn has_unanswered_evacuation(instance: &Instance) -> bool {
 }
 
 /// Whether libvirt may start a guest on boot whose instance has left.
-pub(crate) fn starts_copies(incident: &Incident, host_instances: HostInstances<'_>) -> bool {
+pub(crate) fn would_boot_start_strays(
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> bool {
     stray_domains(incident, host_instances).any(|guest| guest.starts_on_boot)
 }
 
@@ -343,7 +355,9 @@ fn stray_domains<'a>(
             || incident.departures.contains_key(&guest.instance)
             || server.is_some_and(|server| !host_instances.is_here(server));
         let blocklist = incident.blocklist.as_ref();
-        has_left && !blocklist.is_some_and(|blocklist| blocklist.covers(server, Some(guest)))
+        let is_cut_off =
+            || blocklist.is_some_and(|blocklist| blocklist.covers(server, Some(guest)));
+        has_left && !is_cut_off()
     })
 }
 
@@ -367,7 +381,7 @@ fn missing_assurance(incident: &Incident) -> Option<String> {
             ));
         }
     }
-    incident.queued_requests()
+    incident.describe_queued_requests()
 }
 
 /// Returns a reason to keep the host off that no command lifts.

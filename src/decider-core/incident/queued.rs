@@ -4,8 +4,12 @@
 //! see the queue, but the instance's action history shows a request that no host has taken. That doubt ends when the
 //! host has taken the request, an operator has deleted the queue, or someone has returned the host to service.
 //!
-//! A queued stop keeps no host off. Once the host has executed it, the instance gets the goal `start`, which its owner's
-//! latest order then confirms or overrules.
+//! A queued stop keeps no host off. Once the host has executed it, the instance gets the goal `start`, which its
+//! owner's latest order then confirms or overrules.
+//!
+//! A `Departure` records one evacuated instance, and what is known to be queued for it. A *search* reads the action
+//! histories of such instances from Nova. An evacuation is *cleaned up* once the old host's nova-compute has destroyed
+//! its copy of the guest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +33,7 @@ const UNKNOWN_MAX: Duration = seconds(120);
 
 impl Incident {
     /// Describes the harmful requests that the host has not taken, if any.
-    pub(crate) fn queued_requests(&self) -> Option<String> {
+    pub(crate) fn describe_queued_requests(&self) -> Option<String> {
         let mut requests = Vec::new();
         for (id, departure) in &self.departures {
             if let Queued::Request(action) = &departure.queued {
@@ -64,7 +68,7 @@ impl Incident {
 
     /// Whether the history of every instance that has left has been read, and none shows a harmful request.
     pub(crate) fn is_queue_harmless(&self) -> bool {
-        !self.is_queue_unknown() && self.queued_requests().is_none()
+        !self.is_queue_unknown() && self.describe_queued_requests().is_none()
     }
 
     /// Records that the queue holds no request for the instances that have left so far.
@@ -81,7 +85,11 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
         return;
     }
     let stops: Vec<String> = incident.queued_stops().cloned().collect();
-    update_departures(turn, incident);
+    apply_search(turn, incident);
+    if let Some(host_instances) = turn.host_instances() {
+        note_departures(incident, host_instances);
+        clear_queue_if_host_is_back(turn, incident, host_instances);
+    }
     // If a stop is no longer queued, the old host may have executed it, which makes the new host stop the guest. The
     // guest therefore gets the goal `start`. Its owner's latest order may still overrule that.
     for id in stops {
@@ -93,9 +101,8 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Applies the latest search of action histories, records newly evacuated instances, and marks the queue as empty once
-/// the host's nova-compute is back.
-fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
+/// Stores what the latest search has found for each departure.
+fn apply_search(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(search) = turn.memory.reads.queued()
         && let Ok(results) = &search.result
     {
@@ -110,39 +117,53 @@ fn update_departures(turn: &Turn<'_>, incident: &mut Incident) {
             }
         }
     }
-    let Some(host_instances) = turn.host_instances() else {
+}
+
+/// Marks the queue as empty once the host's nova-compute has cleaned up its evacuations and is up. It has then
+/// restarted, and so has taken every request. This also clears the departures of an incident that was restored from a
+/// backup.
+fn clear_queue_if_host_is_back(
+    turn: &Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
+    let is_back =
+        host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|service| service.is_up);
+    if !is_back {
         return;
-    };
-    note_departures(incident, host_instances);
-    // A nova-compute that has cleaned up its evacuations and is up has restarted, and so has taken every request from
-    // its queue. This also clears the outdated departures of an incident that was restored from a backup.
-    if host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|service| service.is_up) {
-        // nova-compute may have taken a stop and still be executing it. A stop therefore stays recorded until a later
-        // search shows its end, or the host has passed its probation.
-        let has_passed_probation = turn.has_passed_probation();
-        for departure in incident.departures.values_mut() {
-            if has_passed_probation || departure.queued != Queued::Stop {
-                departure.queued = Queued::Nothing;
-            }
+    }
+    // nova-compute may have taken a stop and still be executing it. A stop therefore stays recorded until a later
+    // search shows its end, or the host has passed its probation.
+    let has_passed_probation = turn.has_passed_probation();
+    for departure in incident.departures.values_mut() {
+        if has_passed_probation || departure.queued != Queued::Stop {
+            departure.queued = Queued::Nothing;
         }
     }
 }
 
 /// Records the instances that were evacuated during this incident, or that nova-compute has yet to clean up.
 fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let floor = incident.migration_floor.unwrap_or(u64::MAX);
-    let rows = host_instances.evacuations();
-    for row in rows.filter(|row| row.id > floor || row.status == "done") {
-        let recorded = incident.departures.get(&row.instance);
-        if host_instances.resident(&row.instance).is_some() {
-            incident.departures.remove(&row.instance);
-        } else if recorded.is_none_or(|recorded| recorded.migration < row.id) {
+    for migration in host_instances.evacuations() {
+        let is_of_this_incident = incident
+            .migration_floor
+            .is_some_and(|floor| migration.id > floor);
+        let awaits_clean_up = migration.status == "done";
+        if !is_of_this_incident && !awaits_clean_up {
+            continue;
+        }
+        let recorded = incident.departures.get(&migration.instance);
+        if host_instances.resident(&migration.instance).is_some() {
+            incident.departures.remove(&migration.instance);
+        } else if recorded.is_none_or(|recorded| recorded.migration < migration.id) {
             let departure = Departure {
-                migration: row.id,
-                requested_at: row.created_at,
+                migration: migration.id,
+                requested_at: migration.created_at,
                 queued: Queued::Unknown,
             };
-            incident.departures.insert(row.instance.clone(), departure);
+            incident
+                .departures
+                .insert(migration.instance.clone(), departure);
         }
     }
 }
@@ -165,7 +186,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         .queued()
         .is_some_and(|search| search.result.is_err());
     let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
-    let problem = if let Some(requests) = incident.queued_requests() {
+    let problem = if let Some(requests) = incident.describe_queued_requests() {
         storage_fence::blocklist_while_off(turn, incident);
         requests
     } else if incident.is_queue_unknown() && has_search_failed && is_overdue {
@@ -177,7 +198,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         "do not start the host: {problem}; {}",
         recovery_advice(turn, incident)
     );
-    turn.need(NeedCode::QueuedRequest, message);
+    turn.raise_need(NeedCode::QueuedRequest, message);
 }
 
 /// Tells an operator how to delete the host's queue. Purging it would miss the messages that the broker has delivered
@@ -240,6 +261,6 @@ fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
             nova_host: service.host.clone(),
             departures,
         };
-        turn.read(action, pace);
+        turn.send_read(action, pace);
     }
 }

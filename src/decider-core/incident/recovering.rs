@@ -1,5 +1,10 @@
 //! The `recovering` phase: powers a fenced host on and waits until its storage has been stable for the probation
 //! period. A host on which guests wait moves on as soon as it is healthy, and spends its probation in `releasing`.
+//!
+//! [`advance`] runs in every step. `incident.fence` is set until the host is powered on. A host can return by an
+//! operator's command, or *by itself*: the decider has powered it on, or it has just started. A *survey*
+//! (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests that the
+//! agents see in libvirt (`Guest`). A *need* is a problem that an operator is asked to solve.
 
 use std::time::Duration;
 
@@ -21,14 +26,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
     let is_down = turn.case.host.is_silent() || turn.finding.verdict.is_failure();
     if is_down && was_returned_to_service(turn, incident) {
-        // The host is down, but it has rebooted and been put back in service since its fence. Either someone did that
-        // by hand, or this incident was restored from a backup. The recorded fence says nothing about the new failure,
-        // so it is forgotten and the incident starts again in `failed`.
-        incident.fence = None;
-        incident.blocklist = None;
-        incident.levels_off.clear();
-        let why = "the host was back in service, and has failed again";
-        turn.fail_again(incident, why);
+        start_over(turn, incident);
         return;
     }
     if incident.is_returning_by_itself() {
@@ -45,35 +43,51 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = host_instances {
         // An owner can start an instance on the host before its probation has ended, so the ledger is kept up to date
         // in this phase too.
-        ledger::enter_guests(turn, incident, host_instances);
+        ledger::update_goals(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
 
-    // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
-    let mut is_safe_to_return = false;
-    if let Some(host_instances) = host_instances {
-        if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
-            fencing::fence_again(turn, incident, &why);
-            return;
+    let is_safe_to_return = match host_instances {
+        // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
+        None => false,
+        Some(host_instances) => {
+            if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
+                fencing::fence_again(turn, incident, &why);
+                return;
+            }
+            let is_still_fenced = incident.fence.is_some();
+            match power_on_blocker(turn, incident, host_instances) {
+                Some(blocker) if is_still_fenced => {
+                    let why = format!("not powering on: {blocker}");
+                    turn.enter_phase(incident, Phase::Evacuating, &why);
+                    return;
+                }
+                Some(_) => false,
+                None => incident.is_queue_harmless(),
+            }
         }
-        let blocker = power_on_blocker(turn, incident, host_instances);
-        if let Some(blocker) = &blocker
-            && incident.fence.is_some()
-        {
-            let why = format!("not powering on: {blocker}");
-            turn.enter(incident, Phase::Evacuating, &why);
-            return;
-        }
-        is_safe_to_return = blocker.is_none() && incident.is_queue_harmless();
-    }
-    if turn.is_in_repair(incident) {
-        turn.wait("the host's maintenance has not ended");
+    };
+    if turn.is_return_held_by_maintenance(incident) {
+        turn.note_wait("the host's maintenance has not ended");
         return;
     }
     if is_safe_to_return && turn.may_act() {
         wanted::power_on(turn, incident);
     }
     await_return(turn, incident, host_instances, waited, is_safe_to_return);
+}
+
+/// Handles a host that is down, although it has been put back in service since its fence. Either someone did that by
+/// hand, or this incident was restored from a backup. The recorded fence says nothing about the new failure, so it is
+/// forgotten, and the incident starts again in `failed`.
+fn start_over(turn: &mut Turn<'_>, incident: &mut Incident) {
+    incident.fence = None;
+    incident.blocklist = None;
+    incident.levels_off.clear();
+    turn.fail_again(
+        incident,
+        "the host was back in service, and has failed again",
+    );
 }
 
 /// Whether the host has rebooted, and someone else has undone the decider's changes to its Nova service.
@@ -89,7 +103,7 @@ fn was_returned_to_service(turn: &Turn<'_>, incident: &Incident) -> bool {
 fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.fence.is_some() && turn.case.host.excuse.is_some() {
         let why = "not powering on: the host is in maintenance";
-        turn.enter(incident, Phase::Evacuating, why);
+        turn.enter_phase(incident, Phase::Evacuating, why);
         return;
     }
     if let Some(why) = booting::poll_for_interruption(turn, incident) {
@@ -107,7 +121,7 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
     });
     if has_old_guests && let Some(blocklist) = &incident.blocklist {
         turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(seconds(10)));
-        storage_fence::restore_entries(turn, incident);
+        storage_fence::fence_again_if_entry_missing(turn, incident);
     }
 }
 
@@ -125,7 +139,7 @@ fn reason_to_fence_again(
     // protects the disks.
     if incident.blocklist.is_none()
         && !host_instances.is_cleaned_up()
-        && let Some(requests) = incident.queued_requests()
+        && let Some(requests) = incident.describe_queued_requests()
     {
         return Some(requests);
     }
@@ -152,15 +166,17 @@ fn await_return(
     let removal_problem =
         unblocking::remove_entries(turn, incident, has_had_time_to_clean_up, is_safe_to_return);
     if let Some(stall) = removal_problem {
-        turn.need(NeedCode::RecoveryStalled, stall);
+        turn.raise_need(NeedCode::RecoveryStalled, stall);
         return;
     }
 
     let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
     let is_fence_undone = incident.blocklist.is_none() && incident.levels_off.is_empty();
     let is_back = turn.case.host.is_healthy() && is_new_boot && is_fence_undone;
-    let is_cleaned_up = host_instances.map(HostInstances::is_cleaned_up);
-    let has_recovered = is_stable && is_cleaned_up == Some(true);
+    // nova-compute cleans up by destroying its old copies of the evacuated guests. Without a survey, neither is known.
+    let has_cleaned_up = host_instances.is_some_and(HostInstances::is_cleaned_up);
+    let has_yet_to_clean_up = host_instances.is_some() && !has_cleaned_up;
+    let has_recovered = is_stable && has_cleaned_up;
     // Guests that are still on this host stay down until `releasing` starts them, so they do not wait for the
     // probation. Nor do they wait for Nova to complete a migration that is stuck in `done`, provided the agent no
     // longer lists the old copy.
@@ -175,7 +191,7 @@ fn await_return(
         } else {
             "the host has booted, and its guests need not wait for its probation"
         };
-        turn.enter(incident, Phase::Releasing, why);
+        turn.enter_phase(incident, Phase::Releasing, why);
         return;
     }
 
@@ -186,22 +202,22 @@ fn await_return(
     }
     let stall = if is_stable && !is_new_boot {
         "the host has not rebooted since it failed, so it may still run evacuated guests; reboot it"
-    } else if is_stable && is_cleaned_up == Some(false) {
+    } else if is_stable && has_yet_to_clean_up {
         "nova-compute has not cleaned up the evacuated guests; restart it"
     } else if is_overdue {
         "the host is not back with stable storage; check its power and console"
     } else if is_stable && incident.has_need(NeedCode::RecoveryStalled) {
         "Nova does not list the host's migrations; check Nova"
     } else {
-        turn.wait("the host has to boot and pass its probation");
+        turn.note_wait("the host has to boot and pass its probation");
         return;
     };
-    turn.need(NeedCode::RecoveryStalled, stall);
+    turn.raise_need(NeedCode::RecoveryStalled, stall);
 }
 
 impl Turn<'_> {
     /// Whether a maintenance holds up a return that no operator has ordered.
-    pub(crate) fn is_in_repair(&self, incident: &Incident) -> bool {
+    pub(crate) fn is_return_held_by_maintenance(&self, incident: &Incident) -> bool {
         incident.is_returning_by_itself() && self.case.host.is_in_maintenance()
     }
 }

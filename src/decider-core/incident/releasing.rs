@@ -1,4 +1,8 @@
 //! The `releasing` phase: ends the incident once the host is in its wanted state and no guest is left to start.
+//!
+//! This is the last phase. The *wanted state* means that the decider's changes to the host's power, Nova service and
+//! maintenance are undone. A host on *probation* runs its guests, but stays disabled for new ones until its storage has
+//! been stable for a while. A *need* is a problem that an operator is asked to solve.
 
 use std::time::Duration;
 
@@ -19,47 +23,58 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
     turn.poll_services(pace);
     if !is_restored {
-        turn.wait("the host is not healthy yet, or Nova has not accepted it again");
-        let is_overdue = waited >= RELEASE_TIMEOUT
-            && turn
-                .timer
-                .is_due(turn.memory.release.restored_at(), RELEASE_TIMEOUT);
-        // The need blames Nova, so it is raised only if nothing else explains the delay. It is not raised while the
-        // decider may not act, or while a fence level has yet to power the host on.
-        if is_overdue && turn.may_act() && incident.levels_off.is_empty() {
-            let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
-            turn.need(NeedCode::NovaRefuses, message);
-        }
-        // Nova refuses to clear `forced_down` while an evacuation from the host is still `done` instead of `completed`,
-        // and that can last. It starts guests on such a host all the same, so they are started without waiting for the
-        // service to be restored.
-        if incident.has_forced_down
-            && incident.has_guests_to_start_or_stop()
-            && !turn
-                .host_instances()
-                .is_some_and(HostInstances::is_cleaned_up)
-        {
-            reconciler::advance(turn, incident);
-            ledger::poll_survey(turn, Some(incident), pace);
-        }
+        wait_for_restoration(turn, incident, waited, pace);
         return;
     }
     turn.memory.release.on_restored(turn.timer.now);
-    let is_migrating = migrating::confirm_cold(turn, incident);
+    let is_migrating = migrating::finish_cold_migration(turn, incident);
     reconciler::advance(turn, incident);
     if incident.has_guests_to_start_or_stop() || is_migrating {
         if turn.memory.reads.survey().is_none() {
-            turn.wait("Nova has not listed the host's instances");
+            turn.note_wait("Nova has not listed the host's instances");
         }
         ledger::poll_survey(turn, Some(incident), pace);
     } else if incident.is_on_probation {
-        turn.wait("the host has to pass its probation");
-    } else if turn.may_act()
-        && !turn.has_new_boot()
-        && !turn.outbox.requests().has_effect(&incident.host)
-    {
+        turn.note_wait("the host has to pass its probation");
+    } else if may_finish(turn, incident) {
         finish(turn, incident);
     }
+}
+
+/// Runs the phase while the host is not in its wanted state. `waited` is the time in this phase.
+fn wait_for_restoration(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    waited: Duration,
+    pace: Pace,
+) {
+    turn.note_wait("the host is not healthy yet, or Nova has not accepted it again");
+    let last_restored_at = turn.memory.release.restored_at();
+    let is_overdue =
+        waited >= RELEASE_TIMEOUT && turn.timer.is_due(last_restored_at, RELEASE_TIMEOUT);
+    // The need blames Nova, so it is raised only if nothing else explains the delay.
+    let is_powered_on = incident.levels_off.is_empty();
+    if is_overdue && turn.may_act() && is_powered_on {
+        let message = "Nova does not accept the host again; restart its nova-compute, and check Nova and the decider's role";
+        turn.raise_need(NeedCode::NovaRefuses, message);
+    }
+
+    // Nova refuses to clear `forced_down` while an evacuation from the host is still `done` instead of `completed`, and
+    // that can last. It starts guests on such a host all the same, so they do not wait for the service to be restored.
+    let are_evacuations_completed = turn
+        .host_instances()
+        .is_some_and(HostInstances::is_cleaned_up);
+    let may_stay_forced_down = incident.has_forced_down && !are_evacuations_completed;
+    if may_stay_forced_down && incident.has_guests_to_start_or_stop() {
+        reconciler::advance(turn, incident);
+        ledger::poll_survey(turn, Some(incident), pace);
+    }
+}
+
+/// Whether the decider may act, and neither a reboot nor one of its own requests could still give the incident work.
+fn may_finish(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let has_pending_request = turn.outbox.requests().has_pending_effect(&incident.host);
+    turn.may_act() && !turn.has_new_boot() && !has_pending_request
 }
 
 /// Closes the incident, or resumes the drain that the failure has interrupted.
@@ -84,7 +99,7 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else {
         Ending::Cancelled
     };
-    turn.close(incident, ending, message);
+    turn.close_incident(incident, ending, message);
 }
 
 fn describe_outcome(incident: &Incident) -> String {

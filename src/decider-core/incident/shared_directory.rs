@@ -40,9 +40,9 @@ pub(crate) fn report_hazard(turn: &mut Turn<'_>, incident: &Incident) {
                 "do not start the host: {}; mount the directory there, or stop its nova-compute",
                 hazard.description
             );
-            turn.need(NeedCode::RecoveryStalled, message);
+            turn.raise_need(NeedCode::RecoveryStalled, message);
         }
-        Some(hazard) => turn.wait(format!("the host stays off: {}", hazard.description)),
+        Some(hazard) => turn.note_wait(format!("the host stays off: {}", hazard.description)),
         None => {}
     }
 }

@@ -1,4 +1,9 @@
-//! Turns any lack of progress into a need, unless the incident already has one.
+//! Makes sure that no incident is stuck without an operator knowing.
+//!
+//! An incident follows one failed or drained host through several phases. It asks an operator for help by raising a
+//! *need*, which lasts while every step raises it again. Most needs come from the phases themselves. [`check`] runs
+//! after them, and covers two remaining cases: a host that stays down without being *fenced* (powered off), and an
+//! incident in which nothing has changed for too long.
 
 use std::time::Duration;
 
@@ -23,6 +28,10 @@ const RESUMED_WITHIN: Duration = seconds(120);
 /// Raises a need if the host stays unfenced, or the incident has not changed for the time limit of its phase.
 pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     report_missing_fence(turn, incident);
+    report_stall(turn, incident);
+}
+
+fn report_stall(turn: &mut Turn<'_>, incident: &Incident) {
     let Some((code, limit)) = stall_limit(turn, incident) else {
         return;
     };
@@ -49,10 +58,10 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     let had_other_need_recently = turn
         .memory
         .watchdog
-        .needed_at()
+        .other_need_at()
         .is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
     if between(changed_at, timer.now) >= limit && !had_other_need_recently {
-        turn.raise(need);
+        turn.raise_built_need(need);
     }
 }
 
@@ -63,19 +72,18 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
     }
     let is_moving = incident.any_instance(Instance::is_in_flight);
     let boot_time = recovering::BOOT_TIMEOUT + turn.probation();
+    let is_empty_host =
+        turn.memory.observed.has_no_instances() && !incident.has_guests_to_start_or_stop();
+    let is_in_harmless_maintenance =
+        turn.is_return_held_by_maintenance(incident) && !incident.has_waiting_guests();
     match incident.phase {
         Phase::Evacuated | Phase::Drained => None,
         Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => None,
         // Fencing an empty host has no benefit, and monitoring already reports its failure.
-        Phase::Failed
-            if turn.memory.observed.has_no_instances()
-                && !incident.has_guests_to_start_or_stop() =>
-        {
-            None
-        }
+        Phase::Failed if is_empty_host => None,
         Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
         Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
-        Phase::Recovering if turn.is_in_repair(incident) && !incident.has_waiting_guests() => None,
+        Phase::Recovering if is_in_harmless_maintenance => None,
         Phase::Recovering => Some((NeedCode::RecoveryStalled, boot_time)),
         Phase::Releasing if incident.is_on_probation => {
             Some((NeedCode::RecoveryStalled, boot_time))
@@ -95,14 +103,14 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     if incident.phase == Phase::Failed && turn.has_lost_its_agent() {
         let message =
             "the host is back, but its agent is not, so its guests may be down; start the agent";
-        turn.need(NeedCode::NotFenced, message);
+        turn.raise_need(NeedCode::NotFenced, message);
         return;
     }
     // A host without a failure verdict still counts as down if it does not respond. Missing evidence does not show that
     // it has recovered, and the decider may even have powered it off.
     let is_down =
         turn.finding.verdict.is_failure() || !turn.case.host.responds() || turn.is_missing();
-    if !is_down || !turn.has_waited(UNFENCED_MAX) {
+    if !is_down || !turn.is_overdue_for_escalation(UNFENCED_MAX) {
         return;
     }
     let assessment = turn.case.assess();
@@ -114,12 +122,12 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         .map_or(Duration::ZERO, |grace| seconds(grace.seconds));
     // A need that has been raised stays, even if the grace period has grown since.
     let was_reported = incident.has_need(NeedCode::NotFenced);
-    if was_reported || turn.has_waited(period + GRACE_SLACK) {
+    if was_reported || turn.is_overdue_for_escalation(period + GRACE_SLACK) {
         let message = format!(
             "the host is down, but has not been fenced; `compute-ha explain {}` shows why",
             incident.host
         );
-        turn.need(NeedCode::NotFenced, message);
+        turn.raise_need(NeedCode::NotFenced, message);
     }
 }
 

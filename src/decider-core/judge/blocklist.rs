@@ -1,4 +1,8 @@
 //! Decides which addresses a storage fence must blocklist, and what rules that fence out.
+//!
+//! A storage fence puts a failed host's addresses on Ceph's blocklist, so that its guests cannot write to their disks.
+//! A [`StorageLevel`] is its configuration for one host. The addresses must cover every Ceph client on that host, and
+//! nothing on any other.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -39,7 +43,8 @@ impl StorageLevel {
     }
 
     /// Returns the reason why blocklisting the host's addresses is unsafe, if any. It might miss one of the host's Ceph
-    /// clients, or block a metadata server or another host. Monitors and OSDs keep working while their address is listed.
+    /// clients, or block a metadata server or another host. Monitors and OSDs keep working while their address is
+    /// listed.
     pub(crate) fn problem(
         &self,
         name: &str,
@@ -66,9 +71,9 @@ impl StorageLevel {
         Some(format!("{address} is also an address of {other}"))
     }
 
-    /// Returns a monitor that the host may reach from an address that would not be listed. Through a router or with IPv6,
-    /// Linux may send from a /32 or a temporary address, so the agent or the operator has to name it. On an IPv4 subnet, it
-    /// sends from the primary address, which every agent reports.
+    /// Returns a monitor that the host may reach from an address that would not be listed. Through a router or with
+    /// IPv6, Linux may send from a /32 or a temporary address, so the agent or the operator has to name it. On an IPv4
+    /// subnet, it sends from the primary address, which every agent reports.
     fn monitor_without_source(
         &self,
         host: &Host,
@@ -184,7 +189,7 @@ impl Blocklist {
 
 impl CephCluster {
     /// Describes the blocklist entry that covers an address, if there is one.
-    pub(crate) fn listing(&self, address: IpAddr) -> Option<String> {
+    pub(crate) fn describe_entry_for(&self, address: IpAddr) -> Option<String> {
         let range = self.listed.iter().find(|range| {
             Subnet::from_cidr(range).is_some_and(|subnet| subnet.contains(address))
         })?;

@@ -4,12 +4,14 @@
 //! probably something that they share, such as a switch. [`Census::take`] does the counting, and [`Census::peers`] then
 //! extracts what matters for one host.
 //!
+//! - To *fence* a host is to power it off or cut it off from its storage, so that its guests can be started elsewhere.
 //! - An *observer* is a host that pings other hosts, to confirm that a silent one is unreachable.
 //! - A *witness* is a host that still reaches the storage that another host has lost. It shows that the fault is in
 //!   that other host, and not in the storage.
 //! - A *gateway* is anything that an agent probes to check its storage: an address, a service or a path. A *backend* is
 //!   the storage system to which one or more gateways belong.
 //! - A *failure domain* is a group of hosts that can fail together, such as a rack.
+//! - A host has an *excuse* if it is down on purpose, and is *abandoned* if an operator has taken its failure over.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,19 +32,19 @@ use crate::{
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
 const CONFIRMATIONS: usize = 2;
 
-/// How long a failure stays relevant when failed hosts are counted to detect a mass failure. Despite its name, this
-/// period limits three things:
-///
-/// - A fenced host that is still down counts as failed for this long after its fence (`has_recent_fence`).
-/// - A host without instances counts as failed for this long after it went down. It is then taken to be retired
-///   (`HostState::is_in_service`).
-/// - An unfenced host that failed more than this long before the assessed host is taken to have failed for another
-///   reason (`Failures::count_related_to`).
+/// A fenced host that is still down counts as failed for this long after its fence.
 const RECENT_FENCE: Duration = seconds(30 * 60);
+
+/// A host without instances that has been down for this long is taken to be retired, and no longer counts as failed.
+const RETIRED_AFTER: Duration = seconds(30 * 60);
+
+/// A host that failed more than this long before another is taken to have failed for an unrelated reason.
+const UNRELATED_AFTER: Duration = seconds(30 * 60);
 
 /// How long after its fence a host still counts in [`FleetCounts`]. After that, its failure has been dealt with, and
 /// must not make a later failure look like an outage of most of the fleet.
 const HANDLED_AFTER: Duration = seconds(60);
+
 /// How long a host must have had access to its storage before it can be a witness. Hosts recover from a shared outage
 /// one by one, and the first to recover must not make the others look failed.
 const WITNESS_AFTER: Duration = seconds(10);
@@ -106,8 +108,8 @@ pub(crate) struct Census<'a> {
     /// Up to two hosts that are down, by role.
     roles_down: BTreeMap<&'a str, Vec<&'a str>>,
     /// The hosts that are expected to be down, such as those in maintenance or fenced, sorted by name.
-    absent: Vec<&'a str>,
-    /// The hosts that send no heartbeats although they are not in `absent`, sorted by name.
+    expected_down: Vec<&'a str>,
+    /// The hosts that send no heartbeats although they are not in `expected_down`, sorted by name.
     silent: Vec<&'a str>,
     /// The hosts that count as failed, sorted by name.
     failed: Vec<&'a str>,
@@ -136,7 +138,7 @@ struct Cluster<'a> {
     /// The number of compute hosts that Nova knows, and that are in service or failed.
     size: usize,
     failed: Failures,
-    gateways: BTreeMap<Target<'a>, GatewayUsers<'a>>,
+    gateways: BTreeMap<GatewayKey<'a>, GatewayUsers<'a>>,
 }
 
 /// The times at which the failed hosts of one cluster or failure domain failed, earliest first.
@@ -157,17 +159,17 @@ impl Failures {
     }
 
     /// Counts the failures that may share a cause with a failure that started at `began`: all but those that started
-    /// over `RECENT_FENCE` earlier.
+    /// over `UNRELATED_AFTER` earlier.
     fn count_related_to(&self, began: UtcTime) -> usize {
         let unrelated_count = self
             .0
-            .partition_point(|other_began| between(*other_began, began) > RECENT_FENCE);
+            .partition_point(|other_began| between(*other_began, began) > UNRELATED_AFTER);
         self.count() - unrelated_count
     }
 }
 
 /// A probe's target: its name and, for a path, the backing storage, since one name can denote different storage.
-type Target<'a> = (&'a str, Option<&'a str>);
+type GatewayKey<'a> = (&'a str, Option<&'a str>);
 
 /// The hosts in service that use one gateway.
 #[derive(Debug, Default)]
@@ -195,6 +197,16 @@ struct BackendWitnesses<'a> {
     required: usize,
 }
 
+/// How weak the evidence is that a host is itself to blame for losing a backend. The derived order compares the fields
+/// from top to bottom, so the minimum is the strongest evidence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Weakness {
+    lacks_required_witnesses: bool,
+    has_fewer_than_two: bool,
+    /// Since when the host has lacked the backend while all its witnesses have had it.
+    confirmed_since: UtcTime,
+}
+
 /// What the decider's state holds about one host.
 struct HostState<'a> {
     /// Present only if the host was fenced or abandoned.
@@ -213,14 +225,8 @@ impl<'a> Census<'a> {
         state: &State,
         timer: Timer,
     ) -> Census<'a> {
-        // The counts are preloaded with the full size of each cluster, as if every compute host were in service. The
-        // main loop below then subtracts the hosts that should not count. For example, a cluster of 100 hosts starts
-        // with `size` 100, and ends with 99 if one of them is in maintenance.
-        let mut census = Census::default();
-        for (name, size) in &to_process.cluster_sizes {
-            census.clusters.entry(*name).or_default().size = *size;
-            census.fleet_counts.expected += size;
-        }
+        let mut census = Census::assuming_all_work(to_process);
+
         // These three iterators and the hosts are all sorted by name. `seek` advances an iterator to the given name and
         // returns that entry, if any, so the loop needs no lookups.
         let mut records = state
@@ -236,36 +242,59 @@ impl<'a> Census<'a> {
                 incident: seek(&mut incidents, name),
                 memory: seek(&mut host_memories, name).map(Box::as_ref),
             };
-            if host_state.is_absent(host) {
-                census.absent.push(name);
-            } else if host.is_silent() {
-                census.silent.push(name);
-            }
-            census.count_roles(name, host, host_state.verdict());
-            let cluster = census.clusters.entry(host.cluster_key()).or_default();
+            census.note_if_down(name, host, &host_state);
             if !host.is_compute {
                 continue;
             }
             // A host that Nova does not know is not counted. Anyone with an agent's secret could invent healthy hosts,
             // and so make a mass failure look small, but could not invent their Nova services.
             if state.services.unknown_agents.contains(name) {
-                cluster.size -= 1;
+                census.cluster_of(host).size -= 1;
                 census.fleet_counts.expected -= 1;
                 continue;
             }
             let is_outage_old = host_state.has_old_outage(host, policy, timer);
             census
                 .fleet_counts
-                .count(host, host_state.verdict(), is_outage_old);
-            census.count_failure(name, host, &host_state, timer);
+                .correct_for(host, host_state.verdict(), is_outage_old);
+            census.count_in_cluster(name, host, &host_state, timer);
         }
         census.outages.sort_by_key(|(began, _)| *began);
-        census.find_witnesses(facts, to_process, state, timer);
+        census.collect_witness_candidates(facts, to_process, state, timer);
         census
     }
 
-    /// Lists the host under each of its roles, if it is down.
-    fn count_roles(&mut self, name: &'a str, host: &'a Host, verdict: Option<Verdict>) {
+    /// Returns the counts for a fleet in which every compute host is in service. [`Census::take`] corrects them: a
+    /// cluster of 100 hosts starts with `size` 100, and ends with 99 if one of them is in maintenance.
+    fn assuming_all_work(to_process: &HostsToProcess<'a>) -> Census<'a> {
+        let mut census = Census::default();
+        for (name, size) in &to_process.cluster_sizes {
+            census.clusters.entry(*name).or_default().size = *size;
+            census.fleet_counts.expected += size;
+        }
+        census
+    }
+
+    fn cluster_of(&mut self, host: &'a Host) -> &mut Cluster<'a> {
+        self.clusters.entry(host.cluster_key()).or_default()
+    }
+
+    /// Enters the host in `expected_down`, `silent` and `roles_down`, as far as they apply.
+    fn note_if_down(&mut self, name: &'a str, host: &'a Host, host_state: &HostState<'_>) {
+        if host_state.is_expected_down(host) {
+            self.expected_down.push(name);
+        } else if host.is_silent() {
+            self.silent.push(name);
+        }
+        self.note_roles_if_down(name, host, host_state.verdict());
+    }
+
+    fn is_expected_down(&self, name: &str) -> bool {
+        self.expected_down.binary_search(&name).is_ok()
+    }
+
+    /// Lists the host under each of its additional roles, such as `storage`, if it is down.
+    fn note_roles_if_down(&mut self, name: &'a str, host: &'a Host, verdict: Option<Verdict>) {
         // `AgentDown` means that the host's Nova service still reports, so the host runs although it is silent.
         let may_be_dead = !host.is_alive() && verdict != Some(Verdict::AgentDown);
         let is_down = has_lost_storage(host) || may_be_dead;
@@ -283,7 +312,7 @@ impl<'a> Census<'a> {
 
     /// Counts a compute host as failed if it is failing or was recently fenced. Otherwise, if it is out of service,
     /// subtracts it from its cluster's preloaded size. A working host changes nothing.
-    fn count_failure(
+    fn count_in_cluster(
         &mut self,
         name: &'a str,
         host: &'a Host,
@@ -297,24 +326,13 @@ impl<'a> Census<'a> {
             && is_failing(host, host_state.incident, host_state.verdict());
         let is_recently_fenced = !is_stably_healthy && has_recent_fence(host_state.record, timer);
         let down_since = host_state.down_since();
-        let cluster = self.clusters.entry(host.cluster_key()).or_default();
-        if counts_as_failing || is_recently_fenced {
+        if is_recently_fenced {
             // With the current time, a recently fenced host is never dismissed as an earlier, unrelated failure.
-            let since = if is_recently_fenced {
-                timer.now
-            } else {
-                down_since.unwrap_or(timer.now)
-            };
-            cluster.failed.add(since);
-            for domain in &host.domains {
-                self.domains.entry(domain).or_default().add(since);
-            }
-            if let Some(began) = down_since {
-                self.outages.push((began, name));
-            }
-            self.failed.push(name);
+            self.add_failure(name, host, timer.now, down_since);
+        } else if counts_as_failing {
+            self.add_failure(name, host, down_since.unwrap_or(timer.now), down_since);
         } else if !is_in_service {
-            cluster.size -= 1;
+            self.cluster_of(host).size -= 1;
             // An abandoned host still shows that an outage is shared.
             if host_state.is_abandoned()
                 && let Some(began) = down_since
@@ -324,43 +342,53 @@ impl<'a> Census<'a> {
         }
     }
 
-    /// Collects witness candidates. The scan of the fleet stops once every host that has lost storage has enough
-    /// candidates.
-    fn find_witnesses(
+    /// Counts a failure at `failed_at` in the host's cluster and domains. Also lists its outage, if its start is known.
+    fn add_failure(
+        &mut self,
+        name: &'a str,
+        host: &'a Host,
+        failed_at: UtcTime,
+        down_since: Option<UtcTime>,
+    ) {
+        self.cluster_of(host).failed.add(failed_at);
+        for domain in &host.domains {
+            self.domains.entry(domain).or_default().add(failed_at);
+        }
+        if let Some(began) = down_since {
+            self.outages.push((began, name));
+        }
+        self.failed.push(name);
+    }
+
+    /// Scans the fleet for hosts that could be witnesses. To stay cheap, the scan stops as soon as every host that has
+    /// lost storage has enough candidates, and so does nothing if there is no such host.
+    fn collect_witness_candidates(
         &mut self,
         facts: &'a Facts,
         to_process: &HostsToProcess<'a>,
         state: &State,
         timer: Timer,
     ) {
-        // The hosts that have lost storage and still need candidates. Each is dropped from the front once it has
-        // enough.
-        let mut lacking_candidates = to_process
+        let mut hosts_without_storage = to_process
             .hosts
             .iter()
             .map(|(_, host)| *host)
-            .filter(|host| has_lost_storage(host))
-            .peekable();
+            .filter(|host| has_lost_storage(host));
+        let mut next_in_need = hosts_without_storage.next();
         for (name, host) in &facts.hosts {
-            if lacking_candidates.peek().is_none() {
+            let Some(in_need) = next_in_need else {
                 return;
-            }
-            if !host.is_compute
-                || state.services.unknown_agents.contains(name)
-                || self.absent.binary_search(&name.as_str()).is_ok()
-            {
+            };
+            let is_known_compute_host =
+                host.is_compute && !state.services.unknown_agents.contains(name);
+            if !is_known_compute_host || self.is_expected_down(name) {
                 continue;
             }
-            let cluster = self.clusters.entry(host.cluster_key()).or_default();
-            cluster.add_user(name, host, timer);
+            self.cluster_of(host).add_user(name, host, timer);
             // Only a healthy host can have added a candidate.
-            if host.is_healthy() {
-                while lacking_candidates
-                    .peek()
-                    .is_some_and(|other| self.has_enough_candidates(other))
-                {
-                    lacking_candidates.next();
-                }
+            if host.is_healthy() && self.has_enough_candidates(in_need) {
+                next_in_need =
+                    hosts_without_storage.find(|other| !self.has_enough_candidates(other));
             }
         }
     }
@@ -393,7 +421,8 @@ impl<'a> Census<'a> {
         if booted > 0 {
             affected += unknown;
         }
-        affected > 1 && 2 * affected > expected
+        let is_majority = 2 * affected > expected;
+        affected >= 2 && is_majority
     }
 
     /// Returns the state of the other hosts for assessing `host`, whose outage `began` then. The witnesses are not
@@ -404,7 +433,7 @@ impl<'a> Census<'a> {
         for probe in &host.probes {
             let observer = probe.observer.as_str();
             // An observer that is in maintenance, rebooting or fenced is not required to confirm anything.
-            if self.absent.binary_search(&observer).is_ok() {
+            if self.is_expected_down(observer) {
                 continue;
             }
             observers += 1;
@@ -456,7 +485,7 @@ impl<'a> Census<'a> {
         let best = losses
             .iter()
             .map(|(backend, lost_at)| cluster.witnesses(host, backend, lost_at))
-            .min_by_key(BackendWitnesses::rank);
+            .min_by_key(BackendWitnesses::weakness);
         peers.witnesses_required = 1;
         if let Some(best) = best {
             peers.lost_backend = Some(best.backend.to_owned());
@@ -468,18 +497,13 @@ impl<'a> Census<'a> {
 }
 
 impl BackendWitnesses<'_> {
-    /// Returns a sort key that is smallest for the backend with the strongest evidence against the host (`false` sorts
-    /// before `true`). A backend that has its required witnesses is best. Ties go to one with two witnesses, and then
-    /// to the one whose grace period began first.
-    fn rank(&self) -> (bool, bool, UtcTime) {
-        let has_too_few = self.witnesses.len() < self.required;
-        let has_fewer_than_two = self.witnesses.len() < CONFIRMATIONS;
-        let grace_start = self
-            .witnesses
-            .iter()
-            .map(|witness| witness.since)
-            .fold(self.lost_at, Ord::max);
-        (has_too_few, has_fewer_than_two, grace_start)
+    fn weakness(&self) -> Weakness {
+        let access_times = self.witnesses.iter().map(|witness| witness.since);
+        Weakness {
+            lacks_required_witnesses: self.witnesses.len() < self.required,
+            has_fewer_than_two: self.witnesses.len() < CONFIRMATIONS,
+            confirmed_since: access_times.fold(self.lost_at, Ord::max),
+        }
     }
 }
 
@@ -498,7 +522,7 @@ impl HostState<'_> {
 
     /// Whether the host is expected to be down: it is in maintenance, has announced a reboot or a power-off, was
     /// abandoned by an operator, or is fenced and not yet being returned to service.
-    fn is_absent(&self, host: &Host) -> bool {
+    fn is_expected_down(&self, host: &Host) -> bool {
         let is_fenced = self.incident.is_some_and(|incident| {
             incident.fenced_at.is_some() && incident.phase != Phase::Releasing
         });
@@ -506,7 +530,7 @@ impl HostState<'_> {
     }
 
     /// Whether the host is expected to work. Besides the hosts that are expected to be down, this excludes a host that
-    /// has no instances and has been down for `RECENT_FENCE`, which is taken to be retired.
+    /// has no instances and has been down for `RETIRED_AFTER`, which is taken to be retired.
     fn is_in_service(&self, host: &Host, timer: Timer) -> bool {
         let is_empty = self
             .memory
@@ -514,8 +538,8 @@ impl HostState<'_> {
         let is_retired = is_empty
             && self
                 .down_since()
-                .is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
-        !self.is_absent(host) && !is_retired
+                .is_some_and(|at| !timer.is_within(at, RETIRED_AFTER));
+        !self.is_expected_down(host) && !is_retired
     }
 
     /// Whether the host is healthy and has not only just recovered. A host whose recovery this leader has seen must
@@ -554,7 +578,7 @@ impl FleetCounts {
     /// - A host that sends heartbeats, or that runs and lacks only its agent, needs no correction.
     /// - A host that is down on purpose, or since an old outage, is subtracted from `expected`.
     /// - Any other host stays in `expected`, and is added to `silent` or `unknown`.
-    fn count(&mut self, host: &Host, verdict: Option<Verdict>, is_outage_old: bool) {
+    fn correct_for(&mut self, host: &Host, verdict: Option<Verdict>, is_outage_old: bool) {
         if host.is_alive() || host.is_agent_stopped || verdict == Some(Verdict::AgentDown) {
             return;
         }
@@ -578,7 +602,7 @@ impl<'a> Cluster<'a> {
             return true;
         };
         host.lost_gateways().all(|gateway| {
-            let users = self.gateways.get(&probe_target(gateway));
+            let users = self.gateways.get(&gateway_key(gateway));
             let last = users.and_then(|users| users.witnesses.get(WITNESS_CHOICES_MAX - 1));
             last.is_some_and(|candidate| candidate.since <= lost_at)
         })
@@ -589,7 +613,7 @@ impl<'a> Cluster<'a> {
     fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
         // A local disk has no witness.
         for gateway in host.gateways.iter().filter(|gateway| !gateway.is_local()) {
-            let users = self.gateways.entry(probe_target(gateway)).or_default();
+            let users = self.gateways.entry(gateway_key(gateway)).or_default();
             users.count += 1;
             if host.is_alive()
                 && let Storage::Reachable { since } = host.storage
@@ -613,7 +637,7 @@ impl<'a> Cluster<'a> {
         let users: Vec<&GatewayUsers<'_>> = host
             .lost_gateways()
             .filter(|gateway| backend(&gateway.address) == lost_backend)
-            .filter_map(|gateway| self.gateways.get(&probe_target(gateway)))
+            .filter_map(|gateway| self.gateways.get(&gateway_key(gateway)))
             .collect();
         // The host is itself a user of each gateway. Two witnesses are required if some gateway has two other users.
         let other_users = users.iter().map(|users| users.count.saturating_sub(1));
@@ -630,30 +654,34 @@ impl<'a> Cluster<'a> {
             let grace_start = lost_at.max(candidate.since);
             (grace_start, shares_domain)
         });
-        let mut witnesses: Vec<Witness> = Vec::new();
-        for candidate in candidates {
-            if witnesses.len() == CONFIRMATIONS {
-                break;
-            }
-            // A host is a candidate once for each gateway that it reaches.
-            if witnesses
-                .iter()
-                .all(|witness| witness.host != candidate.name)
-            {
-                witnesses.push(Witness {
-                    host: candidate.name.to_owned(),
-                    since: candidate.since,
-                    read_at: candidate.host.read_at,
-                });
-            }
-        }
         BackendWitnesses {
             backend: lost_backend,
             lost_at,
-            witnesses,
+            witnesses: first_distinct_witnesses(&candidates),
             required,
         }
     }
+}
+
+/// Returns the first `CONFIRMATIONS` different hosts. A host is a candidate once for each gateway that it reaches.
+fn first_distinct_witnesses(candidates: &[&Candidate<'_>]) -> Vec<Witness> {
+    let mut witnesses: Vec<Witness> = Vec::new();
+    for candidate in candidates {
+        if witnesses.len() == CONFIRMATIONS {
+            break;
+        }
+        let is_chosen = witnesses
+            .iter()
+            .any(|witness| witness.host == candidate.name);
+        if !is_chosen {
+            witnesses.push(Witness {
+                host: candidate.name.to_owned(),
+                since: candidate.since,
+                read_at: candidate.host.read_at,
+            });
+        }
+    }
+    witnesses
 }
 
 impl<'a> GatewayUsers<'a> {
@@ -676,19 +704,17 @@ fn hosts_to_count<'a>(
     to_process: &HostsToProcess<'a>,
     state: &State,
 ) -> Vec<(&'a String, &'a Host)> {
-    let lists: [&mut dyn Iterator<Item = &String>; 4] = [
-        &mut state.host_memories.keys(),
-        &mut state.stored.incidents.keys(),
-        &mut state.fenced_or_abandoned.iter(),
-        &mut state.services.unknown_agents.iter(),
-    ];
-    // Each list is sorted, so one pass over `to_process` finds the names that it lacks.
+    let incidents = &state.stored.incidents;
+    let fenced_or_abandoned = &state.fenced_or_abandoned;
+    let unknown_to_nova = &state.services.unknown_agents;
+
+    // These hosts may look healthy, and still not count as working. The map removes duplicates.
     let mut additional = BTreeMap::new();
-    for names in lists {
-        let mut processed = to_process.hosts.iter().copied().peekable();
-        let unprocessed = names.filter(|name| seek(&mut processed, name).is_none());
-        additional.extend(unprocessed.filter_map(|name| facts.hosts.get_key_value(name)));
-    }
+    additional.extend(missing_from(to_process, state.host_memories.keys(), facts));
+    additional.extend(missing_from(to_process, incidents.keys(), facts));
+    additional.extend(missing_from(to_process, fenced_or_abandoned.iter(), facts));
+    additional.extend(missing_from(to_process, unknown_to_nova.iter(), facts));
+
     let mut hosts = to_process.hosts.clone();
     if !additional.is_empty() {
         hosts.extend(additional);
@@ -697,8 +723,24 @@ fn hosts_to_count<'a>(
     hosts
 }
 
+/// Returns those of the named hosts that `to_process` lacks. Both are sorted, so one pass over each is enough.
+fn missing_from<'a, 'n>(
+    to_process: &HostsToProcess<'a>,
+    names: impl Iterator<Item = &'n String>,
+    facts: &'a Facts,
+) -> Vec<(&'a String, &'a Host)> {
+    let mut included = to_process.hosts.iter().copied().peekable();
+    let mut missing = Vec::new();
+    for name in names {
+        if seek(&mut included, name).is_none() {
+            missing.extend(facts.hosts.get_key_value(name));
+        }
+    }
+    missing
+}
+
 /// Returns the key under which hosts that probe the same storage are grouped.
-fn probe_target(gateway: &Gateway) -> Target<'_> {
+fn gateway_key(gateway: &Gateway) -> GatewayKey<'_> {
     (&gateway.address, gateway.source.as_deref())
 }
 
@@ -722,6 +764,7 @@ fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>
     if verdict == Some(Verdict::AgentDown) {
         return false;
     }
+    // A host that is found powered off does not count, because fencing it cannot stop a working guest.
     if let Some(incident) = incident
         && matches!(incident.phase, Phase::Failed | Phase::Fencing)
     {

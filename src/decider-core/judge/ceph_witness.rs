@@ -2,6 +2,10 @@
 //!
 //! QEMU has a monitor session for each RBD disk. A monitor ends it five minutes after its last keepalive, which a dead
 //! or stopped client no longer sends, and a busy one does. The answer only replaces an approval; it is no fence.
+//!
+//! [`poll_sessions`] requests the monitors' sessions, [`record_sessions`] stores each reading, and [`assess_sessions`]
+//! draws the conclusion for one host. The host's *storage level* names its Ceph cluster and addresses. A *bystander* is
+//! a healthy host whose sessions a reading must show to count as complete.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -141,7 +145,7 @@ pub(crate) fn poll_sessions(state: &mut State, facts: &Facts, timer: Timer) {
             && !state.requests.is_listing_sessions(cluster)
         {
             let action = list_sessions_action(state, facts, cluster);
-            state.requests.send("", None, action, timer.now);
+            state.requests.send_for_fleet(action, timer.now);
         }
     }
 }

@@ -1,4 +1,9 @@
-//! Assembles one host's case from the facts and the state.
+//! Builds a host's [`Case`]: all the evidence from which the decider concludes whether the host has failed, and whether
+//! it may be powered off.
+//!
+//! There are three sources. The *facts* are this step's readings from the database. The *census* counts the failures
+//! among the other hosts. The host's *memory* holds the answers to earlier requests, such as its power state and the
+//! *survey* of its instances in Nova. [`Context::build_case`] also updates that memory from the facts.
 
 use std::time::Duration;
 
@@ -32,8 +37,9 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Builds the host's case. Also returns its `HostMemory`, which is taken out of the state while the host is processed.
-    pub(crate) fn prepare(
+    /// Builds the host's case. Also returns its `HostMemory`, which is taken out of the state while the host is
+    /// processed.
+    pub(crate) fn build_case(
         &self,
         state: &mut State,
         name: &str,
@@ -69,7 +75,7 @@ impl Context<'_> {
             .observed
             .follow_power(&host, power.as_ref(), timer.now);
         let unreachable_since = long_grace_start(&host, &memory, &peers, incident);
-        let unreachable_for = memory.unreachable.read(unreachable_since, timer);
+        let unreachable_for = memory.unreachable.advance(unreachable_since, timer);
         let crash = record
             .valid_log_mark(&host, &devices)
             .and_then(|mark| mark.crash(memory.reads.bmc_log()?, timer));
@@ -87,6 +93,7 @@ impl Context<'_> {
             answered_at: memory.observed.answered_at(),
             unreachable_for,
             impact,
+            // These three are filled in afterwards, as is `incident`.
             misplaced: 0,
             ceph_clients: CephClients::Unknown,
             is_gone: false,
@@ -98,7 +105,7 @@ impl Context<'_> {
             record,
         };
         // Mark a storage loss as doubtful if the host's pings may only be filtered.
-        memory.doubt.keep(&mut case.host, timer);
+        memory.doubt.update_and_mark(&mut case.host, timer);
         // These two findings are derived from the rest of the case.
         case.ceph_clients = ceph_witness::assess_sessions(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()

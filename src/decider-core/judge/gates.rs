@@ -2,6 +2,10 @@
 //!
 //! The verdict says whether a host has failed. Each gate then checks one reason not to fence it anyway, such as too
 //! many failures at once. An operator's approval overrides some of these reasons, but not all.
+//!
+//! To *fence* a host is to power it off or to blocklist it in Ceph, and a *level* is one configured way to do so. A
+//! `Case` is all the evidence about one host. Each `check_` function returns `Ok` with a description if its gate is
+//! open, and `Err` with a [`Cause`] if it is closed.
 
 use std::time::Duration;
 
@@ -488,7 +492,7 @@ fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.decider.is_stopped {
         return closed(Cause::StopFile);
     }
-    check_evidence(case, verdict)?;
+    check_host_cannot_be_working(case, verdict)?;
     match case.mode() {
         Mode::Approve => closed(Cause::ApproveMode),
         Mode::Observe | Mode::Auto if case.ceph_clients == CephClients::Gone => Ok(format!(
@@ -500,7 +504,7 @@ fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 }
 
 /// Fails if the host may still be working, so that its fence needs approval.
-fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
+fn check_host_cannot_be_working(case: &Case, verdict: Verdict) -> Result<(), Closed> {
     match verdict {
         Verdict::FailedPoweredOff => Ok(()),
         Verdict::FailedStorage => check_storage_loss(case),

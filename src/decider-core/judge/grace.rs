@@ -1,4 +1,8 @@
 //! Computes the grace period, which is the time that a failed host is given to recover before it is fenced.
+//!
+//! To *fence* a host is to power it off, so that its guests can be started elsewhere. A `Case` is all the evidence
+//! about one host. An *observer* is another host that pings this one. A *witness* is another host that still reaches
+//! the storage that this one has lost. A *duplicate* is a guest that may also run on another host.
 
 use std::time::Duration;
 
@@ -22,25 +26,53 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     let is_unapproved_widespread_outage = case.peers.is_widespread && case.approver().is_none();
     let is_off = verdict == Verdict::FailedPoweredOff;
     if (is_off && !is_unapproved_widespread_outage) || case.has_duplicates() {
-        return Some(describe_grace(Duration::ZERO, Duration::ZERO, &[]));
+        return Some(Period::default().in_seconds());
     }
     let failure_age = failure_evidence_age(case, verdict)?;
 
-    let mut period = case.policy.grace;
-    let mut notes = Vec::new();
-    if let Some(note) = reason_for_doubling(case, verdict) {
-        period *= 2;
-        notes.push(note.to_owned());
-    }
-    let mut remaining = period.saturating_sub(failure_age);
-
+    let mut period = Period::usual(case, verdict, failure_age);
     let has_proven_crash = verdict == Verdict::FailedDead && case.proven_crash().is_some();
     if has_proven_crash && !is_unapproved_widespread_outage {
-        period = Duration::ZERO;
-        remaining = Duration::ZERO;
-        notes.clear();
+        period = Period::default();
     } else if let Some(why) = reason_for_long_period(case, verdict) {
-        notes = vec![format!("extended because {why}")];
+        period.notes = vec![format!("extended because {why}")];
+        period.extend_to_long(case, verdict, failure_age);
+    }
+    if let Some((wait, note)) = remaining_kdump_wait(case, verdict, failure_age) {
+        period.remaining = period.remaining.max(wait);
+        period.length = period.length.max(failure_age + wait);
+        period.notes.push(note.to_owned());
+    }
+    Some(period.in_seconds())
+}
+
+/// A grace period. The default has no length, and so has ended.
+#[derive(Default)]
+struct Period {
+    length: Duration,
+    remaining: Duration,
+    /// Why the period differs from the configured one, for the operator.
+    notes: Vec<String>,
+}
+
+impl Period {
+    /// The configured period, doubled if only one other host confirms the failure.
+    fn usual(case: &Case, verdict: Verdict, failure_age: Duration) -> Period {
+        let mut length = case.policy.grace;
+        let mut notes = Vec::new();
+        if let Some(note) = reason_for_doubling(case, verdict) {
+            length *= 2;
+            notes.push(note.to_owned());
+        }
+        Period {
+            length,
+            remaining: length.saturating_sub(failure_age),
+            notes,
+        }
+    }
+
+    /// Extends this to the long period, which some events start again.
+    fn extend_to_long(&mut self, case: &Case, verdict: Verdict, failure_age: Duration) {
         // A host whose power has just returned needs time to boot, so the long period counts from then.
         let mut elapsed = failure_age;
         if let Some(powered_at) = case.powered_at {
@@ -48,23 +80,34 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         }
         // When another host returns from the same outage, this one may follow soon, so the period starts again. A host
         // that is off is exempt, since fencing it stops no guest.
-        if !is_off && let Some(returned_at) = case.peers.returned_at {
+        if verdict != Verdict::FailedPoweredOff
+            && let Some(returned_at) = case.peers.returned_at
+        {
             elapsed = elapsed.min(case.timer().observed_for(returned_at));
-            notes.push("restarted when another host returned".to_owned());
+            self.notes
+                .push("restarted when another host returned".to_owned());
         }
         // The durations above restart after a gap in the evidence, such as a database outage, so repeated gaps could
         // delay the fence for ever. For a host that answers nowhere, `unreachable_for` has kept counting between the
         // gaps.
         elapsed = elapsed.max(case.unreachable_for);
-        period = period.max(long_period(case));
-        remaining = remaining.max(period.saturating_sub(elapsed));
+        self.length = self.length.max(long_period(case));
+        self.remaining = self.remaining.max(self.length.saturating_sub(elapsed));
     }
-    if let Some((wait, note)) = remaining_kdump_wait(case, verdict, failure_age) {
-        remaining = remaining.max(wait);
-        period = period.max(failure_age + wait);
-        notes.push(note.to_owned());
+
+    /// Builds the reported form, in whole seconds.
+    fn in_seconds(&self) -> Grace {
+        // Round up, because zero means that the period has ended.
+        let mut remaining_seconds = self.remaining.as_secs();
+        if self.remaining.subsec_nanos() > 0 {
+            remaining_seconds += 1;
+        }
+        Grace {
+            seconds: self.length.as_secs(),
+            remaining_seconds,
+            detail: self.notes.join("; "),
+        }
     }
-    Some(describe_grace(period, remaining, &notes))
 }
 
 /// Returns how long all the evidence for a failure has held, which is the age of its newest piece; None if the verdict
@@ -197,19 +240,5 @@ fn remaining_kdump_wait(
                 .saturating_sub(case.timer().observed_for(first_notice_at));
             (!wait.is_zero()).then_some((wait, "the host is writing a crash dump"))
         }
-    }
-}
-
-/// Builds the reported form of a grace period, in whole seconds.
-fn describe_grace(period: Duration, remaining: Duration, notes: &[String]) -> Grace {
-    // Round up, because zero means that the period has ended.
-    let mut remaining_seconds = remaining.as_secs();
-    if remaining.subsec_nanos() > 0 {
-        remaining_seconds += 1;
-    }
-    Grace {
-        seconds: period.as_secs(),
-        remaining_seconds,
-        detail: notes.join("; "),
     }
 }

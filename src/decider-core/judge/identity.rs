@@ -1,7 +1,10 @@
 //! Checks fence devices while their host is healthy, and records which devices are known to control that host.
 //!
-//! A device that is configured for the wrong host would power off another machine. A level is therefore used only once
-//! it is *verified*, for example because its BMC reports the same system UUID as the host's agent.
+//! A *level* is one configured way to fence a host: a power device, or Ceph's blocklist (the *storage level*). A device
+//! that is configured for the wrong host would power off another machine. A level is therefore used only once it is
+//! *verified*, for example because its BMC reports the same system UUID as the host's agent.
+//!
+//! [`HostRecord::is_check_due`] says when to check, and [`HostRecord::record_check`] stores the result.
 
 use std::time::Duration;
 
@@ -28,10 +31,20 @@ pub(crate) const UNLISTED_CLIENTS: &str = "the host's guests use Ceph, but no mo
     addresses; list the clients' address in addresses";
 
 impl DeviceProblem {
-    fn new(message: String, is_wrong_device: bool) -> DeviceProblem {
+    /// A check that has failed, but leaves the level's verification in place.
+    fn failed_check(message: String) -> DeviceProblem {
         DeviceProblem {
             message,
-            is_wrong_device,
+            is_wrong_device: false,
+            reports_off: false,
+        }
+    }
+
+    /// Evidence that the device controls another machine.
+    fn wrong_device(message: String) -> DeviceProblem {
+        DeviceProblem {
+            message,
+            is_wrong_device: true,
             reports_off: false,
         }
     }
@@ -45,8 +58,9 @@ impl DeviceProblem {
             "reported power off while the host was running; checking again"
         };
         DeviceProblem {
+            message: message.to_owned(),
+            is_wrong_device: is_proven,
             reports_off: true,
-            ..DeviceProblem::new(message.to_owned(), is_proven)
         }
     }
 }
@@ -182,7 +196,7 @@ impl HostRecord {
             None => check.power.clone().err(),
         };
         let has_no_problem = message.is_none();
-        let problem = message.map(|message| DeviceProblem::new(message, false));
+        let problem = message.map(DeviceProblem::failed_check);
         let mut changes = Vec::new();
         changes.extend(self.set_problem(&level.id, problem));
         if self.unconfirmed_address(level, host).is_some() {
@@ -214,13 +228,11 @@ impl HostRecord {
         }
         self.note_cluster(name, host, level, facts, cluster);
         let addresses = level.clients(host, self);
-        // None unless the host runs a guest on this cluster, since only then must it have a session.
-        let has_session = cluster
-            .clients
-            .as_ref()
-            .map(|clients| !clients.is_disjoint(&addresses));
-        self.has_unlisted_clients = has_session == Some(false);
-        if has_session == Some(true) {
+        // The sessions are read only if the host runs a guest on this cluster, since only then must it have one.
+        let sessions = cluster.clients.as_ref();
+        let has_session = sessions.is_some_and(|clients| !clients.is_disjoint(&addresses));
+        self.has_unlisted_clients = sessions.is_some() && !has_session;
+        if has_session {
             self.ceph_client_boot.clone_from(&host.boot_id);
         }
 
@@ -229,7 +241,7 @@ impl HostRecord {
         }
         if let Some(entry) = addresses
             .iter()
-            .find_map(|address| cluster.listing(*address))
+            .find_map(|address| cluster.describe_entry_for(*address))
         {
             return Some(entry);
         }
@@ -284,12 +296,12 @@ impl HostRecord {
             && let Some(uuid) = &check.system_uuid
         {
             let message = format!("reports system UUID {uuid}, which belongs to {owner}");
-            return Some(DeviceProblem::new(message, true));
+            return Some(DeviceProblem::wrong_device(message));
         }
         match &check.power {
             // A wrong device does not become trustworthy by failing to answer.
             Err(_) if self.is_wrong(&check.level) => previous_problem.cloned(),
-            Err(error) => Some(DeviceProblem::new(error.clone(), false)),
+            Err(error) => Some(DeviceProblem::failed_check(error.clone())),
             Ok(Power::Off) => {
                 let is_second_off = previous_problem.is_some_and(|previous| previous.reports_off);
                 let mut problem = DeviceProblem::off(is_second_off);

@@ -1,6 +1,10 @@
 //! The verdict table: the first matching row wins.
 //!
 //! The table is not configurable, because the simulation results are valid only for this exact table.
+//!
+//! The *verdict* says whether a host is healthy or how it has failed. Each row is one function in [`ROWS`]. A `Case` is
+//! all the evidence about one host. A host is *silent* if its agent's heartbeats have stopped. An *observer* is another
+//! host that pings this one. A *witness* is another host that still reaches the storage that this one has lost.
 
 use std::time::Duration;
 

@@ -21,8 +21,11 @@ pub(crate) struct Attempts {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Attempt {
     Pending,
-    /// The result, and the last request ID at the time the effect ended.
-    Ended(Finished<()>, u64),
+    Ended {
+        finished: Finished<()>,
+        /// The ID of the newest request at that time. Only a read with a greater ID can show the effect's result.
+        last_request_id: u64,
+    },
 }
 
 impl Attempts {
@@ -43,15 +46,18 @@ impl Attempts {
         }
     }
 
-    /// When a level last accepted `on` in the current phase.
+    /// When a fence device last accepted `on` in the current phase.
     pub(crate) fn switched_on_at(&self) -> Option<UtcTime> {
-        let times = self.latest.iter().filter_map(|attempt| match attempt {
-            (Action::PowerOn { .. }, Attempt::Ended(ended, _)) if ended.result.is_ok() => {
-                Some(ended.at)
+        let mut latest: Option<UtcTime> = None;
+        for (action, attempt) in &self.latest {
+            if matches!(action, Action::PowerOn { .. })
+                && let Attempt::Ended { finished, .. } = attempt
+                && finished.result.is_ok()
+            {
+                latest = latest.max(Some(finished.at));
             }
-            _ => None,
-        });
-        times.max()
+        }
+        latest
     }
 
     /// Records that an effect is being sent.
@@ -61,10 +67,18 @@ impl Attempts {
         self.latest.insert(action.clone(), Attempt::Pending);
     }
 
-    /// Stores the result of an effect, unless it has been forgotten. `mark` is the last request ID so far.
-    pub(crate) fn end(&mut self, action: &Action, finished: Finished<()>, mark: u64) {
+    /// Stores the result of an effect, unless it has been forgotten.
+    pub(crate) fn record_result(
+        &mut self,
+        action: &Action,
+        finished: Finished<()>,
+        last_request_id: u64,
+    ) {
         if let Some(attempt) = self.latest.get_mut(action) {
-            *attempt = Attempt::Ended(finished, mark);
+            *attempt = Attempt::Ended {
+                finished,
+                last_request_id,
+            };
         }
     }
 

@@ -1,4 +1,11 @@
-//! Tracks the progress of a fence through a host's levels.
+//! Remembers how far the attempt to fence a host has come.
+//!
+//! Fencing keeps a failed host from writing to its guests' disks. A *level* is one way to do that: a *power level*
+//! switches the host off through a device such as its BMC, and the *storage level* puts its addresses on Ceph's
+//! blocklist. Levels are identified by name.
+//!
+//! A *round* tries each level once, until one succeeds. If all fail, the next round begins after a pause. The `fence`
+//! module sends the requests, and reports here what happened. Everything is reset when the incident changes its phase.
 
 use std::time::Duration;
 
@@ -6,121 +13,134 @@ use ha_model::UtcTime;
 
 use crate::Timer;
 
-/// One pass through a host's fence levels.
+/// The progress of the current round.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FenceRound {
-    /// The levels that failed in this round.
-    failed: Vec<String>,
-    /// When the current level first reported off after its `off` was sent. Unlike `Reads::off_since`, a sign of the
-    /// host does not clear it, so it shows how long the device has reported off for a running host.
-    off_at: Option<UtcTime>,
-    /// Reads with a greater request ID were sent after the host was seen off, so the evacuation may use them.
-    off_mark: Option<u64>,
-    /// When the last remaining level of this round failed.
-    exhausted_at: Option<UtcTime>,
-    /// Whether this or an earlier round failed.
-    has_failed: bool,
-    /// Whether the storage level precedes the power levels.
+    /// The levels that have failed in this round.
+    failed_levels: Vec<String>,
+    /// When the current power level first reported "off" after it was told to switch the host off.
+    reported_off_since: Option<UtcTime>,
+    /// The ID of the last request that was sent before the host was seen off. Request IDs only grow, so a read with a
+    /// greater ID shows the state after the power-off.
+    last_request_before_off: Option<u64>,
+    /// When the pause before the next round began.
+    paused_since: Option<UtcTime>,
+    /// Whether all levels have failed, in this round or an earlier one.
+    has_any_round_failed: bool,
+    /// Whether the storage level is tried before the power levels, instead of after them.
     is_storage_first: bool,
-    /// A power level that did not answer during the grace period, and is therefore tried last.
-    deferred: Option<String>,
-    /// When the storage level began to wait for Ceph to mark the host's daemons as down.
-    awaits_ceph_since: Option<UtcTime>,
-    /// When the last attempt to blocklist a host that is already off ended.
-    reinforced_at: Option<UtcTime>,
+    /// A power level that is tried last, because it has not answered since the host failed.
+    deferred_level: Option<String>,
+    /// When the storage level began to wait for Ceph to mark the host's monitor or OSD as down.
+    ceph_wait_since: Option<UtcTime>,
+    /// When the decider last tried to blocklist the host although it is off, in case someone switches it on.
+    extra_blocklist_tried_at: Option<UtcTime>,
 }
 
+// The order of the levels, and the end of a round.
 impl FenceRound {
-    pub(crate) fn off_at(&self) -> Option<UtcTime> {
-        self.off_at
+    pub(crate) fn deferred_level(&self) -> Option<&String> {
+        self.deferred_level.as_ref()
     }
 
-    pub(crate) fn off_mark(&self) -> Option<u64> {
-        self.off_mark
-    }
-
-    pub(crate) fn has_failed(&self) -> bool {
-        self.has_failed
+    pub(crate) fn set_deferred_level(&mut self, level: Option<String>) {
+        self.deferred_level = level;
     }
 
     pub(crate) fn is_storage_first(&self) -> bool {
         self.is_storage_first
     }
 
-    pub(crate) fn deferred(&self) -> Option<&String> {
-        self.deferred.as_ref()
-    }
-
-    pub(crate) fn reinforced_at(&self) -> Option<UtcTime> {
-        self.reinforced_at
-    }
-
-    pub(crate) fn has_level_failed(&self, level: &str) -> bool {
-        self.failed.iter().any(|failed| failed == level)
-    }
-
-    pub(crate) fn awaits_ceph(&self) -> bool {
-        self.awaits_ceph_since.is_some()
-    }
-
-    /// Moves an unresponsive power level, if there is one, to the end of the round.
-    pub(crate) fn defer(&mut self, unresponsive: Option<String>) {
-        self.deferred = unresponsive;
-    }
-
     pub(crate) fn put_storage_first(&mut self) {
         self.is_storage_first = true;
     }
 
-    pub(crate) fn on_reported_off(&mut self, at: UtcTime) {
-        self.off_at.get_or_insert(at);
+    pub(crate) fn has_level_failed(&self, level: &str) -> bool {
+        self.failed_levels.iter().any(|failed| failed == level)
     }
 
-    pub(crate) fn on_not_reported_off(&mut self) {
-        self.off_at = None;
+    pub(crate) fn has_any_round_failed(&self) -> bool {
+        self.has_any_round_failed
     }
 
-    /// Returns the last request ID at the time the host was first seen off. `mark` is the last one so far.
-    pub(crate) fn mark_seen_off(&mut self, mark: u64) -> u64 {
-        *self.off_mark.get_or_insert(mark)
-    }
-
-    pub(crate) fn discard_off_mark(&mut self) {
-        self.off_mark = None;
-    }
-
-    /// Returns when the wait for Ceph to mark the host's daemons as down began.
-    pub(crate) fn await_ceph(&mut self, now: UtcTime) -> UtcTime {
-        *self.awaits_ceph_since.get_or_insert(now)
-    }
-
-    pub(crate) fn on_power_level_failed(&mut self, level: String) {
-        self.off_at = None;
-        self.off_mark = None;
-        self.failed.push(level);
-    }
-
-    pub(crate) fn on_storage_level_failed(&mut self, level: String) {
-        self.awaits_ceph_since = None;
-        self.failed.push(level);
-    }
-
-    /// Begins the next round once this one has been exhausted for `pause`.
-    pub(crate) fn on_all_levels_failed(&mut self, pause: Duration, timer: Timer) {
-        self.has_failed = true;
-        let exhausted_at = *self.exhausted_at.get_or_insert(timer.now);
-        if timer.age(exhausted_at) >= pause {
-            self.failed.clear();
-            self.exhausted_at = None;
+    /// Call this in every step in which no level is left to try. The first call starts the pause. Once that has lasted
+    /// for `pause`, the failures are forgotten, so that each level is tried again.
+    pub(crate) fn restart_after_pause(&mut self, pause: Duration, timer: Timer) {
+        self.has_any_round_failed = true;
+        let paused_since = *self.paused_since.get_or_insert(timer.now);
+        if timer.age(paused_since) >= pause {
+            self.failed_levels.clear();
+            self.paused_since = None;
         }
     }
+}
 
-    pub(crate) fn on_reinforcement_ended(&mut self, now: UtcTime) {
-        self.reinforced_at = Some(now);
+// The power level that is being tried.
+impl FenceRound {
+    pub(crate) fn reported_off_since(&self) -> Option<UtcTime> {
+        self.reported_off_since
+    }
+
+    /// Records an "off" reading. If the device has reported off before, that earlier time is kept.
+    pub(crate) fn on_reported_off(&mut self, at: UtcTime) {
+        self.reported_off_since.get_or_insert(at);
+    }
+
+    /// Records that the device has reported "on", or has failed to answer.
+    pub(crate) fn on_not_reported_off(&mut self) {
+        self.reported_off_since = None;
     }
 
     /// Discards an "off" that lies in the future because the clock was set back.
     pub(crate) fn discard_future_off(&mut self, now: UtcTime) {
-        self.off_at.take_if(|at| *at > now);
+        if self.reported_off_since.is_some_and(|since| since > now) {
+            self.reported_off_since = None;
+        }
+    }
+
+    pub(crate) fn last_request_before_off(&self) -> Option<u64> {
+        self.last_request_before_off
+    }
+
+    /// Stores the ID unless one is stored already, and returns the stored one.
+    pub(crate) fn get_or_set_last_request_before_off(&mut self, request_id: u64) -> u64 {
+        *self.last_request_before_off.get_or_insert(request_id)
+    }
+
+    pub(crate) fn clear_last_request_before_off(&mut self) {
+        self.last_request_before_off = None;
+    }
+
+    /// Skips the level for the rest of this round, and forgets what it has reported.
+    pub(crate) fn on_power_level_failed(&mut self, level: String) {
+        self.reported_off_since = None;
+        self.last_request_before_off = None;
+        self.failed_levels.push(level);
+    }
+}
+
+// The storage level.
+impl FenceRound {
+    pub(crate) fn is_waiting_for_ceph(&self) -> bool {
+        self.ceph_wait_since.is_some()
+    }
+
+    /// Starts the wait for Ceph unless it is running, and returns when it started.
+    pub(crate) fn get_or_start_ceph_wait(&mut self, now: UtcTime) -> UtcTime {
+        *self.ceph_wait_since.get_or_insert(now)
+    }
+
+    /// Skips the level for the rest of this round, and ends its wait for Ceph.
+    pub(crate) fn on_storage_level_failed(&mut self, level: String) {
+        self.ceph_wait_since = None;
+        self.failed_levels.push(level);
+    }
+
+    pub(crate) fn extra_blocklist_tried_at(&self) -> Option<UtcTime> {
+        self.extra_blocklist_tried_at
+    }
+
+    pub(crate) fn on_extra_blocklist_tried(&mut self, now: UtcTime) {
+        self.extra_blocklist_tried_at = Some(now);
     }
 }

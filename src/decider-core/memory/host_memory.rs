@@ -18,8 +18,11 @@ use crate::{Action, Host, Outcome, Power};
 /// The volatile state of one host. Each part has private fields, so only its own operations change them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct HostMemory {
+    /// When this leader began to watch the host.
     since: UtcTime,
+    /// The host's guests that also run on another host.
     duplicates: Sightings,
+    /// What successive steps have shown about the host's outage, power and verdict.
     pub(crate) observed: Observations,
     /// Measures `Case::unreachable_for`.
     pub(crate) unreachable: Stopwatch,
@@ -78,11 +81,16 @@ impl HostMemory {
         self.losses.update(host, now);
     }
 
-    /// Stores the result of an action on this host. `mark` is the last request ID so far.
-    pub(crate) fn record(&mut self, action: Action, finished: Finished<Outcome>, mark: u64) {
+    /// Stores the result of an action on this host.
+    pub(crate) fn record(
+        &mut self,
+        action: Action,
+        finished: Finished<Outcome>,
+        last_request_id: u64,
+    ) {
         if action.is_effect() {
             self.attempts
-                .end(&action, finished.narrow(|_| Some(())), mark);
+                .record_result(&action, finished.narrow(|_| Some(())), last_request_id);
             return;
         }
         if matches!(action, Action::PowerStatus { .. })
@@ -93,9 +101,9 @@ impl HostMemory {
         self.reads.record(action, finished);
     }
 
-    /// Discards what applied only to the previous phase. `mark` is the last request ID so far.
-    pub(crate) fn on_phase_change(&mut self, mark: u64, keeps_reads: bool) {
-        self.reads.on_phase_change(mark, keeps_reads);
+    /// Discards what applied only to the previous phase.
+    pub(crate) fn on_phase_change(&mut self, last_request_id: u64, keeps_reads: bool) {
+        self.reads.on_phase_change(last_request_id, keeps_reads);
         self.attempts.on_phase_change();
         self.round = FenceRound::default();
         self.evacuation.discard_settled_survey();

@@ -24,12 +24,12 @@ impl<'a> HostsToProcess<'a> {
         let mut cluster_sizes = BTreeMap::new();
         let mut hosts = Vec::new();
         for (name, host) in &facts.hosts {
-            let known_clusters = cluster_sizes.len();
+            let cluster_count_before = cluster_sizes.len();
             let cluster_size = cluster_sizes.entry(host.cluster_key()).or_default();
             if host.is_compute {
                 *cluster_size += 1;
             }
-            let is_first_of_cluster = cluster_sizes.len() > known_clusters;
+            let is_first_of_cluster = cluster_sizes.len() > cluster_count_before;
             let is_read_recently = since.is_none_or(|since| host.read_at >= since);
             if is_first_of_cluster || is_read_recently || is_troubled(host) {
                 hosts.push((name, host));

@@ -2,6 +2,9 @@
 //! counted a queued stop as harmful.
 //!
 //! These texts are part of that release's storage format. Do not update them when the current messages change.
+//!
+//! The *ledger* is an incident's record of a goal for each guest, such as that it must be started. A *hold* is the
+//! reason why an instance's evacuation is not requested.
 
 use crate::{Entry, Goal, Hold, Incident, Instance, InstanceState, Phase, Queued, Stored};
 
@@ -74,10 +77,13 @@ fn upgrade_ledger(incident: &mut Incident) {
     }
 
     // Before the fence, only a reboot has stopped the guests that were running.
-    let is_undisturbed = matches!(incident.phase, Phase::Failed | Phase::Fencing)
-        && !std::mem::take(&mut incident.needs_starts);
-    let goal = if is_undisturbed {
-        Goal::Running
+    let goal = if matches!(incident.phase, Phase::Failed | Phase::Fencing) {
+        let has_rebooted = std::mem::take(&mut incident.needs_starts);
+        if has_rebooted {
+            Goal::Start
+        } else {
+            Goal::Running
+        }
     } else {
         Goal::Start
     };
@@ -96,15 +102,10 @@ fn take_goal(instance: &mut Instance) -> Option<Goal> {
         InstanceState::Deleted => None,
         InstanceState::Recovered if was_stopped => Some(Goal::Off),
         InstanceState::Recovered => Some(Goal::Done),
-        _ => {
-            if was_stopped {
-                Some(if is_requested { Goal::Stop } else { Goal::Off })
-            } else if needs_start || is_requested || instance.destination.is_some() {
-                Some(Goal::Start)
-            } else {
-                // The next survey decides, unless the instance is in `running`.
-                None
-            }
-        }
+        _ if was_stopped && is_requested => Some(Goal::Stop),
+        _ if was_stopped => Some(Goal::Off),
+        _ if needs_start || is_requested || instance.destination.is_some() => Some(Goal::Start),
+        // The next survey decides, unless the instance is in `running`.
+        _ => None,
     }
 }

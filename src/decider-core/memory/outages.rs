@@ -1,5 +1,8 @@
 //! Finds hosts that failed at the same time, for example because a switch rebooted. This works without failure domain
 //! tags, across clusters, and across a change of leader.
+//!
+//! Such hosts are *companions*. They will probably return together too, so each gets a longer grace period before it is
+//! powered off. An outage is *widespread* if most hosts of the fleet were down at once.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Holds what the evacuation, the release, the watchdog and a command's checks carry from one step to the next.
+//!
+//! A *survey* is one reading of a host's instances from Nova. The *release* returns a host to service. The *watchdog*
+//! raises a *need*, which asks an operator for help, when an incident makes no progress.
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ pub(crate) struct Evacuation {
 
 impl Evacuation {
     /// Returns whether there are more target hosts than in the previous step.
-    pub(crate) fn note_targets(&mut self, targets: usize) -> bool {
+    pub(crate) fn update_target_count(&mut self, targets: usize) -> bool {
         let previous = self.targets.replace(targets);
         previous.is_some_and(|previous| targets > previous)
     }
@@ -55,16 +58,16 @@ impl Release {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watchdog {
     /// When the incident last had a need other than the watchdog's.
-    needed_at: Option<UtcTime>,
+    other_need_at: Option<UtcTime>,
 }
 
 impl Watchdog {
-    pub(crate) fn needed_at(&self) -> Option<UtcTime> {
-        self.needed_at
+    pub(crate) fn other_need_at(&self) -> Option<UtcTime> {
+        self.other_need_at
     }
 
     pub(crate) fn on_other_need(&mut self, now: UtcTime) {
-        self.needed_at = Some(now);
+        self.other_need_at = Some(now);
     }
 }
 
@@ -79,14 +82,17 @@ impl Checks {
         self.since.is_some()
     }
 
-    /// Begins the checks unless they are running, and returns when they began.
-    pub(crate) fn begin(&mut self, at: UtcTime) -> UtcTime {
+    pub(crate) fn started_at(&self) -> Option<UtcTime> {
+        self.since
+    }
+
+    /// Starts the checks unless they are running, and returns when they started.
+    pub(crate) fn start(&mut self, at: UtcTime) -> UtcTime {
         *self.since.get_or_insert(at)
     }
 
-    /// Ends the checks, and returns when they began.
-    pub(crate) fn end(&mut self) -> Option<UtcTime> {
-        self.since.take()
+    pub(crate) fn stop(&mut self) {
+        self.since = None;
     }
 
     pub(crate) fn expire(&mut self, age_max: Duration, timer: Timer) {

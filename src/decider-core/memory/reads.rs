@@ -1,4 +1,11 @@
 //! Holds the latest result of each kind of read about a host.
+//!
+//! The decider requests a read in one step, and finds its result here in a later one. A [`Finished`] holds the value or
+//! the failure, with the request's ID and times. IDs only grow, so they show whether a read was requested before or
+//! after an event.
+//!
+//! A *level* is a fence device. A *survey* lists the host's instances, their migrations and its guests. The *rights*
+//! (or *preflight*) are the result of testing the decider's permissions in OpenStack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,7 +32,7 @@ pub(crate) struct Reads {
     blocked: Option<Finished<BTreeSet<IpAddr>>>,
     survey: Option<Finished<Arc<Survey>>>,
     /// The additional instances that were requested in `survey`.
-    surveyed: Vec<String>,
+    looked_up_ids: Vec<String>,
     guests: Option<Finished<GuestList>>,
     /// The latest search for queued requests: the departures that it covered, each with its result.
     queued: Option<Finished<BTreeMap<String, Departure>>>,
@@ -37,9 +44,9 @@ pub(crate) struct Reads {
     room: Option<Finished<BTreeMap<String, Resources>>>,
     rights: Option<Finished<Arc<Preflight>>>,
     /// Reads with a request ID up to this value were sent before the incident's current phase began.
-    phase_mark: u64,
-    /// Like `phase_mark`, except that reads since the fence was confirmed remain valid for the evacuation.
-    read_mark: u64,
+    last_request_before_phase: u64,
+    /// Reads up to this ID are too old to act on. It equals the previous field, unless a phase has kept earlier reads.
+    last_outdated_request: u64,
 }
 
 impl Reads {
@@ -75,12 +82,12 @@ impl Reads {
         self.rights.as_ref()
     }
 
-    pub(crate) fn phase_mark(&self) -> u64 {
-        self.phase_mark
+    pub(crate) fn last_request_before_phase(&self) -> u64 {
+        self.last_request_before_phase
     }
 
-    pub(crate) fn read_mark(&self) -> u64 {
-        self.read_mark
+    pub(crate) fn last_outdated_request(&self) -> u64 {
+        self.last_outdated_request
     }
 
     pub(crate) fn power(&self, level: &str) -> Option<&Finished<Power>> {
@@ -109,9 +116,9 @@ impl Reads {
         self.survey.as_ref()?.result.as_ref().ok()
     }
 
-    /// The additional instances that were requested in the latest survey.
-    pub(crate) fn surveyed(&self) -> &[String] {
-        &self.surveyed
+    /// The instances that the latest survey has looked up by ID. One of them that it lacks no longer exists.
+    pub(crate) fn looked_up_ids(&self) -> &[String] {
+        &self.looked_up_ids
     }
 
     pub(crate) fn preflight(&self) -> Option<Arc<Preflight>> {
@@ -122,7 +129,7 @@ impl Reads {
     pub(crate) fn record(&mut self, action: Action, finished: Finished<Outcome>) {
         match action {
             Action::Survey { instances, .. } => {
-                self.surveyed = instances;
+                self.looked_up_ids = instances;
                 let survey = |outcome: Outcome| Some(Arc::new(outcome.try_as_survey()?.sorted()));
                 self.survey = Some(finished.narrow(survey));
             }
@@ -223,26 +230,26 @@ impl Reads {
         self.off_since.retain(|_, at| *at <= now);
     }
 
-    /// Notes that the incident has entered a new phase when `mark` was the latest request ID. Reads that were requested
-    /// up to then count as outdated, unless `keeps_reads` is set.
-    pub(crate) fn on_phase_change(&mut self, mark: u64, keeps_reads: bool) {
-        self.phase_mark = mark;
+    /// Notes that the incident has entered a new phase. The reads up to `last_request_id` count as outdated, unless
+    /// `keeps_reads` is set.
+    pub(crate) fn on_phase_change(&mut self, last_request_id: u64, keeps_reads: bool) {
+        self.last_request_before_phase = last_request_id;
         if !keeps_reads {
-            self.read_mark = mark;
+            self.last_outdated_request = last_request_id;
         }
     }
 
-    /// Lets the current phase use the reads of an earlier one whose request ID is greater than `mark`.
-    pub(crate) fn keep_reads_after(&mut self, mark: u64) {
-        self.read_mark = mark;
+    /// Lets the current phase use the reads of an earlier one that were sent after this request.
+    pub(crate) fn keep_reads_after(&mut self, last_request_id: u64) {
+        self.last_outdated_request = last_request_id;
     }
 
     pub(crate) fn take_ceph(&mut self) -> Option<Finished<CephCluster>> {
         self.ceph.take()
     }
 
-    pub(crate) fn discard_blocklist_up_to(&mut self, mark: u64) {
-        self.blocked.take_if(|read| read.id <= mark);
+    pub(crate) fn discard_blocklist_up_to(&mut self, last_request_id: u64) {
+        self.blocked.take_if(|read| read.id <= last_request_id);
     }
 
     pub(crate) fn discard_connections(&mut self, instance: &str) {

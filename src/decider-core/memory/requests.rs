@@ -1,4 +1,7 @@
 //! Numbers requests, matches replies to them, and times out those that get none.
+//!
+//! To "send" a request only adds it to the pending ones. After the step, the daemon's *executor* runs the new requests,
+//! and its replies are passed to a later step.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -33,9 +36,9 @@ pub(crate) struct Finished<T> {
 }
 
 impl Requests {
-    /// Returns the latest request ID. Every later request has a greater ID, so a stored mark shows whether a read was
+    /// Returns the latest request ID. Every later request has a greater ID, so a stored ID shows whether a read was
     /// sent before or after an event.
-    pub(crate) fn mark(&self) -> u64 {
+    pub(crate) fn last_id(&self) -> u64 {
         self.last_id
     }
 
@@ -50,17 +53,23 @@ impl Requests {
         self.pending.push((request, now));
     }
 
-    /// Sends an action that concerns no particular host, unless it is pending.
+    /// Sends an action that concerns no particular host or incident.
+    pub(crate) fn send_for_fleet(&mut self, action: Action, now: UtcTime) {
+        let no_host = "";
+        self.send(no_host, None, action, now);
+    }
+
+    /// Like [`Self::send_for_fleet`], unless an action of the same kind is pending.
     pub(crate) fn send_once(&mut self, action: Action, now: UtcTime) {
         if self.pending_of_kind(&action).next().is_none() {
-            self.send("", None, action, now);
+            self.send_for_fleet(action, now);
         }
     }
 
-    /// The pending requests that were sent after [`Self::mark`] returned `mark`.
-    pub(crate) fn since(&self, mark: u64) -> Vec<Request> {
+    /// The pending requests that are newer than the one with this ID.
+    pub(crate) fn sent_after(&self, id: u64) -> Vec<Request> {
         let sent = self.pending.iter().map(|(request, _)| request);
-        sent.filter(|request| request.id > mark).cloned().collect()
+        sent.filter(|request| request.id > id).cloned().collect()
     }
 
     /// The pending requests with the same kind of action.
@@ -80,7 +89,7 @@ impl Requests {
     }
 
     /// Whether an effect on this host awaits its reply.
-    pub(crate) fn has_effect(&self, host: &str) -> bool {
+    pub(crate) fn has_pending_effect(&self, host: &str) -> bool {
         let mut pending = self.pending.iter();
         pending.any(|(request, _)| request.host == host && request.action.is_effect())
     }

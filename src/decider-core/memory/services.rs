@@ -1,4 +1,9 @@
 //! Tracks Nova's service list to determine which compute services still report.
+//!
+//! Each nova-compute *reports* to Nova periodically, which changes its service's `updated_at`. The decider sees that
+//! only by comparing successive *listings* of all services. Services are keyed by the name of the host's *agent*, this
+//! project's daemon on each compute node. A *target* is a host that could receive evacuated instances, and a *reserved*
+//! host is a disabled spare.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +29,7 @@ pub(crate) struct Services {
     pub(crate) attempt: Option<(UtcTime, Option<String>)>,
     /// Listings with a request ID up to this value may have been requested before the decider last changed a service,
     /// and so may not show that change.
-    pub(crate) changed: u64,
+    pub(crate) last_request_before_change: u64,
     /// The agents whose services Nova has forced down, until a listing shows that.
     pub(crate) just_forced_down: BTreeSet<String>,
     /// The agents without a Nova service; empty before the first listing.
@@ -120,11 +125,7 @@ impl Services {
             self.reported_at = self.reported_at.max(Some(assumed_report_at));
         }
         if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
-            self.by_host.retain(|host, _| services.contains_key(host));
-            for (host, service) in services {
-                let history = self.by_host.entry(host.clone());
-                history.or_insert_with(|| History::new(service, at));
-            }
+            self.add_and_remove_histories(services, at);
             self.match_agents(hosts);
         }
 
@@ -137,6 +138,15 @@ impl Services {
             }
         }
         self.index_reserved_and_evacuable(services, hosts);
+    }
+
+    /// Gives `by_host` the same keys as the listing.
+    fn add_and_remove_histories(&mut self, services: &BTreeMap<String, Service>, now: UtcTime) {
+        self.by_host.retain(|host, _| services.contains_key(host));
+        for (host, service) in services {
+            let history = self.by_host.entry(host.clone());
+            history.or_insert_with(|| History::new(service, now));
+        }
     }
 
     /// Applies a listing that has the same keys as `by_host`. Returns whether a service has reported since the
@@ -200,7 +210,8 @@ impl Services {
             return;
         }
         if self.agents != hosts.len() {
-            return self.match_agents(hosts);
+            self.match_agents(hosts);
+            return;
         }
         for &(name, host) in changed.iter().filter(|(_, host)| host.is_healthy()) {
             match self.by_host.get(name) {
@@ -256,7 +267,7 @@ impl Services {
     /// Whether the latest listing was requested after the decider's latest change had completed.
     pub(crate) fn shows_own_changes(&self) -> bool {
         self.listing
-            .is_some_and(|listing| listing.id > self.changed)
+            .is_some_and(|listing| listing.id > self.last_request_before_change)
     }
 }
 

@@ -1,4 +1,8 @@
 //! Keeps the recent readings of one Ceph cluster's monitor sessions.
+//!
+//! Each running guest with a Ceph disk has a session at a monitor. If a failed host has none, its guests have stopped.
+//! One reading cannot prove that, so this keeps a *series*: successive complete readings, without a gap or a change of
+//! the monitors' quorum.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Measures a wait that a gap in the evidence pauses. [`Timer::observed_for`] restarts instead, so a database that fails every
-//! few minutes would never let a long wait end.
+//! Measures a wait that a gap in the evidence pauses. [`Timer::observed_for`] restarts instead, so a database that
+//! fails every few minutes would never let a long wait end.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::Timer;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Stopwatch {
-    /// The start that was last passed to `read`. Another value resets the watch.
+    /// The start that was last passed to `advance`. Another value resets the watch.
     start: Option<UtcTime>,
     /// When `elapsed` was last updated.
     read_at: Option<UtcTime>,
@@ -21,7 +21,7 @@ impl Stopwatch {
     ///
     /// `start` only identifies the wait: a different value resets the watch to zero, and None also stops it. For
     /// example, 100 s of evidence, a database outage and another 50 s of evidence give 150 s.
-    pub(crate) fn read(&mut self, start: Option<UtcTime>, timer: Timer) -> Duration {
+    pub(crate) fn advance(&mut self, start: Option<UtcTime>, timer: Timer) -> Duration {
         if start.is_none() || start != self.start {
             *self = Stopwatch {
                 start,

@@ -1,6 +1,11 @@
 //! Determines which of a host's storage backends are lost, since when, and which disks depend on them.
 //!
 //! The agent applies `storage_quorum`, so a failed service counts only if `lost_storage` names its backend.
+//!
+//! A `Gateway` is one thing that the agent probes: an address that it pings, a storage service, or a path in the file
+//! system. A *backend* is the storage system to which gateways belong. `Host::lost_storage` lists the kinds of disk
+//! that the agent considers lost, such as `rbd:`, and is empty if only pings have failed. An *observer* is another host
+//! that pings this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -211,7 +216,7 @@ pub(crate) struct Doubt {
 impl Doubt {
     /// Marks the host's storage loss as doubtful until all observers have stopped contradicting it. An observer
     /// contradicts the loss by reaching the host on the storage network. One that falls silent does not end the doubt.
-    pub(crate) fn keep(&mut self, host: &mut Host, timer: Timer) {
+    pub(crate) fn update_and_mark(&mut self, host: &mut Host, timer: Timer) {
         let is_contradicted = host.may_have_filtered_pings();
         let Storage::Lost {
             since, is_doubtful, ..

@@ -1,4 +1,8 @@
 //! Tracks the hosts that could receive instances, and which of them have an instance's storage.
+//!
+//! Such a host is a *target*. Its [`Hosting`] is its Nova cell and the storage on which Nova keeps disks there. An
+//! *agent* is this project's daemon on a compute node; a host without one can be a target too, but its hosting is
+//! unknown.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -57,28 +61,32 @@ impl Targets {
 
     /// Applies a change of one service or its host.
     pub(crate) fn update(&mut self, name: &str, service: &Service, host: Option<&Host>) {
-        let find = |group: &Group| group.binary_search_by_key(&name, |member| &member.agent);
-        let target = Target::of(name, service, host);
-        let target = target.map(|(hosting, target)| (hosting.cloned(), target));
-        // Nothing is to be done if the target is already in its group, and unchanged.
-        if let Some((hosting, target)) = &target
-            && let Some(group) = self.0.get(hosting)
-            && find(group).is_ok_and(|index| group.get(index) == Some(target))
-        {
+        let Some((hosting, target)) = Target::of(name, service, host) else {
+            self.remove(name);
+            return;
+        };
+        let hosting = hosting.cloned();
+        let stored = self
+            .0
+            .get(&hosting)
+            .and_then(|group| group.get(position_in(group, name)?));
+        if stored == Some(&target) {
             return;
         }
-        // Its old group is unknown, since its cell or storage may have changed.
+        self.remove(name);
+        let group = self.0.entry(hosting).or_default();
+        let index = group.partition_point(|member| member.agent.as_str() < name);
+        group.insert(index, target);
+    }
+
+    /// Removes a target from whichever group has it, and drops that group if it is then empty.
+    fn remove(&mut self, name: &str) {
         self.0.retain(|_, group| {
-            if let Ok(index) = find(group) {
+            if let Some(index) = position_in(group, name) {
                 group.remove(index);
             }
             !group.is_empty()
         });
-        if let Some((hosting, target)) = target {
-            let group = self.0.entry(hosting).or_default();
-            let index = group.partition_point(|member| member.agent.as_str() < name);
-            group.insert(index, target);
-        }
     }
 
     /// Counts the other hosts that could receive this host's instances. A host without an agent may be in any cell.
@@ -116,6 +124,12 @@ impl Targets {
                 _ => true,
             })
     }
+}
+
+fn position_in(group: &[Target], agent: &str) -> Option<usize> {
+    group
+        .binary_search_by(|member| member.agent.as_str().cmp(agent))
+        .ok()
 }
 
 impl Target {
@@ -164,7 +178,7 @@ impl<'a> Candidates<'a> {
 
     /// Whether some candidate lacks the guest's storage. Unless the request names a target, the scheduler might choose
     /// that host, which would rebuild a disk from the image.
-    pub(crate) fn are_mixed(self, guest: &'a Guest) -> bool {
+    pub(crate) fn some_lack_storage(self, guest: &'a Guest) -> bool {
         self.with_fit(Fit::Lacks, guest).next().is_some()
     }
 

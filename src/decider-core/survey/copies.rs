@@ -1,7 +1,11 @@
 //! Decides whether another host may run a copy of a guest.
 //!
-//! A host has no copy if it has listed its guests without one since the migration to it ended, if it is fenced, or if it
-//! has handed the guest over since its last report.
+//! A host has no copy if it has listed its guests without one since the migration to it ended, if it is fenced, or if
+//! it has handed the guest over since its last report.
+//!
+//! A second copy would write to the same disks, so no guest is started while one is possible. A `Guest` is an agent's
+//! report of a libvirt domain; it is *current* while that agent keeps reporting, and *stale* afterwards. A host is
+//! *fenced* once it is confirmed off, or is blocklisted in Ceph (a *storage fence*).
 
 use std::time::Duration;
 
@@ -67,15 +71,17 @@ impl<'a> HostInstances<'a> {
             host.as_ref()
                 .is_some_and(|host| is_same_host(host, &guest.host))
         };
-        let rows = self
-            .migrations_of(&guest.instance)
-            .filter(|row| is_its_host(&row.source) || is_its_host(&row.destination));
-        rows.max_by_key(|row| row.id).is_some_and(|row| {
-            let has_succeeded = matches!(row.status.as_str(), "completed" | "confirmed");
-            let led_to_another_host = !is_its_host(&row.destination);
-            let began_after_reported_state = row.created_at > Some(guest.since);
-            has_succeeded && led_to_another_host && began_after_reported_state
-        })
+        let migrations = self.migrations_of(&guest.instance).filter(|migration| {
+            is_its_host(&migration.source) || is_its_host(&migration.destination)
+        });
+        migrations
+            .max_by_key(|migration| migration.id)
+            .is_some_and(|migration| {
+                let has_succeeded = matches!(migration.status.as_str(), "completed" | "confirmed");
+                let led_to_another_host = !is_its_host(&migration.destination);
+                let began_after_reported_state = migration.created_at > Some(guest.since);
+                has_succeeded && led_to_another_host && began_after_reported_state
+            })
     }
 
     /// Whether it is certain that a migration's destination runs no unreported copy of the guest. Reported copies are
@@ -84,29 +90,29 @@ impl<'a> HostInstances<'a> {
     /// A migration that failed may have started the guest on its destination. That host is clear once it has listed its
     /// guests after the migration ended, or is fenced. `ended_by` is a time by which the decider knew the migration to
     /// be over.
-    pub(crate) fn is_destination_clear(self, row: &Migration, ended_by: UtcTime) -> bool {
-        let Some(destination) = &row.destination else {
+    pub(crate) fn is_destination_clear(self, migration: &Migration, ended_by: UtcTime) -> bool {
+        let Some(destination) = &migration.destination else {
             return true;
         };
         let has_listed_since_its_end = self
-            .destination_listed_at(row)
+            .destination_listed_at(migration)
             .is_some_and(|listed_at| listed_at > ended_by)
-            || self.has_listed_after(row, self.list_margin(row, destination));
+            || self.has_listed_after(migration, self.list_margin(migration, destination));
         // After a failed migration, a blocklist that covers the instance's disks is as good as a power-off.
         has_listed_since_its_end
             || self.is_fenced_off(destination)
-            || (row.has_failed() && self.is_blocklisted_for(destination, &row.instance))
+            || (migration.has_failed() && self.is_blocklisted_for(destination, &migration.instance))
     }
 
     /// Returns how long after a failed migration its destination must have listed its guests for that list to count.
     /// The margin is `SUSPECT_FOR` if the migration has left the instance in error and the destination is not known to
     /// be off. Otherwise it only covers the difference between the clocks.
-    fn list_margin(self, row: &Migration, destination: &str) -> Duration {
+    fn list_margin(self, migration: &Migration, destination: &str) -> Duration {
         let is_in_error = self
-            .server(&row.instance)
+            .server(&migration.instance)
             .is_some_and(|server| server.vm_state == "error");
         let has_left_it_in_error =
-            is_in_error && self.last_migration_of(&row.instance) == Some(row);
+            is_in_error && self.last_migration_of(&migration.instance) == Some(migration);
         let bmc_reports_off = self
             .fences
             .incident_on(destination)
@@ -123,24 +129,24 @@ impl<'a> HostInstances<'a> {
     /// Whether the destination of a failed migration has listed its guests late enough to show whether the guest runs
     /// there. The list must be newer than the migration by `CLOCK_SKEW_MAX` if it is also newer than the guest's last
     /// activity on this host, and by `SUSPECT_FOR` otherwise.
-    pub(super) fn has_listed_since_its_stop(self, row: &Migration) -> bool {
+    pub(super) fn has_listed_since_its_stop(self, migration: &Migration) -> bool {
         let stopped_at = self
-            .own_guest(&row.instance)
+            .own_guest(&migration.instance)
             .map(|guest| guest.ran_until.unwrap_or(guest.since));
-        let is_list_newer_than_stop = self.destination_listed_at(row) > stopped_at;
+        let is_list_newer_than_stop = self.destination_listed_at(migration) > stopped_at;
         let margin = if is_list_newer_than_stop {
             CLOCK_SKEW_MAX
         } else {
             SUSPECT_FOR
         };
-        self.has_listed_after(row, margin)
+        self.has_listed_after(migration, margin)
     }
 
     /// Whether the migration has failed, and its destination has listed its guests over `margin` later.
-    fn has_listed_after(self, row: &Migration, margin: Duration) -> bool {
-        if row.has_failed()
-            && let Some(ended_at) = row.updated_at
-            && let Some(listed_at) = self.destination_listed_at(row)
+    fn has_listed_after(self, migration: &Migration, margin: Duration) -> bool {
+        if migration.has_failed()
+            && let Some(ended_at) = migration.updated_at
+            && let Some(listed_at) = self.destination_listed_at(migration)
         {
             between(ended_at, listed_at) > margin
         } else {
@@ -149,8 +155,8 @@ impl<'a> HostInstances<'a> {
     }
 
     /// When the agent of the migration's destination last listed its guests.
-    fn destination_listed_at(self, row: &Migration) -> Option<UtcTime> {
-        self.polled_at.get(row.destination.as_ref()?).copied()
+    fn destination_listed_at(self, migration: &Migration) -> Option<UtcTime> {
+        self.polled_at.get(migration.destination.as_ref()?).copied()
     }
 
     /// Whether a host is confirmed off, and not only blocklisted.
@@ -185,25 +191,30 @@ impl<'a> HostInstances<'a> {
     pub(crate) fn has_no_copy(self, id: &'a str, ended_by: UtcTime) -> bool {
         let mut failed_or_open = self
             .evacuations_of(id)
-            .filter(|row| row.status == "failed" || row.is_open());
+            .filter(|migration| migration.status == "failed" || migration.is_open());
         self.copies(id).next().is_none()
-            && failed_or_open.all(|row| self.is_destination_clear(row, ended_by))
+            && failed_or_open.all(|migration| self.is_destination_clear(migration, ended_by))
     }
 
     /// Whether an open migration can no longer start a guest on its destination. `since` is a time by which all guests
     /// on the source host had stopped.
-    pub(crate) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
-        if !row.is_live() && !self.is_early_resize(row, server) {
+    pub(crate) fn is_cut_short(
+        self,
+        migration: &Migration,
+        server: &Server,
+        since: UtcTime,
+    ) -> bool {
+        if !migration.is_live() && !self.is_early_resize(migration, server) {
             return false;
         }
-        server.task_state.is_none() || self.is_destination_clear(row, since)
+        server.task_state.is_none() || self.is_destination_clear(migration, since)
     }
 
     /// Whether this is a resize or cold migration from the host that an evacuation can safely overtake.
-    fn is_early_resize(self, row: &Migration, server: &Server) -> bool {
-        let is_resize_from_here = matches!(row.kind.as_str(), "resize" | "migration")
-            && self.is_host(row.source.as_deref())
-            && row.destination.is_some();
+    fn is_early_resize(self, migration: &Migration, server: &Server) -> bool {
+        let is_resize_from_here = matches!(migration.kind.as_str(), "resize" | "migration")
+            && self.is_host(migration.source.as_deref())
+            && migration.destination.is_some();
         // Nova changes the host of a resized instance before the destination starts it.
         if !is_resize_from_here || !self.is_here(server) {
             return false;
@@ -224,12 +235,13 @@ impl<'a> HostInstances<'a> {
     ) -> impl Iterator<Item = (&'a Migration, &'a String)> {
         let last_success = self.last_success_of(&server.id);
         self.migrations_of(&server.id)
-            .filter(move |row| {
-                let is_failed_evacuation =
-                    row.is_evacuation() && row.status == "failed" && row.id > given_up;
-                Some(row.id) > last_success && (row.is_live() || is_failed_evacuation)
+            .filter(move |migration| {
+                let is_failed_evacuation = migration.is_evacuation()
+                    && migration.status == "failed"
+                    && migration.id > given_up;
+                Some(migration.id) > last_success && (migration.is_live() || is_failed_evacuation)
             })
-            .filter_map(|row| Some((row, row.destination.as_ref()?)))
+            .filter_map(|migration| Some((migration, migration.destination.as_ref()?)))
             .filter(|(_, destination)| Some(*destination) != server.host.as_ref())
     }
 }

@@ -1,4 +1,8 @@
 //! Decides which instances may be evacuated, and computes the benefit and cost of fencing their host.
+//!
+//! To *fence* a failed host is to power it off. The benefit is that its instances can then be *evacuated* (rebuilt on
+//! other hosts), and the cost is that guests that still work are stopped. A *resident* is an instance that Nova has on
+//! the host, and a *target* is a host that could receive it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,6 +11,7 @@ use ha_model::{UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
 use super::obstacle::Obstacle;
+use super::sampling::Scope;
 use super::selection::{OptOut, parse_boolean};
 use super::{disks, sampling};
 use crate::memory::services::Services;
@@ -203,11 +208,11 @@ impl<'a> HostInstances<'a> {
             .all(|right| preflight.rights.contains_key(&right))
     }
 
-    pub(crate) fn samples(self, is_thorough: bool) -> Samples {
+    pub(crate) fn samples(self, scope: Scope) -> Samples {
         let residents = self
             .residents()
             .map(|server| (server, self.own_guest(&server.id)));
-        sampling::samples(residents, self.policy, is_thorough)
+        sampling::samples(residents, self.policy, scope)
     }
 
     /// Returns why the instance is not evacuated; None if it may be. An instance that only lacks an opt-in mark counts
@@ -264,7 +269,9 @@ impl<'a> HostInstances<'a> {
     /// Returns an obstacle if some target lacks the guest's storage, and none is known to have it.
     fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
         let candidates = self.candidates();
-        if candidates.are_mixed(guest) && candidates.with_fit(Fit::Has, guest).next().is_none() {
+        if candidates.some_lack_storage(guest)
+            && candidates.with_fit(Fit::Has, guest).next().is_none()
+        {
             Some(Obstacle::NoStorage(guest.shared_store_list()))
         } else {
             None
@@ -300,7 +307,7 @@ impl<'a> HostInstances<'a> {
         let mut rescued = BTreeMap::new();
         for server in self.residents() {
             let should_run = match incident.and_then(|incident| incident.ledger.get(&server.id)) {
-                Some(entry) => entry.should_run() && !entry.is_in_doubt(server),
+                Some(entry) => entry.should_run() && !entry.is_stop_unexplained(server),
                 None => self.is_in_use(server),
             };
             if should_run {

@@ -1,4 +1,8 @@
 //! Infers from Nova and the agents whether an instance's owner wants it to run.
+//!
+//! A `Server` is Nova's record of an instance, and a `Guest` is an agent's report of its libvirt domain.
+//! [`HostInstances`] holds both for one host, which is "here". An `Entry` is an incident's record of whether a guest
+//! should run.
 
 use ha_model::{UtcTime, is_same_host};
 
@@ -62,17 +66,17 @@ impl<'a> HostInstances<'a> {
     /// Whether a cold migration has brought the instance here, and it has not run since. Its `since` then dates the
     /// agent's first report, and not a stop.
     fn has_arrived_stopped(self, server: &Server, guest: &Guest) -> bool {
-        let Some(row) = self.last_migration_of(&server.id) else {
+        let Some(migration) = self.last_migration_of(&server.id) else {
             return false;
         };
-        let has_not_run_since = row.created_at.is_some_and(|created_at| {
+        let has_not_run_since = migration.created_at.is_some_and(|created_at| {
             // Nova's clock dates the migration, so allow for a difference between the clocks.
             let earliest_migration_start = created_at.before(CLOCK_SKEW_MAX.as_secs_f64());
             guest
                 .ran_until
                 .is_none_or(|last_ran_at| last_ran_at < earliest_migration_start)
         });
-        self.is_host(row.destination.as_deref())
+        self.is_host(migration.destination.as_deref())
             && server.vm_state == "stopped"
             && has_not_run_since
     }
@@ -96,9 +100,11 @@ impl<'a> HostInstances<'a> {
         }
         // `u64::MAX` excludes every evacuation, so only live migrations are examined. The guest may run on such a
         // destination if that host has not listed its guests since, or if some host reports the guest as active.
-        self.possible_stray_moves(server, u64::MAX).any(|(row, _)| {
-            !self.has_listed_since_its_stop(row) || self.guests_of(&server.id).any(Guest::is_active)
-        })
+        self.possible_stray_moves(server, u64::MAX)
+            .any(|(migration, _)| {
+                !self.has_listed_since_its_stop(migration)
+                    || self.guests_of(&server.id).any(Guest::is_active)
+            })
     }
 
     /// Whether another incident still has to get the guest running.
@@ -154,7 +160,7 @@ impl Server {
 impl Entry {
     /// Whether an instance that should run is stopped or stopping, and it is not known whether a user or Nova stopped
     /// it.
-    pub(crate) fn is_in_doubt(&self, server: &Server) -> bool {
+    pub(crate) fn is_stop_unexplained(&self, server: &Server) -> bool {
         self.should_run() && server.is_stopped_or_stopping() && server.is_stopped_by_user.is_none()
     }
 }

@@ -15,7 +15,7 @@ impl<'a> HostInstances<'a> {
     }
 
     pub(crate) fn migrations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
-        records_of(self.migrations, id, |row| &row.instance)
+        records_of(self.migrations, id, |migration| &migration.instance)
     }
 }
 

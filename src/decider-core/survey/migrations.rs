@@ -5,8 +5,11 @@
 //! state is consistent with it.
 //!
 //! An evacuation's record starts as `accepted`, becomes `pre-migrating` when a target host takes it on, and `done` when
-//! the instance is rebuilt there. It becomes `completed` once the old host has destroyed its guest. In this module, a
-//! `row` is one such record.
+//! the instance is rebuilt there. It becomes `completed` once the old host has destroyed its guest. It is
+//! *unclaimed* while it is `accepted`.
+//!
+//! [`HostInstances`] is one reading of a host's instances and migrations. "Here" and "the host" mean that host, and a
+//! *resident* is an instance that Nova has on it.
 
 use super::host_instances::HostInstances;
 use crate::{Guest, InstanceState, Migration, Server};
@@ -70,83 +73,98 @@ impl Server {
 impl<'a> HostInstances<'a> {
     /// The evacuations away from the host.
     pub(crate) fn evacuations(self) -> impl Iterator<Item = &'a Migration> {
-        let rows = self.migrations.iter();
-        rows.filter(move |row| self.is_evacuation_from_here(row))
+        let migrations = self.migrations.iter();
+        migrations.filter(move |migration| self.is_evacuation_from_here(migration))
     }
 
     pub(crate) fn evacuations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
-        let rows = self.migrations_of(id);
-        rows.filter(move |row| self.is_evacuation_from_here(row))
+        let migrations = self.migrations_of(id);
+        migrations.filter(move |migration| self.is_evacuation_from_here(migration))
     }
 
-    fn is_evacuation_from_here(self, row: &Migration) -> bool {
-        row.is_evacuation() && self.is_host(row.source.as_deref())
+    fn is_evacuation_from_here(self, migration: &Migration) -> bool {
+        migration.is_evacuation() && self.is_host(migration.source.as_deref())
     }
 
-    /// Returns an unfinished evacuation from the host. Once its instance is on another host, a record is ignored if Nova
-    /// left it in `accepted`, or a later evacuation has succeeded.
+    /// Returns an unfinished evacuation from the host.
     pub(crate) fn open_evacuation(self) -> Option<&'a Migration> {
-        self.evacuations().filter(|row| row.is_open()).find(|row| {
-            let is_superseded = self
-                .evacuations_of(&row.instance)
-                .any(|later| later.id > row.id && later.has_succeeded());
-            self.resident(&row.instance).is_some() || !(row.is_unclaimed() || is_superseded)
-        })
+        self.evacuations()
+            .find(|migration| migration.is_open() && !self.is_left_behind(migration))
+    }
+
+    /// Whether an open evacuation record no longer matters: its instance has left the host, and either no host took
+    /// this evacuation on, or a later one has succeeded.
+    fn is_left_behind(self, migration: &Migration) -> bool {
+        let has_left = self.resident(&migration.instance).is_none();
+        let is_superseded = self
+            .evacuations_of(&migration.instance)
+            .any(|later| later.id > migration.id && later.has_succeeded());
+        has_left && (migration.is_unclaimed() || is_superseded)
     }
 
     /// Whether nova-compute has destroyed the old guest of every evacuation from the host.
     pub(crate) fn is_cleaned_up(self) -> bool {
-        self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
+        self.open_evacuation().is_none()
+            && !self
+                .evacuations()
+                .any(|migration| migration.status == "done")
     }
 
     /// Whether no evacuated guest is left on the host. Unlike [`Self::is_cleaned_up`], this accepts an evacuation that
     /// is still `done` if the agent does not list its guest. Nova leaves the record `done` if nova-compute has started
     /// during the evacuation.
     pub(crate) fn has_no_old_guest(self) -> bool {
-        let mut done = self.evacuations().filter(|row| row.status == "done");
-        self.open_evacuation().is_none() && done.all(|row| self.own_guest(&row.instance).is_none())
+        let mut done = self
+            .evacuations()
+            .filter(|migration| migration.status == "done");
+        self.open_evacuation().is_none()
+            && done.all(|migration| self.own_guest(&migration.instance).is_none())
     }
 
     /// Whether the instance's latest migration has completed on its present host, and was no evacuation.
     pub(crate) fn has_migrated(self, server: &Server) -> bool {
-        self.last_migration_of(&server.id).is_some_and(|row| {
-            row.has_succeeded() && !row.is_evacuation() && row.destination == server.host
+        self.last_migration_of(&server.id).is_some_and(|migration| {
+            migration.has_succeeded()
+                && !migration.is_evacuation()
+                && migration.destination == server.host
         })
     }
 
     /// Whether the agent last reported this guest as active although Nova has evacuated it or is evacuating it.
     pub(crate) fn is_duplicated(self, guest: &Guest) -> bool {
         guest.is_active()
-            && self
-                .evacuations_of(&guest.instance)
-                .any(|row| self.is_under_way_or_done(row) && !self.is_superseded_by_return(row))
+            && self.evacuations_of(&guest.instance).any(|migration| {
+                self.is_under_way_or_done(migration) && !self.is_superseded_by_return(migration)
+            })
     }
 
     /// Whether an evacuation from the host may start its guest elsewhere, or has done so. Nova changes `done` to
     /// `completed` once the old guest is destroyed.
-    fn is_under_way_or_done(self, row: &Migration) -> bool {
-        let is_done = row.status == "done";
-        match self.resident(&row.instance) {
-            Some(server) => server.is_rebuilding() && (row.is_open() || is_done),
+    fn is_under_way_or_done(self, migration: &Migration) -> bool {
+        let is_done = migration.status == "done";
+        match self.resident(&migration.instance) {
+            Some(server) => server.is_rebuilding() && (migration.is_open() || is_done),
             // Ignore an unclaimed record: it may date from an earlier time when the instance was on this host.
-            None => (row.is_open() && !row.is_unclaimed()) || is_done,
+            None => (migration.is_open() && !migration.is_unclaimed()) || is_done,
         }
     }
 
     /// Whether a later migration leads back to the host. Nova can leave a record `done` or `accepted` although the
     /// instance has since come back, or is on its way.
-    fn is_superseded_by_return(self, row: &Migration) -> bool {
-        self.migrations_of(&row.instance).any(|later| {
-            later.id > row.id && self.is_host(later.destination.as_deref()) && !later.has_failed()
+    fn is_superseded_by_return(self, migration: &Migration) -> bool {
+        self.migrations_of(&migration.instance).any(|later| {
+            later.id > migration.id
+                && self.is_host(later.destination.as_deref())
+                && !later.has_failed()
         })
     }
 
     /// The migrations to the host that are open or may have left a guest on it, and for which another incident waits.
     pub(crate) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
-        self.migrations.iter().filter(move |row| {
-            self.is_host(row.destination.as_deref())
-                && !row.has_succeeded()
-                && self.is_awaited_by_source(row)
+        self.migrations.iter().filter(move |migration| {
+            self.is_host(migration.destination.as_deref())
+                && !migration.has_succeeded()
+                && self.is_awaited_by_source(migration)
         })
     }
 
@@ -155,39 +173,41 @@ impl<'a> HostInstances<'a> {
     /// An evacuation is awaited if it belongs to the incident's latest request for the instance, and the instance is
     /// still moving or has failed. Any other migration is awaited while it is open, or while this host reports its
     /// guest as active.
-    fn is_awaited_by_source(self, row: &Migration) -> bool {
-        let Some(incident) = row
+    fn is_awaited_by_source(self, migration: &Migration) -> bool {
+        let Some(incident) = migration
             .source
             .as_ref()
             .and_then(|source| self.fences.incident_on(source))
         else {
             return false;
         };
-        if row.is_evacuation() {
-            incident
-                .instances
-                .get(&row.instance)
-                .is_some_and(|instance| {
-                    let is_latest_request = row.id > instance.migration_floor;
-                    is_latest_request
-                        && matches!(
-                            instance.state,
-                            InstanceState::Moving | InstanceState::Failed
-                        )
-                })
-        } else {
-            row.is_open() || self.own_guest(&row.instance).is_some_and(Guest::is_active)
+        if !migration.is_evacuation() {
+            return migration.is_open()
+                || self
+                    .own_guest(&migration.instance)
+                    .is_some_and(Guest::is_active);
         }
+        let Some(instance) = incident.instances.get(&migration.instance) else {
+            return false;
+        };
+        let is_latest_request = migration.id > instance.migration_floor;
+        is_latest_request
+            && matches!(
+                instance.state,
+                InstanceState::Moving | InstanceState::Failed
+            )
     }
 
     pub(crate) fn last_migration_of(self, id: &str) -> Option<&'a Migration> {
-        self.migrations_of(id).max_by_key(|row| row.id)
+        self.migrations_of(id).max_by_key(|migration| migration.id)
     }
 
     /// The ID of the instance's latest migration that took effect.
     pub(super) fn last_success_of(self, id: &str) -> Option<u64> {
-        let successes = self.migrations_of(id).filter(|row| row.has_succeeded());
-        successes.map(|row| row.id).max()
+        let successes = self
+            .migrations_of(id)
+            .filter(|migration| migration.has_succeeded());
+        successes.map(|migration| migration.id).max()
     }
 
     /// Returns the evacuations and live migrations since the instance's last successful move, which may have left
@@ -195,9 +215,10 @@ impl<'a> HostInstances<'a> {
     /// found no host for it.
     pub(crate) fn unfinished_moves(self, id: &str) -> impl Iterator<Item = &'a Migration> {
         let last_success = self.last_success_of(id);
-        self.migrations_of(id).filter(move |row| {
-            let has_begun = row.is_live() || (row.is_evacuation() && row.status != "error");
-            has_begun && Some(row.id) > last_success
+        self.migrations_of(id).filter(move |migration| {
+            let has_begun =
+                migration.is_live() || (migration.is_evacuation() && migration.status != "error");
+            has_begun && Some(migration.id) > last_success
         })
     }
 
@@ -205,15 +226,16 @@ impl<'a> HostInstances<'a> {
     /// volumes.
     pub(crate) fn has_touched_another_host(self, server: &Server) -> bool {
         let mut moves = self.unfinished_moves(&server.id);
-        moves.any(|row| !row.is_unclaimed() && row.destination.is_some())
+        moves.any(|migration| !migration.is_unclaimed() && migration.destination.is_some())
     }
 
     /// Returns the instance's last live migration, unless it or a later migration has succeeded.
     fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
-        let rows = self.migrations_of(id);
-        let relevant = rows.filter(|row| row.is_live() || row.has_succeeded());
-        let last = relevant.max_by_key(|row| row.id);
-        last.filter(|row| !row.has_succeeded())
+        let migrations = self.migrations_of(id);
+        let relevant =
+            migrations.filter(|migration| migration.is_live() || migration.has_succeeded());
+        let last = relevant.max_by_key(|migration| migration.id);
+        last.filter(|migration| !migration.has_succeeded())
     }
 
     /// Returns the destinations of failed evacuations, and of a live migration that was never rolled back.
@@ -223,52 +245,65 @@ impl<'a> HostInstances<'a> {
     /// that host starts waiting for the event, and Nova waits until `vif_plugging_timeout`.
     pub(crate) fn failed_destinations(self, id: &str) -> Vec<&'a String> {
         let live = self.unsuccessful_live_migration(id);
-        let failed = self.evacuations_of(id).filter(|row| row.status == "failed");
-        let rows = failed.chain(live.filter(|row| row.is_open()));
-        rows.filter_map(|row| row.destination.as_ref()).collect()
+        let failed = self
+            .evacuations_of(id)
+            .filter(|migration| migration.status == "failed");
+        let migrations = failed.chain(live.filter(|migration| migration.is_open()));
+        migrations
+            .filter_map(|migration| migration.destination.as_ref())
+            .collect()
     }
 
     /// The migrations to the host that Nova lists as open.
     pub(crate) fn open_arrivals(self) -> impl Iterator<Item = &'a Migration> {
-        let rows = self.migrations.iter();
-        rows.filter(move |row| row.is_open() && self.is_host(row.destination.as_deref()))
+        let migrations = self.migrations.iter();
+        migrations.filter(move |migration| {
+            migration.is_open() && self.is_host(migration.destination.as_deref())
+        })
     }
 
     /// Returns the highest evacuation ID. Other migrations are ignored, because a migration from another cell has an ID
     /// from that cell's sequence.
     pub(crate) fn last_evacuation(self) -> u64 {
-        self.evacuations().map(|row| row.id).max().unwrap_or(0)
+        self.evacuations()
+            .map(|migration| migration.id)
+            .max()
+            .unwrap_or(0)
     }
 
     pub(crate) fn last_evacuation_of(self, id: &str) -> u64 {
-        self.evacuations_of(id).map(|row| row.id).max().unwrap_or(0)
+        self.evacuations_of(id)
+            .map(|migration| migration.id)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The migrations that Nova may still be working on.
     pub(crate) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
         self.migrations_of(&server.id)
-            .filter(move |row| row.is_open() && !self.is_outdated(row, server))
+            .filter(move |migration| migration.is_open() && !self.is_outdated(migration, server))
     }
 
     /// Whether an open record describes a migration that is really over, because Nova has failed to close it.
     ///
     /// That is so if the instance is in `error` without a task, if a later migration has succeeded, or if no host ever
     /// took the evacuation on and the instance is now idle on a host other than its source.
-    fn is_outdated(self, row: &Migration, server: &Server) -> bool {
-        let is_idle_away_from_source = server.task_state.is_none() && row.source != server.host;
-        if server.is_idle_in_error() || (row.is_unclaimed() && is_idle_away_from_source) {
+    fn is_outdated(self, migration: &Migration, server: &Server) -> bool {
+        let is_idle_away_from_source =
+            server.task_state.is_none() && migration.source != server.host;
+        if server.is_idle_in_error() || (migration.is_unclaimed() && is_idle_away_from_source) {
             return true;
         }
         self.migrations_of(&server.id)
-            .any(|later| later.id > row.id && later.has_succeeded())
+            .any(|later| later.id > migration.id && later.has_succeeded())
     }
 
     /// Returns the instance's latest migration if it is an unresolved evacuation: one that is still open, or that
     /// failed and left the instance in `error`.
     pub(crate) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
-        self.last_migration_of(&server.id).filter(|row| {
-            let has_failed = row.status == "failed" && server.vm_state == "error";
-            row.is_evacuation() && (row.is_open() || has_failed)
+        self.last_migration_of(&server.id).filter(|migration| {
+            let has_failed = migration.status == "failed" && server.vm_state == "error";
+            migration.is_evacuation() && (migration.is_open() || has_failed)
         })
     }
 
@@ -278,8 +313,8 @@ impl<'a> HostInstances<'a> {
         let do_records_allow_move = match newest {
             // The instance need not be on the record's destination. Someone may have moved it again since, which this
             // host's migration records do not show.
-            Some(row) if row.has_succeeded() => true,
-            Some(row) if !row.is_unclaimed() => false,
+            Some(migration) if migration.has_succeeded() => true,
+            Some(migration) if !migration.is_unclaimed() => false,
             // Nova recorded the move in an older migration record, or the instance was moved by other means.
             _ => self.open_migrations(server).next().is_none(),
         };
@@ -314,7 +349,7 @@ mod tests {
                 task_state: task.map(str::to_owned),
                 ..Server::default()
             };
-            let row = Migration {
+            let migration = Migration {
                 id: 1,
                 instance: server.id.clone(),
                 kind: "evacuation".to_owned(),
@@ -330,7 +365,7 @@ mod tests {
                 nova_host: "source",
                 policy: &Policy::default(),
                 servers: &[],
-                migrations: std::slice::from_ref(&row),
+                migrations: std::slice::from_ref(&migration),
                 guests: &[],
                 polled_at: &BTreeMap::new(),
                 preflight: None,
@@ -338,7 +373,7 @@ mod tests {
                 hosting: None,
                 fences: Fences::of(&stored),
             };
-            let actual = host_instances.has_moved(&server, Some(&row));
+            let actual = host_instances.has_moved(&server, Some(&migration));
             assert_eq!(actual, expected, "{status} {host} {task:?}");
         }
     }

@@ -1,4 +1,7 @@
 //! Decides which permissions an evacuation needs, and on which instances they are tested.
+//!
+//! The decider tests a permission (a [`Right`]) before it fences a host, by trying it on a few real instances, the
+//! *samples*.
 
 use super::disks;
 use crate::{Guest, Policy, Right, Sample, Samples, Server};
@@ -6,6 +9,15 @@ use crate::{Guest, Policy, Right, Sample, Samples, Server};
 /// Maximum number of instances on which a permission is tested. With a single sample, one tenant's broken volume or
 /// port would fail the test for all instances.
 const SAMPLES_MAX: usize = 5;
+
+/// Which permissions a test covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Those that are tested before every failover.
+    Essential,
+    /// Also those for Nova's instance operations. Drills and the coverage report use this.
+    Thorough,
+}
 
 /// The permissions needed to evacuate an instance.
 pub(crate) fn needed_rights(
@@ -31,20 +43,21 @@ pub(crate) fn needed_rights(
 
 /// Chooses sample instances for each permission that any of `instances` needs. The samples cover as many projects as
 /// possible.
-///
-/// Drills and the coverage report set `is_thorough`, which also tests the permissions for Nova's instance operations.
 pub(crate) fn samples<'a>(
     instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
     policy: &Policy,
-    is_thorough: bool,
+    scope: Scope,
 ) -> Samples {
     let mut samples = Samples::new();
     for (server, guest) in instances {
         let is_active = server.vm_state == "active" && server.task_state.is_none();
-        let rights = needed_rights(server, guest, policy).chain(is_active.then_some(Right::Start));
-        let rights = rights.chain([Right::Actions]);
-        for right in rights.filter(|right| is_thorough || right.is_always_tested()) {
-            add_sample(samples.entry(right).or_default(), server);
+        let rights = needed_rights(server, guest, policy)
+            .chain(is_active.then_some(Right::Start))
+            .chain([Right::Actions]);
+        for right in rights {
+            if scope == Scope::Thorough || right.is_always_tested() {
+                add_sample(samples.entry(right).or_default(), server);
+            }
         }
     }
     samples
@@ -53,7 +66,7 @@ pub(crate) fn samples<'a>(
 /// Chooses instances for each right that can be tested without the agents' reports of their disks.
 pub fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
     let instances = servers.clone().map(|server| (server, None));
-    let mut samples = samples(instances, &Policy::default(), true);
+    let mut samples = samples(instances, &Policy::default(), Scope::Thorough);
     for server in servers {
         add_sample(samples.entry(Right::Migrate).or_default(), server);
     }
@@ -62,15 +75,13 @@ pub fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Sam
 
 /// Chooses sample instances for each permission that migrating `instances` needs.
 pub(crate) fn drain_samples<'a>(
-    instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
+    instances: &[(&'a Server, Option<&'a Guest>)],
     policy: &Policy,
 ) -> Samples {
-    let mut migrated = Vec::new();
-    let instances = instances.inspect(|(server, _)| add_sample(&mut migrated, server));
-    let mut samples = samples(instances, policy, false);
-    if !migrated.is_empty() {
-        samples.insert(Right::Migrate, migrated.clone());
-        samples.insert(Right::CleanUp, migrated);
+    let mut samples = samples(instances.iter().copied(), policy, Scope::Essential);
+    for (server, _) in instances {
+        add_sample(samples.entry(Right::Migrate).or_default(), server);
+        add_sample(samples.entry(Right::CleanUp).or_default(), server);
     }
     samples
 }
@@ -119,7 +130,7 @@ mod tests {
             })
             .collect();
         let instances = servers.iter().map(|server| (server, None));
-        let samples = samples(instances, &Policy::default(), false);
+        let samples = samples(instances, &Policy::default(), Scope::Essential);
         let chosen: Vec<&str> = samples[&Right::Ports]
             .iter()
             .map(|sample| sample.project.as_str())

@@ -38,37 +38,41 @@ impl Server {
             return Some(OptOut::OtherProject);
         }
 
-        // Each value says "include" (true) or "exclude" (false), and any exclusion wins. Since `false` sorts before
-        // `true`, the minimum is the deciding value. It is None if nothing is set.
-        let metadata = METADATA_KEYS
-            .iter()
-            .flat_map(|key| self.metadata_values(key))
-            .filter_map(parse_boolean)
-            .min();
-        let mark = self
-            .marks
-            .iter()
-            .filter_map(|(source, text)| Some((parse_boolean(text.trim())?, *source)))
-            .min();
-        if metadata == Some(false) {
+        let metadata_choices = || {
+            let values = METADATA_KEYS
+                .iter()
+                .flat_map(|key| self.metadata_values(key));
+            values.filter_map(parse_boolean)
+        };
+        if metadata_choices().any(|includes| !includes) {
             return Some(OptOut::Metadata);
         }
-        if let Some((false, source)) = mark {
+        if let Some(source) = self.first_mark_with(false) {
             return Some(OptOut::Mark(source));
         }
 
         // The instance's own metadata is tested before the rule for amphorae, so it can include one. A mark on its
         // flavor, image or aggregate cannot.
-        if metadata == Some(true) {
+        if metadata_choices().any(|includes| includes) {
             return None;
         }
         if self.is_amphora() {
             return Some(OptOut::Amphora);
         }
-        if policy.opt_in && mark.is_none() && !is_project_included {
+        let is_included = is_project_included || self.first_mark_with(true).is_some();
+        if policy.opt_in && !is_included {
             return Some(OptOut::Unmarked);
         }
         None
+    }
+
+    /// Returns where `evacuable` has this value: on the instance's flavor, its image or an aggregate.
+    fn first_mark_with(&self, is_evacuable: bool) -> Option<MarkSource> {
+        self.marks
+            .iter()
+            .filter(|(_, text)| parse_boolean(text.trim()) == Some(is_evacuable))
+            .map(|(source, _)| *source)
+            .min()
     }
 
     /// Whether the instance is an Octavia load balancer (an amphora). Octavia replaces a failed amphora itself, and an
