@@ -213,7 +213,7 @@ impl Readiness {
             Delivery::Unblocked => status.clear_failure(Blocked),
             Delivery::Confirmed { .. } => status.clear_failure(Unsent),
             Delivery::Undelivered { reason, .. } => {
-                status.record_failure(Unsent, reason.words(), now)
+                status.record_failure(Unsent, reason.words(), now);
             }
             Delivery::Lost { .. } | Delivery::Backlog { .. } => {}
         }

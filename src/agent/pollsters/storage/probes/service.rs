@@ -7,7 +7,7 @@
 //! Suppose that the storage link fails, and the kernel falls back to the default route on the management network. The
 //! server may still answer over that *detour*, but the probe reports it as lost.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
