@@ -228,6 +228,15 @@ impl Lab {
         log.lines().map(parse_time).find(|time| *time > since)
     }
 
+    /// Returns the longest time without an answer from this MAC address, between `since` and its last answer.
+    pub(crate) fn longest_silence(&self, mac: &str, since: Duration) -> Duration {
+        let log = self.read_log(&format!("answers/{mac}"));
+        let mut times = vec![since];
+        times.extend(log.lines().map(parse_time).filter(|time| *time > since));
+        let silences = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+        silences.max().expect("an answer")
+    }
+
     /// Adds a line to `[decider]` on both controllers.
     pub(crate) fn configure_deciders(&self, line: &str) {
         for controller in ["ctl-1", "ctl-2"] {

@@ -29,5 +29,6 @@ mod pipeline;
 mod released_api;
 mod released_settings;
 mod released_versions;
+mod soak;
 mod status;
 mod wire_frame;

@@ -1,4 +1,5 @@
 """A minimal OpenStack client. The `openstack` command would cost several seconds of CPU time per call."""
+import http.client
 import json
 import urllib.error
 import urllib.request
@@ -18,9 +19,20 @@ NETWORK_NAME = "tenant"
 # The project of all instances. The decider's user has no role in it.
 TENANT = "tenant"
 ENCRYPTED_TYPE = "luks"
+# The name of volumes to which no guest writes.
+SPARE = "spare"
 HOST = "OS-EXT-SRV-ATTR:host"
 
 Json = dict[str, Any]
+
+
+class Refused(Failed):
+    """OpenStack has answered with a status of 4xx, so it has changed nothing."""
+
+    def __init__(self, request: str, status: int, body: str) -> None:
+        super().__init__(f"{request}: {status} {body}")
+        self.status = status
+        self.body = body
 
 
 def url(service: str) -> str:
@@ -50,7 +62,12 @@ class Client:
                 self.token = response.headers.get("X-Subject-Token") or self.token
                 return dict(json.loads(response.read() or "{}"))
         except urllib.error.HTTPError as error:
-            raise Failed(f"{method} {request.full_url}: {error.code} {error.read().decode()}") from None
+            answer = error.read().decode()
+            if error.code < 500:
+                raise Refused(f"{method} {request.full_url}", error.code, answer) from None
+            raise Failed(f"{method} {request.full_url}: {error.code} {answer}") from None
+        except http.client.HTTPException as error:
+            raise Failed(f"{method} {request.full_url}: {error!r}") from None
 
     def get(self, service: str, path: str) -> Json:
         return self.request("GET", service, path)

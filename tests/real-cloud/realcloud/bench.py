@@ -1,35 +1,19 @@
 """Times failovers, from the fault until the guests write and answer pings. The product supplies only two steps."""
 import contextlib
-import json
 import re
 import statistics
-import subprocess
 import time
-from datetime import datetime, timezone
 from pathlib import Path
 
 from . import bringup, configure, faults, instances, machines, masakari, services, verify
 from .api import HOST, TENANT, Client, Json
-from .layout import CONTROL_PLANE, CONTROLLERS, NODES, STORAGE, Failed, Lab, wait_for
+from .layout import CONTROLLERS, NODES, STORAGE, Failed, Lab, wait_for
+from .product import query, seconds_of, wait_for_gates
 
 STEPS = ["verdict", "fenced", "request", "QEMU", "kernel", "first write", "first answer", "last guest"]
 FEATURES = frozenset({"port", "boot-volume"})
 # Nova's services report at this interval, so the faults are spread over it.
 REPORT_SECONDS = 10
-
-
-def query(lab: Lab, *words: str) -> Json:
-    """The JSON output of compute-ha, whatever its exit code."""
-    command = [*machines.enter(lab, CONTROL_PLANE), "compute-ha", *words, "--format=json"]
-    return dict(json.loads(subprocess.run(command, env=lab.environment(), capture_output=True).stdout or "{}"))
-
-
-def wait_for_gates(lab: Lab, node: str) -> None:
-    def are_open() -> bool:
-        assessment = query(lab, "explain", node).get("assessment", {})
-        return assessment.get("verdict") == "healthy" and all(gate["is_open"] for gate in assessment["gates"])
-
-    wait_for(f"the gates of {node}", are_open, period=2)
 
 
 def compute_service(client: Client, node: str) -> Json:
@@ -75,10 +59,6 @@ def return_node(lab: Lab, node: str) -> None:
     for _ in range(2):
         set_status(client, node, "enabled")
     warm_up(node)
-
-
-def seconds_of(text: str) -> float:
-    return datetime.fromisoformat(text).replace(tzinfo=timezone.utc).timestamp()
 
 
 def evacuate(node: str, servers: list[Json]) -> None:

@@ -18,7 +18,7 @@ from .machines import run_on
 
 POOLS = ["images", "vms", "volumes"]
 FLAVORS: dict[str, dict[str, Any]] = {
-    "tiny": {}, "swap": {"swap": 16}, "scratch": {"swap": 16, "OS-FLV-EXT-DATA:ephemeral": 1}}
+    "tiny": {}, "small": {"ram": 144}, "swap": {"swap": 16}, "scratch": {"swap": 16, "OS-FLV-EXT-DATA:ephemeral": 1}}
 SCHEMA_SCRIPTS = [
     """
     nova-manage api_db sync
@@ -138,6 +138,10 @@ def catalog(lab: Lab) -> None:
 
 
 def control_plane(lab: Lab) -> None:
+    if lab.ovn.exists():
+        services.start(lab, CONTROL_PLANE, "ovn-nb", "ovn-sb", "ovn-northd")
+        for port in 6641, 6642:
+            wait_for_port(port)
     services.start(lab, CONTROL_PLANE, "placement", "glance", "neutron-api", "nova-api")
     wait_for_apis("placement")
     services.start(lab, CONTROL_PLANE, "nova-conductor", "nova-scheduler")
@@ -149,7 +153,7 @@ def control_plane(lab: Lab) -> None:
         "os_shutdown_timeout": "1"})
     client.request("PUT", "image", f"/v2/images/{IMAGE}/file", lab.image.read_bytes())
     for name, extra in FLAVORS.items():
-        client.create("compute", "flavor", id=name, name=name, vcpus=1, ram=128, disk=1, **extra)
+        client.create("compute", "flavor", id=name, name=name, **{"vcpus": 1, "ram": 128, "disk": 1} | extra)
 
 
 def compute(lab: Lab) -> None:
@@ -230,15 +234,22 @@ def volumes(lab: Lab) -> None:
 
 
 def networks(lab: Lab) -> None:
-    services.start(lab, CONTROL_PLANE, "neutron-rpc-server")
+    services.start(lab, CONTROL_PLANE, "neutron-maintenance" if lab.ovn.exists() else "neutron-rpc-server")
     for node in NODES:
-        services.start(lab, node, "ovsdb", "vswitchd", "neutron-agent")
+        services.start(lab, node, "ovsdb", "vswitchd", services.network_agent(lab))
     client = Client()
     wait_for("Neutron's agents", lambda: len(client.get("network", "/v2.0/agents")["agents"]) == len(NODES), period=3)
     provider = {"provider:network_type": "flat", "provider:physical_network": "physical"}
     network = client.create("network", "network", "/v2.0", name=NETWORK_NAME, shared=True, **provider)
     client.create("network", "subnet", "/v2.0", network_id=network, ip_version=6, cidr="2001:db8::/64",
                   enable_dhcp=False)
+
+
+def backups(lab: Lab) -> None:
+    services.start(lab, CONTROL_PLANE, "cinder-backup")
+    client = Client()
+    wait_for("Cinder's backup service",
+             lambda: client.get("block-storage", "/os-services?binary=cinder-backup")["services"], period=3)
 
 
 def keys(lab: Lab) -> None:
@@ -262,7 +273,7 @@ KOLLA_STEPS: Steps = [hardware, ceph, databases, kolla_settings, identity, kolla
 def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
     (lab.run / "done").mkdir(exist_ok=True)
     steps = KOLLA_STEPS if is_kolla else CONVERGED_STEPS if lab.converged.exists() else STEPS
-    for step in steps + [keys] * has_barbican:
+    for step in steps + [keys] * has_barbican + [backups] * lab.for_soak.exists():
         if not (marker := lab.run / "done" / step.__name__).exists():
             with timed(step.__name__):
                 step(lab)
@@ -271,6 +282,7 @@ def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
 
 def reset_product(lab: Lab, with_deciders: bool = True) -> None:
     """Restarts the product with an empty database, so that earlier fences no longer close the decider's gates."""
+    lab.record("reset-product", RACK)
     for controller in lab.controllers:
         services.stop(lab, controller, "decider", "agent", "collector")
     run_on(lab, lab.database_hosts[0], "mariadb", "-e", "DROP DATABASE ceilometer; CREATE DATABASE ceilometer")

@@ -13,6 +13,7 @@ from . import (bench, bringup, configure, credentials, faults, init, install, in
                proxy, services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab, write
+from .soak import runner as soak_runner
 
 INSIDE_RACK = "LAB_INSIDE_RACK"
 # Machines have their own versions of these directories.
@@ -31,6 +32,9 @@ def parser() -> argparse.ArgumentParser:
     up = add("up", "start the cloud and the product, or continue an interrupted start")
     up.add_argument("--programs", type=Path, default=PROJECT / "target/debug", help="the product's programs")
     up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
+    up.add_argument("--ovn", action="store_true", help="connect the ports with OVN instead of Neutron's agent")
+    up.add_argument("--for-soak", action="store_true",
+                    help="give the product the playbook's settings, and start Cinder's backup service")
     variant = up.add_mutually_exclusive_group()
     variant.add_argument("--barbican", action="store_true")
     variant.add_argument("--converged", action="store_true",
@@ -66,6 +70,12 @@ def parser() -> argparse.ArgumentParser:
                         help="install these programs, by an absolute path; repeat it to run several builds in turn")
     timing.add_argument("--tool", choices=["product", "masakari", "script"], default="product",
                         help="what evacuates; the others do not fence, so use them only with power-loss")
+    soak = add("soak", "run episodes of random faults and requests, and judge each; see SOAK.md")
+    start = soak.add_mutually_exclusive_group(required=True)
+    start.add_argument("--seed", type=int, help="the first episode's seed; the next ones count up from it")
+    start.add_argument("--resume", action="store_true", help="continue the last soak with its next episode")
+    soak.add_argument("--episodes", type=int, default=1)
+    soak.add_argument("--dry-run", action="store_true", help="only print the episodes' plans")
     add("reset-product", "restart the product with an empty database")
     credential = add("credential", "give the deciders another credential, and the services its policy files")
     credential.add_argument("kind", choices=credentials.KINDS)
@@ -98,19 +108,23 @@ def continue_in_rack(lab: Lab) -> NoReturn:
     os.execvpe(command[0], command, lab.environment() | {INSIDE_RACK: "1"})
 
 
-def prepare_rack(lab: Lab, programs: Path, is_kolla: bool, is_converged: bool, is_shared: bool) -> None:
+def prepare_rack(lab: Lab, options: argparse.Namespace) -> None:
     if not lab.image.exists():
         raise Failed("run scripts/install-test-parts first")
     is_new = not machines.pid_of(lab, RACK)
     if is_new:
         shutil.rmtree(lab.run, ignore_errors=True)
-        if is_converged:
+        if options.converged:
             write(lab.converged, "")
-        if is_shared:
+        if options.ovn:
+            write(lab.ovn, "")
+        if options.for_soak:
+            write(lab.for_soak, "")
+        if options.shared_directory:
             lab.shared.mkdir(parents=True)
         configure.configure(lab)
-    if not is_kolla:
-        configure.install_product(lab, programs)
+    if not options.kolla:
+        configure.install_product(lab, options.programs)
     elif is_new:
         kolla.configure(lab)
         proxy.create_certificates(lab)
@@ -126,6 +140,14 @@ def show_status(lab: Lab) -> None:
         acks = verify.read_acks(lab, server["id"])
         last = f"last write {time.time() - acks[-1].time:.1f} s ago on {acks[-1].node}" if acks else "no write yet"
         print(f"{server['name']:8} {server['id']} {server['status']} on {server[HOST]}, {last}")
+
+
+def soak_progress(lab: Lab, options: argparse.Namespace) -> soak_runner.Progress:
+    if options.resume:
+        return soak_runner.Progress.load(lab)
+    if options.episodes < 1:
+        raise Failed("--episodes must be at least 1")
+    return soak_runner.Progress(options.seed, options.episodes, [])
 
 
 def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
@@ -156,6 +178,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "bench":
             bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel,
                       options.programs)
+        case "soak":
+            sys.exit(0 if soak_runner.run(lab, soak_progress(lab, options)) else 1)
         case "reset-product":
             bringup.reset_product(lab)
         case "credential":
@@ -191,10 +215,10 @@ def dispatch() -> None:
             return witness.main(Lab(Path(directory)))
         case [directory, "_pinger"]:
             return pinger.main(Lab(Path(directory)))
-        case [directory, "_chassis", node, *request]:
-            return machines.chassis(Lab(Path(directory)), node, request)
     options = parser().parse_args()
     lab = Lab(options.directory)
+    if options.command == "soak" and options.dry_run:
+        return soak_runner.show_plans(lab, soak_progress(lab, options))
     if os.geteuid() != 0:
         raise Failed("the lab creates namespaces, which needs root")
     for path in lab.dir, SOURCE:
@@ -209,7 +233,7 @@ def dispatch() -> None:
         kolla.remove_cgroups(lab)
     else:
         if options.command == "up":
-            prepare_rack(lab, options.programs, options.kolla, options.converged, options.shared_directory)
+            prepare_rack(lab, options)
         continue_in_rack(lab)
 
 

@@ -36,7 +36,9 @@ def with_decider_files(lab: Lab) -> list[str]:
 def roles_of(lab: Lab, machine: str) -> list[str]:
     members = {"all": MACHINES, "controller": with_decider_files(lab), "control-plane": [CONTROL_PLANE], "node": NODES,
                "converged": NODES if lab.converged.exists() else [],
-               "shared-directory": NODES if lab.shared.exists() else []}
+               "shared-directory": NODES if lab.shared.exists() else [],
+               "ovn": [CONTROL_PLANE] if lab.ovn.exists() else [],
+               "soak": CONTROLLERS + NODES if lab.for_soak.exists() else []}
     return [role for role, machines in members.items() if machine in machines]
 
 
@@ -50,16 +52,18 @@ def common_values(lab: Lab) -> dict[str, object]:
     is_converged = lab.converged.exists()
     return {
         "venv": lab.venv, "fsid": FSID, "secret_uuid": SECRET_UUID, "mon_host": mon_host,
-        "storage_probes": "storage_discovery = true" if is_converged else probes,
+        "storage_probes": "storage_discovery = true" if is_converged or lab.for_soak.exists() else probes,
         "storage_network": f"{PREFIXES['storage']}.0/24", "replicas": len(lab.ceph_hosts),
         "objectstore": "bluestore" if is_converged else "memstore",
         "database_hosts": ",".join(map(address, lab.database_hosts)),
+        "mechanism_driver": "ovn" if lab.ovn.exists() else "openvswitch",
+        "type_drivers": "flat, geneve" if lab.ovn.exists() else "flat",
         "control_plane": address(CONTROL_PLANE), "keystone": url("identity"),
         "database": f"mysql+pymysql://lab:lab@{address(CONTROL_PLANE)}",
         "transport_url": f"rabbit://guest:guest@{address(CONTROL_PLANE)}/",
         "service_login": "\n".join(f"{key} = {value}" for key, value in login.items()),
         "barbican": url("key-manager"), "master_key": base64.urlsafe_b64encode(secrets.token_bytes(32)).decode(),
-        "telemetry_secret": secrets.token_hex(24),
+        "telemetry_secret": secrets.token_hex(24), "observers": ", ".join(lab.controllers),
         "collectors": ", ".join(address(it, network) for it in lab.controllers for network in ("mgmt", "storage")),
         "fence_hosts": "\n".join(fence_host.format(node, address(node, "bmc")) for node in NODES)}
 
@@ -125,6 +129,20 @@ def write_bmc(lab: Lab, node: str) -> None:
                                   "sel_enable 0x20 1000 0x0a\nmc_enable 0x20\n")
 
 
+def write_ssh(lab: Lab) -> None:
+    """Stands for the `ssh -o OPTION ADDRESS COMMAND` with which a cold migration prepares its destination."""
+    disks = "\n".join(f"    {address(node)}) disk={lab.root(node)} ;;" for node in NODES)
+    write(lab.run / "bin/ssh", f"""#!/bin/bash
+case $3 in
+{disks}
+    *) exit 255 ;;
+esac
+ping -q -c 1 -W 5 "$3" >/dev/null || exit 255
+shift 3
+exec "${{@/#\\/var/$disk/var}}"
+""", 0o755)
+
+
 def install_product(lab: Lab, programs: Path) -> None:
     """Copies the programs and the shipped pipeline."""
     for name in PROGRAMS:
@@ -157,3 +175,4 @@ def configure(lab: Lab) -> None:
     install_policies(lab, False)
     # OpenStack's services run as root here, but call their helpers through sudo.
     write(lab.run / "bin/sudo", '#!/bin/sh\nexec "$@"\n', 0o755)
+    write_ssh(lab)

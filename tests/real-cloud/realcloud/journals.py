@@ -5,7 +5,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from .api import Client, Json
+from .api import SPARE, Client, Json
 from .layout import STORAGE, Lab, run
 
 # Keep these in step with guest/init.c.
@@ -60,7 +60,7 @@ def read_qcow2(lab: Lab, path: Path) -> Journal | None:
 
 
 def read_all(lab: Lab, client: Client, server: Json) -> dict[str, Journal | None]:
-    """Each disk's journal, or None if the disk is gone. Encrypted volumes and --kolla's local disks are left out."""
+    """Each disk's journal, or None if the disk is gone. Leaves out encrypted, spare and --kolla's local disks."""
     journals: dict[str, Journal | None] = {}
     if server["image"] and lab.shared.exists():
         path = lab.shared / server["id"] / "disk"
@@ -68,6 +68,7 @@ def read_all(lab: Lab, client: Client, server: Json) -> dict[str, Journal | None
     elif server["image"] and not lab.kolla.exists():
         journals[f"vms/{server['id']}_disk"] = read_rbd(lab, "vms", f"{server['id']}_disk")
     for attached in server["os-extended-volumes:volumes_attached"]:
-        if not client.get("block-storage", f"/volumes/{attached['id']}")["volume"]["encrypted"]:
+        volume = client.get("block-storage", f"/volumes/{attached['id']}")["volume"]
+        if not volume["encrypted"] and volume["name"] != SPARE:
             journals[f"volumes/volume-{attached['id']}"] = read_rbd(lab, "volumes", f"volume-{attached['id']}")
     return journals

@@ -61,6 +61,10 @@ class Lab:
         self.kolla = self.run / "kolla"
         # Exists only with --converged.
         self.converged = self.run / "converged"
+        # Exists only with --ovn.
+        self.ovn = self.run / "ovn"
+        # Exists only with --for-soak.
+        self.for_soak = self.run / "for-soak"
         # Exists only with --shared-directory. The agent reads the server's name from this path.
         self.shared = self.run / "filer:/nova"
         self.acks = self.run / "acks"

@@ -28,6 +28,11 @@ def read_answers(lab: Lab, mac: str) -> list[float]:
     return [float(line) for line in path.read_text().split("\n")[:-1]] if path.exists() else []
 
 
+def last_answer(lab: Lab, mac: str) -> float:
+    path = lab.answers / mac
+    return path.stat().st_mtime if path.exists() else 0
+
+
 def record_answers(lab: Lab, connection: socket.socket, until: float) -> None:
     while (left := until - time.monotonic()) > 0 and select.select([connection], [], [], left)[0]:
         packet, sender = connection.recvfrom(1500)

@@ -3,7 +3,7 @@ import shlex
 
 from . import kolla, machines
 from .api import CATALOG
-from .layout import NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, wait_for, write
+from .layout import CONTROL_PLANE, NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, address, wait_for, write
 
 UNPRIVILEGED = f"setpriv --reuid={SERVICE_UID} --regid={SERVICE_UID} --clear-groups"
 SIGNALS = {"kill": "KILL", "pause": "STOP", "resume": "CONT"}
@@ -19,6 +19,22 @@ ovs-vsctl --retry --no-wait -- init -- --may-exist add-br br-tenant -- set bridg
     -- --may-exist add-port br-tenant tenant
 exec ovs-vswitchd
 """
+OVN_DATABASE = """
+mkdir -p /run/ovn /var/lib/ovn
+database=/var/lib/ovn/{name}.db
+[ -e $database ] || ovsdb-tool create $database /usr/share/ovn/ovn-{name}.ovsschema
+exec ovsdb-server $database --unixctl=/run/ovn/{name}.ctl --remote=punix:/run/ovn/ovn{name}_db.sock --remote=ptcp:{port}
+"""
+OVN_CONTROLLER = f"""
+mkdir -p /run/ovn
+ovs-vsctl --retry --no-wait set open . external_ids:system-id=$(hostname) external_ids:hostname=$(hostname) \\
+    external_ids:ovn-remote=tcp:{address(CONTROL_PLANE)}:6642 external_ids:ovn-encap-type=geneve \\
+    external_ids:ovn-encap-ip=$(hostname -i) external_ids:ovn-bridge-mappings=physical:br-tenant \\
+    external_ids:ovn-bridge-datapath-type=netdev
+exec ovn-controller
+"""
+# Neutron's API finds its workers and its start time in files named after its parent, which is always the init here.
+NEUTRON_API = "rm -f /var/tmp/neutron_*\nexport OS_NEUTRON_CONFIG_FILES=neutron.conf ASGI_WORKERS=1\n"
 # Only the first start of the first member creates the cluster.
 GALERA = """
 if rm /var/lib/new-cluster 2>/dev/null; then set -- --wsrep-new-cluster; fi
@@ -48,7 +64,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         "keystone": api("identity", "keystone.wsgi.api"),
         "placement": api("placement", "placement.wsgi.api"),
         "glance": api("image", "glance.wsgi.api"),
-        "neutron-api": "export OS_NEUTRON_CONFIG_FILES=neutron.conf\n" + api("network", "neutron.wsgi.api"),
+        "neutron-api": NEUTRON_API + api("network", "neutron.wsgi.api"),
         "neutron-rpc-server": "export OS_NEUTRON_CONFIG_FILES=neutron.conf\nexec neutron-rpc-server",
         "nova-api": api("compute", "nova.wsgi.osapi_compute", str(lab.events)),
         "barbican": api("key-manager", "barbican.wsgi.api"),
@@ -56,16 +72,32 @@ def scripts(lab: Lab) -> dict[str, str]:
         "masakari-engine": f"export PYTHONPATH={lab.masakari}\nexec {lab.masakari}/bin/masakari-engine",
         "cinder-api": api("block-storage", "cinder.wsgi.api"),
         **{name: f"exec {name}" for name in [
-            "nova-conductor", "nova-scheduler", "nova-compute", "cinder-scheduler", "cinder-volume", "virtlogd"]},
+            "nova-conductor", "nova-scheduler", "nova-compute", "cinder-scheduler", "cinder-volume", "cinder-backup",
+            "virtlogd"]},
         "libvirtd": "exec libvirtd --listen",
         "ovsdb": OVSDB,
         "vswitchd": VSWITCHD,
         "neutron-agent": "exec neutron-openvswitch-agent --config-file /etc/neutron/neutron.conf",
+        "ovn-nb": OVN_DATABASE.format(name="nb", port=6641),
+        "ovn-sb": OVN_DATABASE.format(name="sb", port=6642),
+        "ovn-northd": "exec ovn-northd",
+        "ovn-controller": OVN_CONTROLLER,
+        "neutron-maintenance": "exec neutron-ovn-maintenance-worker --config-file /etc/neutron/neutron.conf",
         # The user and priority of the packaged unit.
         "agent": "export RUNTIME_DIRECTORY=/run/ceilometer-polling-ha\n"
                  f"exec nice -n -10 {UNPRIVILEGED} ceilometer-polling-ha",
         "collector": f"exec {UNPRIVILEGED} ceilometer-collector-ha",
         "decider": "exec compute-ha decide"}
+
+
+def network_agent(lab: Lab) -> str:
+    """The service that connects the ports on a node."""
+    return "ovn-controller" if lab.ovn.exists() else "neutron-agent"
+
+
+def network_server(lab: Lab) -> str:
+    """The service of the control plane from which the nodes learn of their ports."""
+    return "ovn-sb" if lab.ovn.exists() else "neutron-rpc-server"
 
 
 def start(lab: Lab, machine: str, *names: str) -> None:
@@ -86,8 +118,13 @@ def send_signal(lab: Lab, machine: str, name: str, signal: str) -> None:
     machines.run_on(lab, machine, "sh", "-c", f"kill -s {signal} -- -{running.read_text().strip()}")
 
 
+def disable(lab: Lab, machine: str, name: str) -> None:
+    """The machine's init then stops the service, and does not start it again."""
+    (lab.root(machine) / "services" / name).unlink(missing_ok=True)
+
+
 def stop(lab: Lab, machine: str, *names: str) -> None:
     root = lab.root(machine)
     for name in names:
-        (root / "services" / name).unlink(missing_ok=True)
+        disable(lab, machine, name)
     wait_for(f"{', '.join(names)} to stop", lambda: not any((root / "running" / it).exists() for it in names), 0.2)

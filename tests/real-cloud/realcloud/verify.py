@@ -35,6 +35,12 @@ class Event:
     load: float
 
 
+@dataclass(frozen=True)
+class DiskVerdict:
+    summary: str
+    problems: list[str]
+
+
 def read_events(lab: Lab) -> list[Event]:
     lines = lab.events.read_text().splitlines() if lab.events.exists() else []
     return [Event(float(at), action, subject, float(load)) for at, action, subject, load in map(str.split, lines)]
@@ -51,14 +57,28 @@ def read_acks(lab: Lab, server: str) -> list[Ack]:
     return list(acks.values())
 
 
+def last_write(lab: Lab, server: str) -> float:
+    """The time of the latest acknowledgement among the last lines of the console, or else 0."""
+    path = lab.acks / server
+    if not path.exists():
+        return 0
+    with path.open("rb") as file:
+        file.seek(max(path.stat().st_size - 2048, 0))
+        times = re.findall(rb"\n(\S+) \S+ ack ", file.read())
+    return float(times[-1]) if times else 0
+
+
+def group_by_boot(acks: list[Ack]) -> list[list[Ack]]:
+    by_boot: dict[str, list[Ack]] = {}
+    for ack in acks:
+        by_boot.setdefault(ack.boot, []).append(ack)
+    return list(by_boot.values())
+
+
 def wait_for_writes(lab: Lab, servers: list[str]) -> None:
     """Waits for an acknowledgement from each. The first second is skipped, to let those from before a fault arrive."""
     since = time.time() + 1
-
-    def has_written(server: str) -> bool:
-        return any(ack.time > since for ack in read_acks(lab, server)[-1:])
-
-    wait_for("the guests to write", lambda: all(map(has_written, servers)), period=2)
+    wait_for("the guests to write", lambda: all(last_write(lab, server) > since for server in servers), period=2)
 
 
 def should_run(client: Client, server: Json) -> bool:
@@ -112,6 +132,19 @@ def double_writes(boots: list[list[Ack]], journal: dict[int, str]) -> list[str]:
     return problems
 
 
+def judge_disks(acks: list[Ack], found: dict[str, journals.Journal | None]) -> DiskVerdict:
+    disks = [journal for journal in found.values() if journal is not None]
+    boots = group_by_boot(acks)
+    lost = {ack for ack in acks for journal in disks if journal.get(ack.sequence) != ack.boot}
+    for old, new in itertools.combinations(boots, 2):
+        lost |= forgotten(old, new)
+    doubles = [problem for journal in disks or [{}] for problem in double_writes(boots, journal)]
+    problems = [f"the disk {name} is gone" for name, journal in found.items() if journal is None]
+    problems += [f"{count} writes of boot {boot[0].boot} on {boot[0].node} are lost"
+                 for boot in boots if (count := len(lost.intersection(boot)))]
+    return DiskVerdict(f"{len(disks)} disks read, {len(lost)} lost, {len(doubles)} double writers", problems + doubles)
+
+
 def qemu_start(lab: Lab, server: Json, first: Ack) -> list[float]:
     """When libvirt started the QEMU that made this write, if its log still says so."""
     log = lab.root(first.node) / f"var/log/libvirt/qemu/{server['OS-EXT-SRV-ATTR:instance_name']}.log"
@@ -141,25 +174,14 @@ def verify_server(lab: Lab, client: Client, server_id: str) -> bool:
     answers = answers_of(lab, client, server) or []
     # In this order, every acknowledgement is older than the reading of the disk.
     acks = read_acks(lab, server_id)
-    found = journals.read_all(lab, client, server)
-    disks = [journal for journal in found.values() if journal is not None]
-    by_boot: dict[str, list[Ack]] = {}
-    for ack in acks:
-        by_boot.setdefault(ack.boot, []).append(ack)
-    boots = list(by_boot.values())
-    lost = {ack for ack in acks for journal in disks if journal.get(ack.sequence) != ack.boot}
-    for old, new in itertools.combinations(boots, 2):
-        lost |= forgotten(old, new)
-    doubles = [problem for journal in disks or [{}] for problem in double_writes(boots, journal)]
+    disks = judge_disks(acks, journals.read_all(lab, client, server))
+    boots = group_by_boot(acks)
 
     print(f"{server['name']} ({server['status']} on {server[HOST]}): {len(boots)} boots, {len(acks)} writes "
-          f"acknowledged, {len(disks)} disks read, {len(lost)} lost, {len(doubles)} double writers")
+          f"acknowledged, {disks.summary}")
     if not acks:
         problems.append("the guest has acknowledged nothing")
-    problems += [f"the disk {name} is gone" for name, journal in found.items() if journal is None]
-    problems += [f"{count} writes of boot {boot[0].boot} on {boot[0].node} are lost"
-                 for boot in boots if (count := len(lost.intersection(boot)))]
-    problems += doubles
+    problems += disks.problems
     lines = [f"FAILED: {problem}" for problem in problems]
     for old, new in itertools.pairwise(boots):
         lines += describe_restart(lab, server, old, new, read_events(lab), answers)

@@ -1,0 +1,168 @@
+"""Finds what is not in order after an episode, and tells apart what OpenStack has done without the product."""
+import json
+import time
+from dataclasses import dataclass, replace
+
+from .. import machines, pinger, product, resources, verify
+from ..api import Client, Json
+from ..faults import FAULTS
+from ..layout import CONTROL_PLANE, NODES, STORAGE, Lab
+from .stage import Stage
+from .watch import Migration
+
+# A guest writes and answers four times per second, but its machine is busy.
+FRESH_SECONDS = 10
+# The faults that stop a host's guests.
+STOPPING_FAULTS = FAULTS.keys() - {"management-cut", "daemons-hang"}
+# OpenStack does not notice a fault of these.
+PRODUCT_SERVICES = {"agent", "decider"}
+# A fault interrupts a request if it overlaps this time after the request.
+REQUEST_SECONDS = 60
+# Nova records these for the decider's evacuations and starts.
+MOVES_AND_STARTS = {"evacuate", "start", "reboot"}
+
+
+@dataclass(frozen=True)
+class Damage:
+    text: str
+    server: str | None = None
+    is_downtime: bool = False
+    # Whether it is the record or the allocation of an owner's resize or migration.
+    is_of_owners_move: bool = False
+    # Why this is OpenStack's doing, if it is.
+    evidence: str | None = None
+
+
+def is_writing(lab: Lab, server: str) -> bool:
+    return time.time() - verify.last_write(lab, server) < FRESH_SECONDS
+
+
+def guests_down(stage: Stage) -> list[str]:
+    client = Client()
+    return [server["name"] for server in client.servers()
+            if not is_writing(stage.lab, server["id"]) and verify.should_run(client, server)]
+
+
+def host_damage(stage: Stage) -> list[Damage]:
+    """Needs no request to OpenStack, so it can be called often."""
+    found = [Damage(f"{node} is off") for node in NODES if not machines.pid_of(stage.lab, node)]
+    found += [Damage(f"{node} is {service}") for node, service in stage.watch.nova.services.items()
+              if not service.is_in_service]
+    for incident in stage.watch.open_incidents:
+        needs = "".join(f"; {need['code']}: {need['message']}" for need in incident["needs"])
+        found.append(Damage(f"incident {incident['id']} of {incident['host']} is {incident['state']}{needs}"))
+    if time.time() - min(stage.watch.nova.time, stage.watch.incidents_read_at) > FRESH_SECONDS:
+        found.append(Damage("a database does not answer"))
+    return found
+
+
+def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
+    def damage(text: str, is_downtime: bool = False) -> Damage:
+        return Damage(f"{server['name']}: {text}", server["id"], is_downtime)
+
+    found = [damage(problem) for problem in resources.problems(client, server)]
+    if task := server["OS-EXT-STS:task_state"]:
+        found.append(damage(f"its task is still {task}"))
+    if server["status"] not in ("ACTIVE", "SHUTOFF"):
+        found.append(damage(f"it is {server['status']}"))
+    if verify.should_run(client, server):
+        answers = [pinger.last_answer(stage.lab, port["mac_address"]) for port in resources.ports_of(client, server)]
+        if not is_writing(stage.lab, server["id"]):
+            found.append(damage("it does not write", is_downtime=True))
+        elif time.time() - max(answers, default=0) > FRESH_SECONDS:
+            found.append(damage("it writes, but answers no ping", is_downtime=True))
+    return found
+
+
+def new_migrations(stage: Stage) -> dict[int, Migration]:
+    return {number: migration for number, migration in stage.watch.nova.migrations.items()
+            if number not in stage.watch.history[0].migrations}
+
+
+def migration_damage(stage: Stage, client: Client) -> list[Damage]:
+    """While an owner's move runs, its record holds the instance's allocation on the source."""
+    found = []
+    for migration in new_migrations(stage).values():
+        # An evacuation is `done` until its source has cleaned up.
+        is_open = migration.status == "done" or migration.status not in resources.CLOSED_MIGRATIONS
+        has_allocation = bool(client.get("placement", f"/allocations/{migration.uuid}")["allocations"])
+        if is_open or has_allocation:
+            text = f"{stage.watch.nova.name_of(migration.server)}: its {migration}"
+            found.append(Damage(text + ", and holds an allocation" * has_allocation, migration.server,
+                                is_of_owners_move=migration.kind != "evacuation"))
+    return found
+
+
+def stray_domains(stage: Stage) -> list[Damage]:
+    nova = stage.watch.nova
+    found = []
+    for node in NODES:
+        if machines.pid_of(stage.lab, node):
+            domains = machines.run_on(stage.lab, node, "timeout", "20", "virsh", "list", "--all", "--uuid").split()
+            found += [Damage(f"{nova.name_of(uuid)}: {node} has a leftover domain", uuid) for uuid in domains
+                      if uuid not in nova.servers or nova.servers[uuid].host != node]
+    return found
+
+
+def blocklisted_hosts(lab: Lab) -> list[Damage]:
+    """An entry for a single client, as Ceph adds when it breaks a lock, expires by itself."""
+    osd_map = json.loads(machines.run_on(lab, STORAGE, "timeout", "20", "ceph", "osd", "dump", "--format=json"))
+    return [Damage(f"{entry} is still blocklisted") for entry in osd_map["blocklist"] if entry.endswith(":0/0")]
+
+
+def orphaned_allocations(stage: Stage, client: Client) -> list[Damage]:
+    """Those of instances that existed when the episode began, and have been deleted since."""
+    before = stage.watch.history[0]
+    return [Damage(f"{before.name_of(uuid)}: it is deleted, but has an allocation", uuid)
+            for uuid in before.servers.keys() - stage.watch.nova.servers.keys()
+            if client.get("placement", f"/allocations/{uuid}")["allocations"]]
+
+
+def has_lost_its_host(stage: Stage, server: str) -> bool:
+    """Whether the guest was on a host while that had a fault which stops guests."""
+    return any(disruption.machine == state.servers[server].host and disruption.overlaps(state.time - 3, state.time + 3)
+               for disruption in stage.disruptions if disruption.kind in STOPPING_FAULTS
+               for state in stage.watch.history if server in state.servers)
+
+
+def machines_involved(stage: Stage, server: str) -> set[str | None]:
+    """The machines that may have had a part in a request for this instance."""
+    hosts = {state.servers[server].host for state in stage.watch.history if server in state.servers}
+    destinations = {migration.destination for migration in new_migrations(stage).values() if migration.server == server}
+    return {CONTROL_PLANE, *stage.lab.ceph_hosts, *hosts, *destinations}
+
+
+def openstack_evidence(stage: Stage, client: Client, damage: Damage) -> str | None:
+    """Describes the owner's request that explains the damage.
+
+    That takes a request that a fault has interrupted, and no later action of the decider on the instance, unless the
+    damage is that request's own migration. A guest that is down after its host's failure is never excused.
+    """
+    if damage.server is None or (damage.is_downtime and has_lost_its_host(stage, damage.server)):
+        return None
+    involved = machines_involved(stage, damage.server)
+    interrupted = [(request, disruption) for request in stage.requests if request.server == damage.server
+                   for disruption in stage.disruptions
+                   if disruption.machine in involved and disruption.kind not in PRODUCT_SERVICES
+                   and disruption.overlaps(request.time, request.time + REQUEST_SECONDS)]
+    if not interrupted:
+        return None
+    request, disruption = interrupted[0]
+    actions = [action for action in client.get("compute", f"/servers/{damage.server}/os-instance-actions")[
+        "instanceActions"] if product.seconds_of(action["start_time"]) > request.time - 1]
+    decider = client.get("identity", "/users?name=decider")["users"][0]["id"]
+    has_decider_acted = any(action["user_id"] == decider and action["action"] in MOVES_AND_STARTS for action in actions)
+    if has_decider_acted and not damage.is_of_owners_move:
+        return None
+    recorded = ", ".join(f"{action['action']} ({action['message'] or 'no error'})" for action in reversed(actions))
+    return (f"its {request.kind} met a fault of {disruption.machine} ({disruption.kind}), and Nova has since recorded "
+            f"{recorded or 'no action'}")
+
+
+def find_all(stage: Stage) -> list[Damage]:
+    client = Client()
+    found = host_damage(stage) + stray_domains(stage) + blocklisted_hosts(stage.lab)
+    found += orphaned_allocations(stage, client) + migration_damage(stage, client)
+    for server in client.servers():
+        found += guest_damage(stage, client, server)
+    return [replace(damage, evidence=openstack_evidence(stage, client, damage)) for damage in found]

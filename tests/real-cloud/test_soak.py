@@ -1,0 +1,137 @@
+"""Tests the soak's plans and oracles without a cloud. tests/quick/soak.rs runs this file."""
+import tempfile
+import time
+import unittest
+from pathlib import Path
+from types import SimpleNamespace
+
+from realcloud import faults, verify
+from realcloud.layout import NODES, STORAGE, Lab
+from realcloud.soak import damage, person, plan, safety
+from realcloud.soak.stage import Disruption, SentRequest, Stage
+from realcloud.soak.timeline import Timeline
+from realcloud.soak.watch import Claim, NovaState, Server, Service
+
+PLANS = [plan.draw(seed, is_converged) for seed in range(500) for is_converged in (False, True)]
+WEB = {"id": "web", "OS-EXT-SRV-ATTR:instance_name": "instance-1"}
+MAC = "fa:16:3e:00:00:01"
+
+
+class Plans(unittest.TestCase):
+    def test_a_seed_gives_one_plan(self):
+        self.assertEqual(plan.draw(7, False), plan.draw(7, False))
+        self.assertNotEqual(plan.draw(7, False).faults, plan.draw(8, False).faults)
+
+    def test_every_fault_and_request_is_drawn(self):
+        drawn = {fault.kind for episode in PLANS for fault in episode.faults}
+        # The first is combined with the others, and the second needs a shared directory.
+        self.assertEqual(faults.FAULTS.keys() - drawn, {"bmc-loss", "mount-loss"})
+        self.assertTrue(any(fault.loses_bmc for episode in PLANS for fault in episode.faults))
+        self.assertEqual({request.kind for episode in PLANS for request in episode.requests}, set(plan.REQUESTS))
+
+    def test_no_outage_destroys_the_osd_in_memory_or_hits_a_failing_node(self):
+        for episode in PLANS:
+            for outage in episode.outages:
+                self.assertNotEqual((outage.machine, outage.service, outage.action), (STORAGE, "ceph-osd", "kill"))
+                self.assertNotIn(outage.machine, episode.failing_nodes)
+
+
+class FakeClient:
+    def __init__(self, actions=()):
+        self.actions = [{"action": action, "user_id": user, "message": None, "start_time": "1970-01-01T00:02:00"}
+                        for action, user in actions]
+
+    def get(self, service, path):
+        return {"instanceActions": self.actions, "users": [{"id": "decider"}], "ports": [{"mac_address": MAC}]}
+
+
+def nova_state(at, is_forced_down=False):
+    services = {node: Service(is_forced_down, False, True) for node in NODES}
+    return NovaState(at, services, {"web": Server("web", "node-1", "active", None)}, {})
+
+
+class Oracles(unittest.TestCase):
+    def setUp(self):
+        self.lab = Lab(Path(self.enterContext(tempfile.TemporaryDirectory())))
+        self.lab.acks.mkdir(parents=True)
+        self.lab.answers.mkdir()
+        self.watch = SimpleNamespace(began=0, history=[nova_state(at) for at in range(0, 300, 2)], nova=nova_state(300))
+        self.stage = Stage(self.lab, Timeline(time.time()), self.watch)
+
+    def is_off_a_breach(self, *disruptions):
+        self.lab.events.write_text("100 bmc-off node-1 0\n")
+        self.stage.disruptions = list(disruptions)
+        return bool(safety.power_breaches(self.stage))
+
+    def test_an_off_needs_a_current_fault_that_stops_the_hosts_guests(self):
+        self.assertFalse(self.is_off_a_breach(Disruption("node-1", "freeze", 50)))
+        self.assertFalse(self.is_off_a_breach(Disruption("node-1", "storage-cut", 50, 95)))
+        self.assertTrue(self.is_off_a_breach())
+        self.assertTrue(self.is_off_a_breach(Disruption("node-1", "storage-cut", 10, 60)))
+        self.assertTrue(self.is_off_a_breach(Disruption("node-2", "freeze", 50)))
+        for harmless in "management-cut", "daemons-hang", "qemu-crash", "nova-compute", plan.CABLES:
+            self.assertTrue(self.is_off_a_breach(Disruption("node-1", harmless, 50)), harmless)
+
+    def test_a_host_that_is_still_fenced_may_be_switched_off_again(self):
+        self.watch.history = [nova_state(90, is_forced_down=True)]
+        self.assertFalse(self.is_off_a_breach())
+
+    def is_claim_true(self, writes, answers):
+        (self.lab.acks / "web").write_text("".join(f"{at} node-1 ack boot {at} 1\n" for at in writes))
+        (self.lab.answers / MAC).write_text("".join(f"{at}\n" for at in answers))
+        return safety.is_guest_claim_true(self.stage, FakeClient(), Claim(100, 1, "web"), {"web": WEB})
+
+    def test_a_recovered_guest_must_write_and_answer(self):
+        self.assertTrue(self.is_claim_true(writes=[99], answers=[99]))
+        self.assertFalse(self.is_claim_true(writes=[20], answers=[99]))
+        self.assertFalse(self.is_claim_true(writes=[99], answers=[20, 200]))
+
+    def test_a_slow_boot_counts_only_if_its_qemu_ran_at_the_claim(self):
+        log = self.lab.root("node-1") / "var/log/libvirt/qemu/instance-1.log"
+        log.parent.mkdir(parents=True)
+        log.write_text("1970-01-01 00:01:00.000+0000: starting up libvirt\n")
+        self.assertTrue(self.is_claim_true(writes=[150], answers=[149]))
+        log.write_text("1970-01-01 00:02:00.000+0000: starting up libvirt\n")
+        self.assertFalse(self.is_claim_true(writes=[150], answers=[149]))
+
+    def is_blamed_on_openstack(self, disruption, is_downtime, actions=()):
+        self.stage.requests = [SentRequest("web", "migrate", 100)]
+        self.stage.disruptions = [disruption]
+        found = damage.Damage("broken", "web", is_downtime)
+        return damage.openstack_evidence(self.stage, FakeClient(actions), found) is not None
+
+    def test_openstack_is_blamed_only_for_an_interrupted_request_that_the_decider_left_alone(self):
+        broker = Disruption("ctl-1", "rabbitmq", 105, 120)
+        self.assertTrue(self.is_blamed_on_openstack(broker, True))
+        self.assertFalse(self.is_blamed_on_openstack(broker, True, [("evacuate", "decider")]))
+        self.assertFalse(self.is_blamed_on_openstack(Disruption("ctl-1", "rabbitmq", 10, 20), True))
+        self.assertFalse(self.is_blamed_on_openstack(Disruption("ctl-1", "decider", 105, 120), True))
+        self.assertFalse(self.is_blamed_on_openstack(Disruption("node-3", "power-loss", 105, 120), True))
+
+    def test_openstack_is_never_blamed_for_a_guest_that_is_down_after_its_host_failed(self):
+        power_loss = Disruption("node-1", "power-loss", 105, 120)
+        self.assertFalse(self.is_blamed_on_openstack(power_loss, is_downtime=True))
+        self.assertTrue(self.is_blamed_on_openstack(power_loss, is_downtime=False))
+
+    def test_lost_writes_and_second_writers_are_found(self):
+        old = [verify.Ack(at, "node-1", "old", at, 1) for at in range(3)]
+        new = [verify.Ack(10, "node-2", "new", 3, 1)]
+        journal = {0: "old", 1: "old", 2: "old", 3: "new"}
+        self.assertEqual(verify.judge_disks(old + new, {"disk": journal}).problems, [])
+        self.assertIn("1 lost", verify.judge_disks(old + new, {"disk": journal | {2: "other"}}).summary)
+        self.assertIn("1 double", verify.judge_disks(old + new, {"disk": journal | {4: "old"}}).summary)
+
+
+class Person(unittest.TestCase):
+    def test_only_the_printed_commands_that_change_something_are_run(self):
+        approval = "fencing needs approval (operator); check `compute-ha explain n1`, then run `compute-ha approve 4`"
+        self.assertEqual(person.commands_in(approval), ["compute-ha approve 4"])
+        queue = ("run `rabbitmqctl delete_queue compute.n1` in Nova's virtual host on its broker, and the same for "
+                 "`compute-alt.n1` since Nova 2026.1, then `compute-ha recover 1 --queue-purged`")
+        self.assertEqual(person.commands_in(queue), [
+            "rabbitmqctl delete_queue compute.n1", "rabbitmqctl delete_queue compute-alt.n1",
+            "compute-ha recover 1 --queue-purged"])
+
+
+if __name__ == "__main__":
+    unittest.main()
