@@ -25,10 +25,12 @@ pub enum Account {
 }
 
 impl Account {
+    /// Returns the account of the program that `scope` stands for.
     pub fn of(scope: Scope) -> Self {
         match scope {
             Scope::Agent | Scope::Wire => Account::Shared,
             Scope::Collector => Account::Collector,
+            // Operator commands and the all-in-one process have no account of their own.
             Scope::Operator | Scope::Decider | Scope::Everything => Account::Decider,
         }
     }

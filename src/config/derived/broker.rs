@@ -38,30 +38,22 @@ pub(crate) fn read(values: &mut Values<'_>) -> BrokerSettings {
     read_url(values, option, url.expose())
 }
 
-/// Builds broker settings from the URL in `text` and the `[oslo_messaging_rabbit]` options. `url` is the option that
-/// `text` came from.
-pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) -> BrokerSettings {
-    let transport = transport::parse(text).unwrap_or_else(|expected| {
-        let message = format!("invalid URL, expected {expected}");
-        values.report(Error, url, message);
-        Transport::default()
-    });
-    if transport.has_mixed_logins {
-        let message = "some brokers in the URL have no credentials and will use guest; give each \
-            one a user and password";
-        values.report(Warning, url, message);
-    }
-    if transport.has_fragment {
-        let message = "everything after # in the URL is ignored; write %23 for a literal #";
-        values.report(Warning, url, message);
-    }
+/// Builds broker settings from `url` and the `[oslo_messaging_rabbit]` options. Problems with the URL are reported
+/// against `url_option`, the option that it came from.
+pub(super) fn read_url(
+    values: &mut Values<'_>,
+    url_option: &OptionSpec,
+    url: &str,
+) -> BrokerSettings {
+    let transport = parse_and_report(values, url_option, url);
+    // The query parameters overwrite options in `values`, so they are applied before those options are read.
     for (name, value) in &transport.options {
-        apply_url_parameter(url, name, value, values);
+        apply_url_parameter(url_option, name, value, values);
     }
     let rabbit = RabbitSettings::read(values);
     let heartbeat_timeout = Duration::from_secs(rabbit.heartbeat_timeout_threshold);
     BrokerSettings {
-        is_chosen: is_chosen(values),
+        is_chosen: is_configured(values),
         // Validation clears this flag later if it tolerates an error in the broker's options.
         is_usable: true,
         members: if transport.members.is_empty() {
@@ -74,6 +66,7 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
         heartbeat: (!heartbeat_timeout.is_zero()).then_some(heartbeat_timeout),
         declared: Declared {
             exchange: values.get(&TransportSettings::control_exchange),
+            // RabbitMQ requires quorum queues to be durable.
             durable: rabbit.amqp_durable_queues || rabbit.rabbit_quorum_queue,
             auto_delete: rabbit.amqp_auto_delete,
             mirrored: rabbit.rabbit_ha_queues,
@@ -82,27 +75,56 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
     }
 }
 
+/// Parses a transport URL and reports its problems. An invalid URL is treated as empty, so that validation can go on.
+fn parse_and_report(values: &mut Values<'_>, url_option: &OptionSpec, url: &str) -> Transport {
+    let transport = match transport::parse(url) {
+        Ok(transport) => transport,
+        Err(expected) => {
+            let message = format!("invalid URL, expected {expected}");
+            values.report(Error, url_option, message);
+            return Transport::default();
+        }
+    };
+    if transport.has_mixed_logins {
+        let message = "some brokers in the URL have no credentials and will use guest; give each \
+            one a user and password";
+        values.report(Warning, url_option, message);
+    }
+    if transport.has_fragment {
+        let message = "everything after # in the URL is ignored; write %23 for a literal #";
+        values.report(Warning, url_option, message);
+    }
+    transport
+}
+
 /// Whether the configuration specifies a supported (RabbitMQ) broker.
-pub(crate) fn is_chosen(values: &Values<'_>) -> bool {
+pub(crate) fn is_configured(values: &Values<'_>) -> bool {
     let url = &TransportSettings::transport_url;
     let draft = values.draft;
     let names_a_broker = draft.is_set(url)
         || draft.is_set(&RabbitSettings::rabbit_host)
         || draft.is_set(&RabbitSettings::rabbit_hosts);
-    names_a_broker && !transport::is_foreign(values.get(url).expose())
+    names_a_broker && !transport::has_unsupported_driver(values.get(url).expose())
 }
 
 /// Applies a URL query parameter, overriding the configuration files. Messages never quote the value, which could be
 /// part of a password.
-fn apply_url_parameter(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
+fn apply_url_parameter(url_option: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>) {
     if let Some(option) = URL_OPTIONS.iter().find(|option| option.name == name) {
-        if let Err(expected) = values.override_from_url(url, option, value) {
+        if let Err(expected) = values.override_from_url(url_option, option, value) {
             let message = format!("invalid URL parameter {name}, expected {expected}");
-            values.report(Error, url, message);
+            values.report(Error, url_option, message);
         }
         return;
     }
-    let message = if foreign::is_option(RabbitSettings::ssl.group, name) {
+    values.report(Warning, url_option, ignored_parameter_message(name));
+}
+
+/// Explains why a URL parameter is ignored. Only a name that oslo.messaging defines is quoted, because any other text
+/// could be part of a password.
+fn ignored_parameter_message(name: &str) -> String {
+    let rabbit_section = RabbitSettings::ssl.group;
+    if foreign::is_option(rabbit_section, name) {
         format!("URL parameter {name} is not supported and is ignored")
     } else if nearest(name, URL_OPTIONS.iter().map(|option| option.name)).is_some() {
         "an unknown URL parameter is ignored; it looks like a misspelt [oslo_messaging_rabbit] \
@@ -110,8 +132,7 @@ fn apply_url_parameter(url: &OptionSpec, name: &str, value: &str, values: &mut V
             .to_owned()
     } else {
         "an unknown URL parameter is ignored".to_owned()
-    };
-    values.report(Warning, url, message);
+    }
 }
 
 /// Returns the brokers listed in `rabbit_hosts` or `rabbit_host`.

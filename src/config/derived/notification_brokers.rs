@@ -7,6 +7,7 @@
 
 use super::broker;
 use crate::input::draft::Draft;
+use crate::input::origin::Origin;
 use crate::input::values::Values;
 use crate::schema::options::{NotificationSettings, Settings};
 use crate::types::transport::BrokerSettings;
@@ -21,9 +22,14 @@ const URLS_MAX: usize = 32;
 /// configured or if the list is empty.
 pub fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
     let mut brokers = parse_messaging_urls(draft).brokers;
-    if settings.broker.is_chosen || brokers.is_empty() {
+    let is_main_broker_configured = settings.broker.is_chosen;
+    if is_main_broker_configured || brokers.is_empty() {
         brokers.insert(0, settings.broker.clone());
     }
+    without_duplicates(brokers)
+}
+
+fn without_duplicates(brokers: Vec<BrokerSettings>) -> Vec<BrokerSettings> {
     let mut distinct: Vec<BrokerSettings> = Vec::new();
     for broker in brokers {
         if !distinct.contains(&broker) {
@@ -65,27 +71,32 @@ fn parse_messaging_urls(draft: &Draft) -> MessagingUrls {
     let option = &NotificationSettings::messaging_urls;
     let mut brokers = Vec::new();
     let mut warnings = Vec::new();
-    // `urls` has the text of each URL after substitution, and `raw_urls` the place where it is set.
-    let urls = draft.normalised(option).unwrap_or_default();
+    // The two lists are parallel. `urls` has each URL with `$name` references expanded, and `raw_urls` the file and
+    // line where it is set.
+    let urls = draft.resolve(option).unwrap_or_default();
     let raw_urls = draft.raw_values(option);
     for (index, (url, raw)) in urls.iter().zip(raw_urls).enumerate() {
-        let warning = |message: String| {
-            Problem::new(Warning, message).about_option_from(Some(&raw.origin), option.title())
-        };
         if index == URLS_MAX {
-            warnings.push(warning(format!("only the first {URLS_MAX} URLs are used")));
+            let message = format!("only the first {URLS_MAX} URLs are used");
+            warnings.push(warning_at(&raw.origin, message));
             break;
         }
         if url.text.is_empty() {
             continue;
         }
         let (broker, problems) = parse_url(draft, &url.text);
-        if !problems.iter().any(is_error) {
-            brokers.push(broker);
-        }
+        let mut is_usable = true;
         for problem in problems {
-            let effect = if is_error(&problem) { "ignored: " } else { "" };
-            warnings.push(warning(format!("{effect}{}", problem.message)));
+            let message = if problem.severity == Severity::Error {
+                is_usable = false;
+                format!("ignored: {}", problem.message)
+            } else {
+                problem.message
+            };
+            warnings.push(warning_at(&raw.origin, message));
+        }
+        if is_usable {
+            brokers.push(broker);
         }
     }
     MessagingUrls { brokers, warnings }
@@ -95,12 +106,16 @@ fn parse_messaging_urls(draft: &Draft) -> MessagingUrls {
 fn parse_url(draft: &Draft, url: &str) -> (BrokerSettings, Vec<Problem>) {
     // A URL's parameters override options, so each URL starts from fresh values.
     let mut values = Values::read(draft);
+    // Reading finds the problems of all other options again. Drop them, so that only those of this URL remain.
     values.problems.clear();
     let mut broker = broker::read_url(&mut values, &NotificationSettings::messaging_urls, url);
+    // This broker is explicitly configured, whether or not the main one is.
     broker.is_chosen = true;
     (broker, values.problems)
 }
 
-fn is_error(problem: &Problem) -> bool {
-    problem.severity == Severity::Error
+/// Creates a warning about the `messaging_urls` value that is set at `origin`.
+fn warning_at(origin: &Origin, message: String) -> Problem {
+    let title = NotificationSettings::messaging_urls.title();
+    Problem::new(Warning, message).about_option_from(Some(origin), title)
 }

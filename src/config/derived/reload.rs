@@ -19,45 +19,44 @@ pub struct Change {
     pub pending: Vec<String>,
 }
 
-impl Draft {
-    /// Returns the options whose value differs in `new`. Only options that this program uses and whose reload behaviour
-    /// is `reload` are compared.
-    fn changed_options(&self, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
-        let differ = |spec: &&OptionSpec| {
-            spec.reload == reload
-                && new.scope.uses(&spec.title())
-                && self.normalised(spec).ok() != new.normalised(spec).ok()
-        };
-        OPTIONS.iter().filter(differ).collect()
-    }
-}
-
 impl Loaded {
     /// Compares this newly loaded configuration with `running`, and returns the effective configuration and the
     /// changes. Options that need a restart keep their running values.
     pub fn after(self, running: &Draft) -> Result<(Self, Change), Problems> {
-        let mut draft = self.texts;
-        let pending = running.changed_options(&draft, Reload::Restart);
-        for spec in &pending {
+        // A `Draft` holds the unparsed text of each option. Start from the new texts, and restore the running ones for
+        // everything that cannot change without a restart.
+        let mut effective = self.texts;
+        let needing_restart = changed_options(running, &effective, Reload::Restart);
+        for spec in &needing_restart {
             let running_values = running.raw_values(spec).to_vec();
-            draft.merged.set(spec, running_values);
+            effective.merged.set(spec, running_values);
         }
-        let live = running.changed_options(&draft, Reload::Live);
-        running.host_name.clone_into(&mut draft.host_name);
-        // Validate again, because old and new values are now mixed. The warnings and the list of set options still
-        // describe the new files.
-        let loaded = Loaded {
-            warnings: self.warnings,
-            options: self.options,
-            ..draft.validate()?
-        };
-        let titles = |specs: Vec<&OptionSpec>| specs.into_iter().map(OptionSpec::title).collect();
+        // This comparison comes second, because a reloadable option may refer to a restored one, as in `$state_path/x`.
+        let reloaded = changed_options(running, &effective, Reload::Live);
+        // The system's host name is the default of the `host` option, which needs a restart too.
+        running.host_name.clone_into(&mut effective.host_name);
+
+        // Validate again, because old and new values are now mixed.
+        let mut loaded = effective.validate()?;
+        // The warnings and the list of set options describe the new files, not the mix.
+        loaded.warnings = self.warnings;
+        loaded.options = self.options;
         let change = Change {
-            live: titles(live),
-            pending: titles(pending),
+            live: reloaded.into_iter().map(OptionSpec::title).collect(),
+            pending: needing_restart.into_iter().map(OptionSpec::title).collect(),
         };
         Ok((loaded, change))
     }
+}
+
+/// Returns the options whose value differs between `old` and `new`, after `$name` references are expanded. Only options
+/// that this program uses and whose reload behaviour is `reload` are compared.
+fn changed_options(old: &Draft, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
+    OPTIONS
+        .iter()
+        .filter(|spec| spec.reload == reload && new.scope.uses(&spec.title()))
+        .filter(|spec| old.resolve(spec).ok() != new.resolve(spec).ok())
+        .collect()
 }
 
 #[cfg(test)]

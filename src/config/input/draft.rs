@@ -25,13 +25,18 @@ use crate::validation::lint::Linter;
 use crate::validation::problem::{Problem, Severity};
 use crate::{ConfigText, FILE_BYTES_MAX, Scope};
 
-/// Returns each option whose value can be read from a file, paired with the `<name>_file` option that gives the path.
-fn file_backed_options() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)> {
-    let pair_with_its_option = |file: &'static OptionSpec| {
-        let option = find(file.group, file.name.strip_suffix("_file")?)?;
-        Some((option, file))
-    };
-    OPTIONS.iter().filter_map(pair_with_its_option)
+/// Returns each option whose value can be read from a file, paired with the option that gives the path. One such pair
+/// is `telemetry_secret` and `telemetry_secret_file`.
+fn file_backed_options() -> Vec<(&'static OptionSpec, &'static OptionSpec)> {
+    let mut pairs = Vec::new();
+    for file_option in OPTIONS {
+        if let Some(name) = file_option.name.strip_suffix("_file")
+            && let Some(option) = find(file_option.group, name)
+        {
+            pairs.push((option, file_option));
+        }
+    }
+    pairs
 }
 
 /// The configuration sources, in increasing order of precedence.
@@ -72,19 +77,6 @@ impl fmt::Debug for Draft {
 }
 
 impl Draft {
-    /// Whether the problem concerns an option that this program does not use.
-    pub(crate) fn is_about_unused_option(&self, problem: &Problem) -> bool {
-        let option_title = problem.option.as_deref().unwrap_or_default();
-        !self.scope.uses(option_title)
-    }
-
-    /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
-    /// error only if its path was set explicitly.
-    #[doc(hidden)]
-    pub fn is_set(&self, option: &OptionSpec) -> bool {
-        !self.raw_values(option).is_empty()
-    }
-
     /// Parses and merges the sources. Problems are collected here and reported by [`Draft::check`], together with
     /// validation problems.
     pub fn read(scope: impl Into<Scope>, inputs: &Inputs<'_>) -> Self {
@@ -126,15 +118,37 @@ impl Draft {
 
     /// Returns the paths of the secret files that this program needs to read.
     pub fn secret_files(&self) -> Vec<PathBuf> {
-        let used = file_backed_options().filter(|(secret, _)| self.scope.uses(&secret.title()));
-        used.filter_map(|(_, file)| self.path_in_option(file))
-            .collect()
+        let mut paths = Vec::new();
+        for (option, file_option) in file_backed_options() {
+            if self.scope.uses(&option.title())
+                && let Some(path) = self.path_in_option(file_option)
+            {
+                paths.push(path);
+            }
+        }
+        paths
     }
 
-    /// Returns the path in a `*_file` option, if it is set and valid.
+    /// Returns the path in a `*_file` option, if it is set and valid. An invalid one is reported by [`Draft::check`].
     pub(crate) fn path_in_option(&self, option: &OptionSpec) -> Option<PathBuf> {
-        let path = self.normalised(option).ok()?.pop()?.text;
-        (!path.is_empty()).then(|| path.into())
+        let values = self.resolve(option).unwrap_or_default();
+        match values.last() {
+            Some(path) if !path.text.is_empty() => Some(PathBuf::from(&path.text)),
+            _ => None,
+        }
+    }
+
+    /// Whether the problem concerns an option that this program does not use.
+    pub(crate) fn is_about_unused_option(&self, problem: &Problem) -> bool {
+        let option_title = problem.option.as_deref().unwrap_or_default();
+        !self.scope.uses(option_title)
+    }
+
+    /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
+    /// error only if its path was set explicitly.
+    #[doc(hidden)]
+    pub fn is_set(&self, option: &OptionSpec) -> bool {
+        !self.raw_values(option).is_empty()
     }
 
     /// Returns an option's raw values: none if it is unset, several only if it is repeatable.

@@ -17,7 +17,7 @@ pub struct Document {
     /// Assignments.
     pub entries: Vec<Entry>,
     /// Lines with syntax errors.
-    pub(crate) faults: Vec<Fault>,
+    pub(crate) syntax_errors: Vec<SyntaxError>,
 }
 
 /// A section header.
@@ -53,25 +53,25 @@ impl std::fmt::Debug for Entry {
 
 /// A line with a syntax error.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct SyntaxError {
     /// The line number, starting at 1.
     pub(crate) line: usize,
     /// The kind of syntax error.
-    pub(crate) kind: FaultKind,
-    /// Set if a correction may be suggested for this kind of error.
-    pub(crate) context: Option<FaultContext>,
+    pub(crate) kind: SyntaxErrorKind,
+    /// The line itself. It is kept only for errors where a similar section or option name can be suggested.
+    pub(crate) context: Option<InvalidLine>,
 }
 
 /// The text of a faulty line, from which a known name can be suggested. Messages may show only the suggested name,
 /// never the text.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct FaultContext {
+pub(crate) struct InvalidLine {
     /// The enclosing section, or empty if there is none.
     pub(crate) section: String,
     pub(crate) text: String,
 }
 
-impl std::fmt::Debug for Fault {
+impl std::fmt::Debug for SyntaxError {
     /// Omits the text of the line, which may contain part of a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}: {:?}", self.line, self.kind)
@@ -80,7 +80,7 @@ impl std::fmt::Debug for Fault {
 
 /// A kind of syntax error. Messages never quote the line, which may contain part of a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FaultKind {
+pub(crate) enum SyntaxErrorKind {
     #[error("found neither '=' nor ':' in the line, expected `option = value`")]
     NoSeparator,
     #[error("missing option name, expected `option = value`")]
@@ -94,11 +94,11 @@ pub(crate) enum FaultKind {
     #[error(
         "found a section header that does not end with ']', expected `[name]` and nothing after it"
     )]
-    OpenHeader,
+    UnclosedHeader,
     #[error(
         "found a section header that does not begin with '[', expected `[name]` and nothing before it"
     )]
-    LostHeader,
+    UnopenedHeader,
     #[error("found a section header without a name, expected `[name]`")]
     NamelessHeader,
 }
@@ -174,19 +174,20 @@ impl Parser {
             }
             (PreviousLine::Skipped, _) => {}
             (PreviousLine::Nothing | PreviousLine::Value, _) => {
-                self.report_and_skip(number, FaultKind::NothingToContinue, None);
+                self.report_and_skip(number, SyntaxErrorKind::NothingToContinue, None);
             }
         }
     }
 
     fn parse_header(&mut self, number: usize, line: &str) {
+        // Even a malformed header ends the previous section.
         self.section = CurrentSection::Malformed;
         let inside = line
             .strip_prefix('[')
             .and_then(|line| line.strip_suffix(']'));
         match inside {
-            None => self.report_and_skip(number, FaultKind::OpenHeader, Some(line)),
-            Some("") => self.report_and_skip(number, FaultKind::NamelessHeader, None),
+            None => self.report_and_skip(number, SyntaxErrorKind::UnclosedHeader, Some(line)),
+            Some("") => self.report_and_skip(number, SyntaxErrorKind::NamelessHeader, None),
             Some(name) => {
                 self.previous = PreviousLine::Nothing;
                 self.section = CurrentSection::Named(name.to_owned());
@@ -204,10 +205,12 @@ impl Parser {
         };
         let key = key.trim();
         if key.is_empty() {
-            return self.report_and_skip(number, FaultKind::NoKey, None);
+            return self.report_and_skip(number, SyntaxErrorKind::NoKey, None);
         }
         match &self.section {
-            CurrentSection::BeforeFirst => self.report_and_skip(number, FaultKind::NoSection, None),
+            CurrentSection::BeforeFirst => {
+                self.report_and_skip(number, SyntaxErrorKind::NoSection, None);
+            }
             CurrentSection::Malformed => self.previous = PreviousLine::Skipped,
             CurrentSection::Named(section) => {
                 let unquoted = without_quotes(value.trim());
@@ -230,24 +233,24 @@ impl Parser {
             line.ends_with([']', '}', ')']) && !line.contains(char::is_whitespace);
         if looks_like_header {
             self.section = CurrentSection::Malformed;
-            self.report_and_skip(number, FaultKind::LostHeader, Some(line));
+            self.report_and_skip(number, SyntaxErrorKind::UnopenedHeader, Some(line));
         } else {
-            self.report_and_skip(number, FaultKind::NoSeparator, Some(line));
+            self.report_and_skip(number, SyntaxErrorKind::NoSeparator, Some(line));
         }
     }
 
     /// Records a syntax error, and skips the line with its continuation lines. `text` is the text from which a
     /// correction may be suggested.
-    fn report_and_skip(&mut self, number: usize, kind: FaultKind, text: Option<&str>) {
+    fn report_and_skip(&mut self, number: usize, kind: SyntaxErrorKind, text: Option<&str>) {
         let section = match &self.section {
             CurrentSection::Named(name) => name.clone(),
             CurrentSection::BeforeFirst | CurrentSection::Malformed => String::new(),
         };
-        let context = text.map(|text| FaultContext {
+        let context = text.map(|text| InvalidLine {
             section,
             text: text.to_owned(),
         });
-        self.document.faults.push(Fault {
+        self.document.syntax_errors.push(SyntaxError {
             line: number,
             kind,
             context,
@@ -276,7 +279,7 @@ mod tests {
 
     fn entries(text: &str) -> Vec<(String, String, String, usize)> {
         let document = read(text);
-        assert_eq!(document.faults, [], "{text:?}");
+        assert_eq!(document.syntax_errors, [], "{text:?}");
         document
             .entries
             .into_iter()
@@ -338,17 +341,21 @@ mod tests {
 
     #[test]
     fn syntax_errors_are_reported_once_and_parsing_continues() {
-        use FaultKind::*;
+        use SyntaxErrorKind::*;
         let text = "k = v\n[S\nlost = 1\n  more\n[]\nlost = 2\n[S] # c\n[S]\nnothing\n  more\n= v\n\n  x\n# c\n  x\nk = v";
         let document = read(text);
-        let faults: Vec<_> = document.faults.iter().map(|f| (f.line, f.kind)).collect();
+        let faults: Vec<_> = document
+            .syntax_errors
+            .iter()
+            .map(|f| (f.line, f.kind))
+            .collect();
         assert_eq!(
             faults,
             [
                 (1, NoSection),
-                (2, OpenHeader),
+                (2, UnclosedHeader),
                 (5, NamelessHeader),
-                (7, OpenHeader),
+                (7, UnclosedHeader),
                 (9, NoSeparator),
                 (11, NoKey),
                 (13, NothingToContinue),
@@ -370,7 +377,7 @@ mod tests {
         ) {
             let document = read(&text);
             let lines = split_lines(&text).count();
-            prop_assert!(document.entries.len() + document.faults.len() <= lines);
+            prop_assert!(document.entries.len() + document.syntax_errors.len() <= lines);
             prop_assert!(document.entries.iter().all(|entry| entry.line <= lines));
         }
 

@@ -1,5 +1,8 @@
 //! Holds each option's raw value and origin, after the `config` crate has merged the sources.
 //!
+//! The sources are configuration files, systemd credentials and environment variables. A "group" is oslo.config's word
+//! for a section of the INI file.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -10,24 +13,31 @@ use super::origin::Origin;
 use crate::schema::options::{DatabaseSettings, TransportSettings};
 use crate::schema::spec::{DEFAULT, OptionSpec, group_key};
 
-/// Ceilometer and oslo.messaging options that override a more general option, regardless of which source sets them.
-/// Each entry is (section, name, overridden option). Earlier entries take precedence.
-pub(crate) const OVERRIDING_OPTIONS: &[(&str, &str, OptionSpec)] = &[
-    (
-        "database",
-        "metering_connection",
-        DatabaseSettings::connection.spec,
-    ),
-    (
-        "oslo_messaging_notifications",
-        "transport_url",
-        TransportSettings::transport_url.spec,
-    ),
-    (
-        DEFAULT,
-        "notification_transport_url",
-        TransportSettings::transport_url.spec,
-    ),
+/// A specific option of Ceilometer or oslo.messaging whose value replaces that of one of our more general options,
+/// regardless of which source sets either of them.
+pub(crate) struct OverridingOption {
+    pub(crate) group: &'static str,
+    pub(crate) name: &'static str,
+    replaces: OptionSpec,
+}
+
+/// The overriding options, in increasing order of precedence.
+pub(crate) const OVERRIDING_OPTIONS: &[OverridingOption] = &[
+    OverridingOption {
+        group: DEFAULT,
+        name: "notification_transport_url",
+        replaces: TransportSettings::transport_url.spec,
+    },
+    OverridingOption {
+        group: "oslo_messaging_notifications",
+        name: "transport_url",
+        replaces: TransportSettings::transport_url.spec,
+    },
+    OverridingOption {
+        group: "database",
+        name: "metering_connection",
+        replaces: DatabaseSettings::connection.spec,
+    },
 ];
 
 /// The section and name of the option that holds additional query parameters, which oslo.db appends to the connection
@@ -61,32 +71,35 @@ impl RawValue {
     }
 }
 
+/// Decodes the values of one option. A repeatable option is stored as a table whose keys sort in reading order, because
+/// the `config` crate merges tables across sources but replaces arrays.
+fn decode_values(value: Value) -> Result<Vec<RawValue>, ConfigError> {
+    match value.kind {
+        ValueKind::Table(repeated) => {
+            let sorted: BTreeMap<String, Value> = repeated.into_iter().collect();
+            sorted.into_values().map(RawValue::decode).collect()
+        }
+        _ => Ok(vec![RawValue::decode(value)?]),
+    }
+}
+
 /// The highest-precedence value of each option. Options of other services are included, because a `$name` substitution
 /// may refer to them.
 #[derive(Clone, Default)]
 pub(crate) struct Merged(BTreeMap<String, Vec<RawValue>>);
 
 impl Merged {
+    /// Takes the result of the `config` crate's merge, and applies [`OVERRIDING_OPTIONS`] to it.
     pub(crate) fn new(config: Config) -> Result<Self, ConfigError> {
         let mut merged = Merged::default();
         for (key, value) in config.cache.into_table()? {
-            let values = match value.kind {
-                ValueKind::Table(repeated) => {
-                    // The keys of a repeatable option's values sort in reading order.
-                    let sorted: BTreeMap<String, Value> = repeated.into_iter().collect();
-                    sorted.into_values().collect()
-                }
-                _ => vec![value],
-            };
-            let values = values.into_iter().map(RawValue::decode);
-            merged.0.insert(key, values.collect::<Result<_, _>>()?);
+            merged.0.insert(key, decode_values(value)?);
         }
-        // A later `set` replaces an earlier one, so the list is applied backwards to let its first entry win.
-        for (group, name, overridden) in OVERRIDING_OPTIONS.iter().rev() {
-            if let Some(value) = merged.last(group, name)
+        for option in OVERRIDING_OPTIONS {
+            if let Some(value) = merged.last(option.group, option.name)
                 && !value.text.is_empty()
             {
-                merged.set(overridden, vec![value.clone()]);
+                merged.set(&option.replaces, vec![value.clone()]);
             }
         }
         Ok(merged)

@@ -51,33 +51,40 @@ impl IniFile {
         }
     }
 
-    /// Splits the entries into supported options and all other entries. Supported options are sorted so that current
-    /// names come before deprecated ones.
-    pub(crate) fn entries(&self) -> (Vec<Assignment<'_>>, Vec<&Entry>) {
-        // A name's rank is 0 for an option's current name, and higher for its deprecated names. The lowest rank wins.
-        let mut supported = Vec::new();
-        let mut others = Vec::new();
+    /// Returns the lines that set one of our options. Current names come before deprecated ones, and lines are
+    /// otherwise in file order.
+    pub(crate) fn assignments(&self) -> Vec<Assignment<'_>> {
+        // An option's current name has rank 0, and its deprecated names have 1, 2 and so on.
+        let mut ranked = Vec::new();
         for entry in &self.document.entries {
-            match find_by_any_name(corrected_section(&entry.section), &entry.key) {
-                Some((spec, rank)) => supported.push((rank, spec, entry)),
-                None => others.push(entry),
+            if let Some((spec, rank)) = find_option(entry) {
+                ranked.push((rank, spec, entry));
             }
         }
-        supported.sort_by_key(|(rank, ..)| *rank);
-        let mut best_ranks = HashMap::new();
+        ranked.sort_by_key(|(rank, ..)| *rank);
+
+        // If the file sets an option under several names, the lowest rank wins. After sorting, it is seen first.
+        let mut winning_ranks = HashMap::new();
         let mut assignments = Vec::new();
-        for (rank, spec, entry) in supported {
-            // The list is sorted by rank, so the first line seen for an option has that option's best rank.
-            let best_rank = *best_ranks.entry(spec.key()).or_insert(rank);
+        for (rank, spec, entry) in ranked {
+            let winning_rank = *winning_ranks.entry(spec.key()).or_insert(rank);
             let is_repeatable = spec.form == Form::Multi;
             assignments.push(Assignment {
                 spec,
                 entry,
                 is_deprecated: rank > 0,
-                is_shadowed: rank > best_rank && !is_repeatable,
+                is_shadowed: rank > winning_rank && !is_repeatable,
             });
         }
-        (assignments, others)
+        assignments
+    }
+
+    /// Returns the lines that set none of our options: those of other OpenStack services, and typos.
+    pub(crate) fn unsupported_entries(&self) -> Vec<&Entry> {
+        let entries = self.document.entries.iter();
+        entries
+            .filter(|entry| find_option(entry).is_none())
+            .collect()
     }
 
     /// Converts an entry to the `config` crate's value type, with its file and line as the origin.
@@ -87,30 +94,37 @@ impl IniFile {
     }
 }
 
+/// Returns the option that a line sets, and the rank of the name that the line uses for it.
+fn find_option(entry: &Entry) -> Option<(&'static OptionSpec, usize)> {
+    find_by_any_name(corrected_section(&entry.section), &entry.key)
+}
+
 impl Source for IniFile {
     fn clone_into_box(&self) -> Box<dyn Source + Send + Sync> {
         Box::new(self.clone())
     }
 
     fn collect(&self) -> Result<Map<String, Value>, ConfigError> {
-        let (assignments, others) = self.entries();
         let mut values = Map::new();
-        let mut repeated: Map<String, Map<String, Value>> = Map::new();
-        for (index, line) in assignments.iter().enumerate() {
-            let key = key(line.spec.group, line.spec.name);
-            let value = self.encode_value(line.entry);
-            if line.spec.form == Form::Multi {
-                // Repeated values accumulate across files. The crate replaces arrays but merges
-                // tables, so each value gets a unique key that sorts in reading order.
-                let order = format!("{:010}-{index:010}", self.position);
-                repeated.entry(key).or_default().insert(order, value);
-            } else if !line.is_shadowed {
-                values.insert(key, value);
+        // A repeatable option's values accumulate across files. The `config` crate replaces arrays but merges tables,
+        // so they are put in a table, under keys that are unique and sort by file and then by assignment.
+        let mut tables: Map<String, Map<String, Value>> = Map::new();
+        for (index, assignment) in self.assignments().iter().enumerate() {
+            let option_key = key(assignment.spec.group, assignment.spec.name);
+            let value = self.encode_value(assignment.entry);
+            if assignment.spec.form == Form::Multi {
+                let sort_key = format!("{:010}-{index:010}", self.position);
+                let table = tables.entry(option_key).or_default();
+                table.insert(sort_key, value);
+            } else if !assignment.is_shadowed {
+                values.insert(option_key, value);
             }
         }
-        values.extend(repeated.into_iter().map(|(key, all)| (key, all.into())));
+        for (option_key, table) in tables {
+            values.insert(option_key, Value::from(table));
+        }
         // The options of other OpenStack services are kept too, because a `$name` substitution may refer to them.
-        for entry in others {
+        for entry in self.unsupported_entries() {
             let group = corrected_section(&entry.section);
             if foreign::is_option(group, &entry.key) {
                 values.insert(key(group, &entry.key), self.encode_value(entry));
@@ -126,30 +140,38 @@ impl Source for IniFile {
 pub(crate) struct Overrides(Map<String, Value>);
 
 impl Overrides {
-    /// Builds overrides from systemd credentials named `<group>.<option>`.
+    /// Builds overrides from systemd credentials named `<group>.<option>`. Unknown and unreadable ones are skipped
+    /// here, and reported by the `Linter`.
     pub(crate) fn credentials(credentials: &[SecretText]) -> Self {
-        let values = credentials.iter().filter_map(|file| {
+        let mut values = Map::new();
+        for file in credentials {
             let name = file.name();
-            let spec = option_of_credential(&name)?;
-            let value = RawValue::encode(file.text().ok()?, &Origin::Credential(name));
-            Some((key(spec.group, spec.name), value))
-        });
-        Overrides(values.collect())
+            if let Some(spec) = option_of_credential(&name)
+                && let Ok(text) = file.text()
+            {
+                let value = RawValue::encode(text, &Origin::Credential(name));
+                values.insert(key(spec.group, spec.name), value);
+            }
+        }
+        Overrides(values)
     }
 
-    /// Builds overrides from `OS_<GROUP>__<OPTION>` variables.
+    /// Builds overrides from the `OS_<GROUP>__<OPTION>` variables that name our options or those of other services.
     pub(crate) fn environment(variables: &[(String, String)]) -> Self {
-        let values = variables.iter().filter_map(|(variable, text)| {
-            let (group, name) = option_of_variable(variable)?;
-            let key = match find_by_any_name(&group, &name) {
-                Some((spec, _)) => key(spec.group, spec.name),
+        let mut values = Map::new();
+        for (variable, text) in variables {
+            let Some((group, name)) = option_of_variable(variable) else {
+                continue;
+            };
+            let option_key = match find_by_any_name(&group, &name) {
+                Some((spec, _rank)) => key(spec.group, spec.name),
                 None if foreign::is_option(&group, &name) => key(&group, &name),
-                None => return None,
+                None => continue,
             };
             let origin = Origin::Variable(variable.clone());
-            Some((key, RawValue::encode(text, &origin)))
-        });
-        Overrides(values.collect())
+            values.insert(option_key, RawValue::encode(text, &origin));
+        }
+        Overrides(values)
     }
 }
 

@@ -5,6 +5,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::path::Path;
+
 use super::draft::Draft;
 use super::origin::Origin;
 use crate::schema::foreign;
@@ -79,6 +81,7 @@ impl<'a> Expansion<'a> {
         sensitivity: Sensitivity,
         text: &str,
     ) -> Result<String, String> {
+        // Reduce the two escapes to one, so that the loop only has to handle `$$`.
         let text = text.replace("\\$", "$$");
         let mut out = String::with_capacity(text.len());
         let mut rest = text.as_str();
@@ -104,50 +107,71 @@ impl<'a> Expansion<'a> {
         Ok(out)
     }
 
-    /// Returns the value of a supported or foreign option, or `None` if it has no known value.
-    fn look_up(&mut self, group: &str, name: &str) -> Result<Option<String>, String> {
+    /// Returns the expanded value of the option that `reference` names, or `None` if no such option has a value. Our
+    /// own options take precedence over foreign ones.
+    fn look_up(&mut self, own_group: &str, reference: &str) -> Result<Option<String>, String> {
         // A name without a group refers to the option's own group, or else to `[DEFAULT]`.
-        let names = match name.split_once('.') {
-            Some(full) => vec![full],
-            None => vec![(group, name), (DEFAULT, name)],
+        let candidates = match reference.split_once('.') {
+            Some((group, name)) => vec![(group, name)],
+            None => vec![(own_group, reference), (DEFAULT, reference)],
         };
-        if let Some(spec) = names.iter().find_map(|(group, name)| find(group, name)) {
-            return self.substitute_option(spec).map(Some);
-        }
-        // None of our options has this name, so try the foreign ones.
-        for (group, name) in names {
-            if let Some(raw) = self.draft.merged.last(group, name) {
-                self.refers_to_secret |= SECRET_WORDS.iter().any(|word| name.contains(word));
-                return self
-                    .expand(group, Sensitivity::MayBeSecret, &raw.text)
-                    .map(Some);
+        for &(group, name) in &candidates {
+            if let Some(spec) = find(group, name) {
+                return Ok(Some(self.value_of_own_option(spec)?));
             }
-            if let Some(default) = foreign::default_of(group, name) {
-                return Ok(Some(default.to_owned()));
+        }
+        for &(group, name) in &candidates {
+            if let Some(value) = self.value_of_foreign_option(group, name)? {
+                return Ok(Some(value));
             }
         }
         Ok(None)
     }
 
-    /// Formats a value for substitution as oslo.config does, with numbers and booleans in Python notation.
-    fn substitute_option(&mut self, spec: &OptionSpec) -> Result<String, String> {
+    /// Returns the expanded value of one of our options, or its default if it is unset.
+    fn value_of_own_option(&mut self, spec: &OptionSpec) -> Result<String, String> {
         self.refers_to_secret |= spec.is_secret();
-        let raw = self.draft.raw_values(spec).last();
-        let text = raw.map_or(spec.default, |raw| &raw.text);
-        let origin = raw.map(|raw| &raw.origin);
-        let text = self.expand_option(spec, text, origin)?;
-        let base = self.draft.base_directory(origin);
-        let canonical = spec
-            .normalise(&text, &base)
-            .map(|normalised| normalised.text);
-        Ok(match (spec.form, canonical) {
-            (Form::Path, _) if !text.is_empty() => base.join(text).to_string_lossy().into_owned(),
-            (Form::Bool, Ok(flag)) if flag == "true" => "True".to_owned(),
-            (Form::Bool, Ok(_)) => "False".to_owned(),
-            (Form::Float, Ok(number)) if !number.contains('.') => format!("{number}.0"),
-            (Form::Int | Form::Float, Ok(number)) => number,
-            _ => text,
-        })
+        let (text, origin) = match self.draft.raw_values(spec).last() {
+            Some(raw) => (raw.text.as_str(), Some(&raw.origin)),
+            None => (spec.default, None),
+        };
+        let expanded = self.expand_option(spec, text, origin)?;
+        let base_dir = self.draft.base_directory(origin);
+        Ok(format_like_oslo_config(spec, expanded, &base_dir))
+    }
+
+    /// Returns the expanded value of a foreign option, or its default if it is unset and we know the default.
+    fn value_of_foreign_option(
+        &mut self,
+        group: &str,
+        name: &str,
+    ) -> Result<Option<String>, String> {
+        let Some(raw) = self.draft.merged.last(group, name) else {
+            return Ok(foreign::default_of(group, name).map(str::to_owned));
+        };
+        // We have no declaration of this option, so only its name hints at whether it is secret.
+        self.refers_to_secret |= SECRET_WORDS.iter().any(|word| name.contains(word));
+        let value = self.expand(group, Sensitivity::MayBeSecret, &raw.text)?;
+        Ok(Some(value))
+    }
+}
+
+/// Formats a value for substitution. oslo.config inserts the parsed value in Python's notation, so the boolean `yes`
+/// becomes `True` and the float `2` becomes `2.0`. A relative path is resolved against `base_dir`.
+fn format_like_oslo_config(spec: &OptionSpec, text: String, base_dir: &Path) -> String {
+    if spec.form == Form::Path && !text.is_empty() {
+        return base_dir.join(text).to_string_lossy().into_owned();
+    }
+    let Ok(canonical) = spec.normalise(&text, base_dir) else {
+        // The invalid value is reported when its own option is validated.
+        return text;
+    };
+    match spec.form {
+        Form::Bool if canonical.text == "true" => "True".to_owned(),
+        Form::Bool => "False".to_owned(),
+        Form::Float if !canonical.text.contains('.') => format!("{}.0", canonical.text),
+        Form::Int | Form::Float => canonical.text,
+        _ => text,
     }
 }
 

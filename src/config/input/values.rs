@@ -28,7 +28,7 @@ const FOUND_CHARS_MAX: usize = 60;
 pub(crate) struct Values<'a> {
     pub(crate) draft: &'a Draft,
     /// Each value in canonical form. A repeatable option has one value per line.
-    texts: HashMap<Key, String>,
+    canonical_texts: HashMap<Key, String>,
     /// The explicitly set options, in declaration order.
     pub(crate) set_options: Vec<SetOption>,
     /// The problems found so far.
@@ -40,32 +40,36 @@ impl<'a> Values<'a> {
     pub(crate) fn read(draft: &'a Draft) -> Self {
         let mut values = Values {
             draft,
-            texts: HashMap::new(),
+            canonical_texts: HashMap::new(),
             set_options: Vec::new(),
             problems: Vec::new(),
         };
         for spec in OPTIONS {
-            let normalised = match draft.normalised(spec) {
-                Ok(normalised) => {
-                    values.record_if_set(spec, &normalised);
-                    normalised
-                }
-                Err(problems) => {
-                    values.problems.extend(problems);
-                    // An empty draft sets no option, so this yields the option's default.
-                    Draft::default().normalised(spec).unwrap_or_default()
-                }
-            };
-            let texts: Vec<String> = normalised.into_iter().map(|value| value.text).collect();
-            values.texts.insert(spec.key(), texts.join("\n"));
+            values.read_option(spec);
         }
         values
+    }
+
+    /// Stores the canonical text of one option. If its value is invalid, records the problems and stores the default.
+    fn read_option(&mut self, spec: &'static OptionSpec) {
+        let resolved = match self.draft.resolve(spec) {
+            Ok(resolved) => {
+                self.record_if_set(spec, &resolved);
+                resolved
+            }
+            Err(problems) => {
+                self.problems.extend(problems);
+                built_in_default(spec)
+            }
+        };
+        let lines: Vec<String> = resolved.into_iter().map(|value| value.text).collect();
+        self.canonical_texts.insert(spec.key(), lines.join("\n"));
     }
 
     /// Records an option's values and their origins, if the option is set.
     fn record_if_set(&mut self, spec: &'static OptionSpec, normalised: &[Normalised]) {
         for (value, raw) in normalised.iter().zip(self.draft.raw_values(spec)) {
-            let default = self.draft.expand_and_normalise(spec, spec.default, None);
+            let default = self.draft.resolve_text(spec, spec.default, None);
             self.set_options.push(SetOption {
                 spec,
                 value: Secret::new(value.text.as_str()),
@@ -88,7 +92,7 @@ impl<'a> Values<'a> {
         let normalised = spec
             .normalise(text, &base)
             .map_err(|invalid| invalid.expected)?;
-        self.texts.insert(spec.key(), normalised.text);
+        self.canonical_texts.insert(spec.key(), normalised.text);
         Ok(())
     }
 
@@ -120,22 +124,34 @@ impl<'a> Values<'a> {
     }
 }
 
+/// Returns the value that an option has if nothing at all is configured.
+fn built_in_default(spec: &OptionSpec) -> Vec<Normalised> {
+    let empty_configuration = Draft::default();
+    empty_configuration.resolve(spec).unwrap_or_default()
+}
+
 impl Reader for Values<'_> {
+    /// Parses an option's stored text. That text has already been validated and its paths resolved, so no error is
+    /// reported and no base directory is given here.
     fn get<T: OptionType + Default>(&self, option: &TypedOption<T>) -> T {
-        let text = self.texts.get(&option.key()).map_or("", String::as_str);
+        let text = self
+            .canonical_texts
+            .get(&option.key())
+            .map_or("", String::as_str);
         T::parse(text, option, Path::new("")).unwrap_or_default()
     }
 }
 
 impl Draft {
-    /// Expands and normalises each value of an option, or its default if the option is unset. If the default is
-    /// invalid, the error list is empty. A default can be invalid only because it refers to another invalid option, and
-    /// that option is reported separately.
-    pub(crate) fn normalised(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
+    /// Expands and validates each value of an option, or its default if the option is unset. Only a repeatable option
+    /// has several values.
+    pub(crate) fn resolve(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
         let raw_values = self.raw_values(spec);
         if raw_values.is_empty() {
-            return match self.expand_and_normalise(spec, spec.default, None) {
+            return match self.resolve_text(spec, spec.default, None) {
                 Ok(default) => Ok(vec![default]),
+                // A default such as `$rabbit_host:$rabbit_port` fails only if an option that it refers to is invalid.
+                // That option gets the error, so there is no problem to add here.
                 Err(_) => Err(Vec::new()),
             };
         }
@@ -143,7 +159,7 @@ impl Draft {
         let mut problems = Vec::new();
         for raw in raw_values {
             let checked = self
-                .expand_and_normalise(spec, &raw.text, Some(&raw.origin))
+                .resolve_text(spec, &raw.text, Some(&raw.origin))
                 .and_then(|value| require_unique_name(spec, value, &accepted));
             match checked {
                 Ok(value) => accepted.push(value),
@@ -161,7 +177,7 @@ impl Draft {
     }
 
     /// Expands the `$name` references in one value, then validates and normalises it. The error is a complete message.
-    fn expand_and_normalise(
+    fn resolve_text(
         &self,
         spec: &OptionSpec,
         text: &str,
@@ -182,21 +198,23 @@ impl Draft {
     }
 }
 
-/// Returns `value`, unless an earlier value of the same option has its name.
-///
-/// An option such as the plug-in declaration may be given several times, and the first word of each value is then a
-/// name that must be unique. This does not apply to options whose values are keywords or secrets.
+/// Rejects a value of a repeatable option whose name, its first word, is already in use. For example,
+/// `pollster = smart nagios …` declares a plug-in named `smart`, and no second plug-in may have that name.
 fn require_unique_name(
     spec: &OptionSpec,
     value: Normalised,
     earlier_values: &[Normalised],
 ) -> Result<Normalised, String> {
-    let has_names = spec.words.is_empty() && !spec.is_secret();
+    let takes_keywords = !spec.words.is_empty();
+    if takes_keywords || spec.is_secret() {
+        // Such values do not start with a name.
+        return Ok(value);
+    }
     let name = first_word(&value.text);
     let is_taken = earlier_values
         .iter()
         .any(|earlier| first_word(&earlier.text) == name);
-    if has_names && is_taken {
+    if is_taken {
         return Err(format!("duplicate name {name:?}"));
     }
     Ok(value)
@@ -227,7 +245,7 @@ fn first_word(text: &str) -> &str {
     text.split_whitespace().next().unwrap_or_default()
 }
 
-/// Words the error for an invalid value. A secret is never quoted, and a long value is truncated.
+/// Builds the error for an invalid value. A secret is never quoted, and a long value is truncated.
 fn invalid_value_message(spec: &OptionSpec, found: &str, expected: &str) -> String {
     let count = found.chars().count();
     if spec.is_secret() {
@@ -251,7 +269,7 @@ mod tests {
     #[test]
     fn every_default_value_is_valid_for_its_type() {
         for spec in OPTIONS.iter().filter(|spec| spec.form != Form::Multi) {
-            let normalised = Draft::default().normalised(spec);
+            let normalised = Draft::default().resolve(spec);
             assert!(
                 normalised.is_ok_and(|all| all.len() == 1),
                 "{}",

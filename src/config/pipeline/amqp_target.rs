@@ -62,7 +62,7 @@ impl NotifierTarget {
             .unwrap_or((without_fragment, ""));
         let (authority, url_path) = location.split_once('/').unwrap_or((location, ""));
         if !authority.is_empty() {
-            return Err(PublisherError::OwnBroker);
+            return Err(PublisherError::BrokerInUrl);
         }
         let mut warnings = Vec::new();
         if !url_path.is_empty() {
@@ -72,7 +72,7 @@ impl NotifierTarget {
         let options = parse_query(query, &mut warnings)?;
         let topic = options.get("topic").map_or(default_topic, String::as_str);
         if !is_valid_topic(topic) {
-            return Err(PublisherError::Topic);
+            return Err(PublisherError::InvalidTopic);
         }
         let policy = parse_policy(&options, &mut warnings)?;
         let per_meter = parse_number_parameter(&options, "per_meter_topic", 0..=1, "0 or 1")?;
@@ -117,12 +117,12 @@ fn parse_query(
     let given = form_urlencoded::parse(query.as_bytes());
     for (name, value) in given.filter(|(_, value)| !value.is_empty()) {
         match &*name {
-            "topic" if options.contains_key("topic") => return Err(PublisherError::Topics),
+            "topic" if options.contains_key("topic") => return Err(PublisherError::SeveralTopics),
             "topic" | "policy" | "max_queue_length" | "per_meter_topic" | "max_retry" => {
                 options.insert(name.into_owned(), value.into_owned());
             }
             "driver" => warnings.push(UrlWarning::Driver),
-            name => warnings.push(UrlWarning::option(name)),
+            name => warnings.push(UrlWarning::unknown_parameter(name)),
         }
     }
     Ok(options)
@@ -172,7 +172,7 @@ fn parse_number_parameter<T: FromStr + PartialOrd>(
     let is_all_digits = text.chars().all(|c| c.is_ascii_digit());
     match text.parse() {
         Ok(number) if is_all_digits && range.contains(&number) => Ok(Some(number)),
-        _ => Err(PublisherError::Option {
+        _ => Err(PublisherError::InvalidParameter {
             name,
             found: truncate_for_message(text),
             expected,
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn invalid_urls_are_rejected() {
         use PublisherError::*;
-        let option = |name, found: &str, expected| Option {
+        let option = |name, found: &str, expected| InvalidParameter {
             name,
             found: found.to_owned(),
             expected,
@@ -318,12 +318,12 @@ mod tests {
         let length = "an integer from 1 to 65536 (unbounded queues are not supported)";
         let tries = "an integer up to 100000";
         for (url, error) in [
-            ("notifier://u:hunter2@h:5672/?topic=a", OwnBroker),
-            ("notifier://h", OwnBroker),
-            ("notifier://?topic=a&topic=b", Topics),
-            ("notifier://?topic=a%20b", Topic),
-            ("notifier://?topic=a+b", Topic),
-            ("notifier://?topic=a/b", Topic),
+            ("notifier://u:hunter2@h:5672/?topic=a", BrokerInUrl),
+            ("notifier://h", BrokerInUrl),
+            ("notifier://?topic=a&topic=b", SeveralTopics),
+            ("notifier://?topic=a%20b", InvalidTopic),
+            ("notifier://?topic=a+b", InvalidTopic),
+            ("notifier://?topic=a/b", InvalidTopic),
             (
                 "notifier://?max_retry=ten",
                 option("max_retry", "ten", tries),

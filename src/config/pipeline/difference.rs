@@ -10,8 +10,11 @@ use super::{Pipeline, Source};
 pub fn differences(running: &Pipeline, new: &Pipeline) -> Vec<String> {
     let mut changes = added_and_removed(&describe_sources(running), &describe_sources(new));
     for source in &new.sources {
-        let before = running.sources.iter().find(|old| old.name == source.name);
-        changes.extend(before.and_then(|before| source_changes(before, source)));
+        if let Some(before) = running.sources.iter().find(|old| old.name == source.name)
+            && let Some(change) = source_changes(before, source)
+        {
+            changes.push(change);
+        }
     }
     changes.extend(added_and_removed(
         &describe_publishers(running),
@@ -28,11 +31,14 @@ fn describe_sources(pipeline: &Pipeline) -> BTreeSet<String> {
 }
 
 fn describe_publishers(pipeline: &Pipeline) -> BTreeSet<String> {
-    let of_sink = pipeline.sinks.iter().flat_map(|sink| {
-        let publishers = sink.publishers.iter();
-        publishers.map(|publisher| format!("publisher {} of sink {}", publisher.url(), sink.name))
-    });
-    of_sink.collect()
+    let mut descriptions = BTreeSet::new();
+    for sink in &pipeline.sinks {
+        for publisher in &sink.publishers {
+            let url = publisher.url();
+            descriptions.insert(format!("publisher {url} of sink {}", sink.name));
+        }
+    }
+    descriptions
 }
 
 fn added_and_removed(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Vec<String> {

@@ -41,32 +41,39 @@ impl KnownMeters {
 
     /// Whether a source's meter name or wildcard may match a known meter.
     pub(super) fn may_match(&self, pattern: &str) -> bool {
-        let may_match_family =
-            |family: &String| matches(pattern, family) || may_match_below(pattern, family);
-        self.accepts_any_name
-            || self.names.iter().any(|name| matches(pattern, name))
-            || self.families.iter().any(may_match_family)
+        if self.accepts_any_name || self.names.iter().any(|name| matches(pattern, name)) {
+            return true;
+        }
+        // The members of a family are not listed. For `raid`, any pattern that could match `raid.something` counts.
+        self.families
+            .iter()
+            .any(|family| matches(pattern, family) || may_match_below(pattern, family))
     }
 
     /// Suggests a correction for a misspelt name. For a wildcard it suggests a wildcard, such as `storage_gateway.*`.
     pub(super) fn nearest(&self, pattern: &str) -> Option<String> {
         let candidates: BTreeSet<String> = if pattern.contains('*') {
-            self.wildcards().collect()
+            self.wildcards()
         } else {
             self.names.iter().chain(&self.families).cloned().collect()
         };
         nearest(pattern, candidates.iter().map(String::as_str)).map(str::to_owned)
     }
 
-    /// Returns a `prefix.*` wildcard for each family and each dotted prefix of a meter name.
-    fn wildcards(&self) -> impl Iterator<Item = String> {
-        let dotted_prefixes = self.names.iter().flat_map(|name| {
-            let prefix = |(at, _)| name.get(..at);
-            name.match_indices('.').filter_map(prefix)
-        });
-        dotted_prefixes
-            .chain(self.families.iter().map(String::as_str))
-            .map(|prefix| format!("{prefix}.*"))
+    /// Returns the wildcards that may be suggested. The meter `disk.read.bytes` gives `disk.*` and `disk.read.*`, and
+    /// the family `raid` gives `raid.*`.
+    fn wildcards(&self) -> BTreeSet<String> {
+        let mut wildcards = BTreeSet::new();
+        for name in &self.names {
+            for (dot_position, _) in name.match_indices('.') {
+                let (prefix, _) = name.split_at(dot_position);
+                wildcards.insert(format!("{prefix}.*"));
+            }
+        }
+        for family in &self.families {
+            wildcards.insert(format!("{family}.*"));
+        }
+        wildcards
     }
 }
 

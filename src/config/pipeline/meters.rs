@@ -50,11 +50,10 @@ impl MeterFilter {
     }
 
     fn check(&self) -> Result<(), FilterError> {
-        let mut names = self.included.iter().chain(&self.excluded).peekable();
-        if names.peek().is_none() {
+        if self.included.is_empty() && self.excluded.is_empty() {
             return Err(FilterError::Nothing);
         }
-        if names.any(String::is_empty) {
+        if self.meter_names().any(str::is_empty) {
             return Err(FilterError::EmptyName);
         }
         // Ceilometer treats any name that starts with '*' as a wildcard here, and allows it together with exclusions.
@@ -70,8 +69,11 @@ impl MeterFilter {
 
     /// Whether the source selects this meter.
     pub fn wants(&self, meter: &str) -> bool {
-        !self.excludes_by_name(meter)
-            && (self.included.is_empty() || self.included.iter().any(|name| matches(name, meter)))
+        if self.excludes_by_name(meter) {
+            return false;
+        }
+        let has_only_exclusions = self.included.is_empty();
+        has_only_exclusions || self.included.iter().any(|pattern| matches(pattern, meter))
     }
 
     /// Whether a `!name` entry excludes this meter.
@@ -85,13 +87,22 @@ impl MeterFilter {
         if self.wants(name) {
             return true;
         }
-        // Build a dummy name that no real meter has. Only an exclusion that covers all of `name.*` matches it.
-        let dummy_name = format!("{name}.\u{1}");
-        if self.excludes_by_name(&dummy_name) {
+        if self.excludes_everything_below(name) {
             return false;
         }
-        let mut patterns = self.included.iter();
-        self.included.is_empty() || patterns.any(|pattern| may_match_below(pattern, name))
+        let has_only_exclusions = self.included.is_empty();
+        has_only_exclusions
+            || self
+                .included
+                .iter()
+                .any(|pattern| may_match_below(pattern, name))
+    }
+
+    /// Whether an exclusion covers every meter named `name.*`. For `raid`, `!raid.*` does, but `!raid.disk*` does not.
+    fn excludes_everything_below(&self, name: &str) -> bool {
+        // No pattern spells out this control character, so only a wildcard can match a suffix that consists of it.
+        let arbitrary_meter = format!("{name}.\u{1}");
+        self.excludes_by_name(&arbitrary_meter)
     }
 
     /// Returns every name and wildcard in the list, without the `!`. Callers use [`matches`] to find those that no
@@ -113,7 +124,10 @@ pub fn matches(pattern: &str, meter: &str) -> bool {
     while collapsed.contains("**") {
         collapsed = collapsed.replace("**", "*");
     }
-    Pattern::new(&collapsed).map_or(pattern == meter, |pattern| pattern.matches(meter))
+    match Pattern::new(&collapsed) {
+        Ok(glob) => glob.matches(meter),
+        Err(_) => pattern == meter,
+    }
 }
 
 /// Whether a pattern may match a meter named `name.*`. It considers only the text before the first wildcard, so false
@@ -121,9 +135,11 @@ pub fn matches(pattern: &str, meter: &str) -> bool {
 pub fn may_match_below(pattern: &str, name: &str) -> bool {
     let prefix = format!("{name}.");
     match pattern.split_once(['*', '?', '[']) {
+        // For `raid`, the wildcard may come before the dot, as in `ra*`, or after it, as in `raid.disk*`.
         Some((literal_start, _)) => {
             prefix.starts_with(literal_start) || literal_start.starts_with(&prefix)
         }
+        // Without a wildcard, the pattern must itself be such a name, as `raid.disk` is.
         None => pattern.len() > prefix.len() && pattern.starts_with(&prefix),
     }
 }

@@ -106,14 +106,14 @@ pub fn parse(
         let message = format!("file is too large: {size} bytes, limit {FILE_BYTES_MAX}");
         return Err(fatal_problem(None, message));
     }
-    let root = yaml::read(text).map_err(|unreadable| {
+    let root = yaml::read(text).map_err(|error| {
         let hint = if text.contains('\u{a0}') {
             "; the file contains non-breaking spaces, perhaps pasted from a web page"
         } else {
             ""
         };
-        let message = format!("invalid YAML: {}{hint}", unreadable.message);
-        fatal_problem(unreadable.line, message)
+        let message = format!("invalid YAML: {}{hint}", error.message);
+        fatal_problem(error.line, message)
     })?;
     let mut reader = reader::Reader::new(path, against);
     let pipeline = reader.read_pipeline(&root);

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use serde_saphyr::Spanned;
 
-use super::target::{ParsedUrl, options_for_all_collectors};
+use super::target::{ParsedUrl, query_of_hostless_udp_url};
 use super::url_problem::UrlWarning;
 use super::yaml::{Kind, Node, line_of};
 use super::{
@@ -75,8 +75,35 @@ const EVENT_KEYS: &[&str] = &["events", "triggers"];
 pub(super) struct Reader<'a> {
     path: &'a Path,
     /// The values from the main configuration that the file is validated against, such as the known meters.
-    against: &'a Against,
+    main_config: &'a Against,
     problems: Vec<Problem>,
+}
+
+/// The three kinds of YAML map in a pipeline file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MapKind {
+    TopLevel,
+    Source,
+    Sink,
+}
+
+impl MapKind {
+    /// Returns what messages call such a map.
+    fn noun(self) -> &'static str {
+        match self {
+            MapKind::TopLevel => "pipeline",
+            MapKind::Source => "source",
+            MapKind::Sink => "sink",
+        }
+    }
+
+    fn known_keys(self) -> &'static [&'static str] {
+        match self {
+            MapKind::TopLevel => &KEYS,
+            MapKind::Source => &SOURCE_KEYS,
+            MapKind::Sink => &SINK_KEYS,
+        }
+    }
 }
 
 /// The location of a problem: a line number, and a title such as `source a: interval`.
@@ -95,17 +122,18 @@ struct Fields<'n> {
 impl<'n> Fields<'n> {
     /// Returns a field by its current or deprecated name. A null value counts as missing.
     fn get(&self, name: &str) -> Option<&'n Node> {
-        let non_null = |name: &str| {
-            self.entries
-                .iter()
-                .find(|(key, node)| key.value == name && !matches!(node.value, Kind::Null))
-                .map(|(_, node)| node)
-        };
-        if let Some(node) = non_null(name) {
+        if let Some(node) = self.get_non_null(name) {
             return Some(node);
         }
-        let (older, _) = DEPRECATED_KEYS.iter().find(|(_, newer)| *newer == name)?;
-        non_null(older)
+        let (deprecated_name, _) = DEPRECATED_KEYS.iter().find(|(_, newer)| *newer == name)?;
+        self.get_non_null(deprecated_name)
+    }
+
+    fn get_non_null(&self, name: &str) -> Option<&'n Node> {
+        self.entries
+            .iter()
+            .find(|(key, node)| key.value == name && !matches!(node.value, Kind::Null))
+            .map(|(_, node)| node)
     }
 
     /// Whether a field that should hold a list is missing or holds an empty one.
@@ -133,23 +161,24 @@ impl<'n> Fields<'n> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(path: &'a Path, against: &'a Against) -> Self {
+    pub(super) fn new(path: &'a Path, main_config: &'a Against) -> Self {
         Reader {
             path,
-            against,
+            main_config,
             problems: Vec::new(),
         }
     }
 
-    /// Returns the collected problems, ordered by line.
+    /// Returns the first `PROBLEMS_MAX` problems, ordered by line, and one more that counts the rest.
     pub(super) fn finish(mut self) -> Vec<Problem> {
         let reported = self.problems.len().min(PROBLEMS_MAX);
         let omitted = self.problems.split_off(reported);
         self.problems.sort_by_key(|problem| problem.line);
+        // The summary gets the highest omitted severity, so that an omitted error still rejects the file.
         if let Some(worst) = omitted.iter().map(|problem| problem.severity).max() {
             let message = format!("{} more problems omitted", omitted.len());
-            let last = self.problems.last().and_then(|problem| problem.line);
-            let problem = Problem::new(worst, message).in_file(self.path, last);
+            let last_line = self.problems.last().and_then(|problem| problem.line);
+            let problem = Problem::new(worst, message).in_file(self.path, last_line);
             self.problems.push(problem);
         }
         self.problems
@@ -157,7 +186,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the whole tree.
     pub(super) fn read_pipeline(&mut self, root: &Node) -> Pipeline {
-        let Some(fields) = self.read_fields(root, "pipeline", &KEYS) else {
+        let Some(fields) = self.read_fields(root, MapKind::TopLevel) else {
             return Pipeline::default();
         };
         self.check_top_level_keys(&fields);
@@ -168,7 +197,7 @@ impl<'a> Reader<'a> {
             sinks,
         };
         for node in self.read_bounded_list(&fields, "sources") {
-            if let Some(source_fields) = self.read_fields(node, "source", &SOURCE_KEYS) {
+            if let Some(source_fields) = self.read_fields(node, MapKind::Source) {
                 let source = self.read_source(&source_fields, &pipeline);
                 pipeline.sources.push(source);
             }
@@ -179,7 +208,10 @@ impl<'a> Reader<'a> {
 
     /// Reports an error if `sources` or `sinks` is missing.
     fn check_top_level_keys(&mut self, fields: &Fields<'_>) {
-        for name in KEYS.into_iter().filter(|name| fields.get(name).is_none()) {
+        for name in KEYS {
+            if fields.get(name).is_some() {
+                continue;
+            }
             let location = Location {
                 line: fields.locate_field(name).line,
                 ..fields.map_location.clone()
@@ -195,12 +227,12 @@ impl<'a> Reader<'a> {
         let mut sinks: Vec<Sink> = Vec::new();
         let mut locations = Vec::new();
         for node in self.read_bounded_list(top_level, "sinks") {
-            let Some(fields) = self.read_fields(node, "sink", &SINK_KEYS) else {
+            let Some(fields) = self.read_fields(node, MapKind::Sink) else {
                 continue;
             };
             self.check_transformers(&fields);
             let earlier_names = sinks.iter().map(|sink| &sink.name);
-            let name = self.read_name(&fields, "sink", earlier_names);
+            let name = self.read_name(&fields, MapKind::Sink, earlier_names);
             let publishers = self.read_publishers(&fields);
             sinks.push(Sink { name, publishers });
             locations.push(fields.map_location);
@@ -226,10 +258,10 @@ impl<'a> Reader<'a> {
 
     /// Reads one source. `pipeline` holds all sinks and the sources that precede this one.
     fn read_source(&mut self, fields: &Fields<'_>, pipeline: &Pipeline) -> Source {
-        let others = pipeline.sources.iter().map(|source| &source.name);
+        let earlier_names = pipeline.sources.iter().map(|source| &source.name);
         let source = Source {
             sinks: self.read_sink_names(fields, &pipeline.sinks),
-            name: self.read_name(fields, "source", others),
+            name: self.read_name(fields, MapKind::Source, earlier_names),
             interval: self.read_interval(fields),
             meters: self.read_meters(fields),
             resources: self.read_texts(fields, "resources"),
@@ -315,15 +347,16 @@ impl<'a> Reader<'a> {
     fn check_meter(&mut self, location: Location, meter: &str) {
         // A leading `!` excludes a meter. An excluded name is checked like any other.
         let name = meter.strip_prefix('!').unwrap_or(meter);
-        let known = &self.against.meters;
+        let known = &self.main_config.meters;
         if name.is_empty() || known.may_match(name) {
             return;
         }
-        let suggestion = known.nearest(name).map_or_else(String::new, |suggestion| {
-            format!("; did you mean {suggestion}")
-        });
+        let hint = match known.nearest(name) {
+            Some(suggestion) => format!("; did you mean {suggestion}"),
+            None => String::new(),
+        };
         let message = format!(
-            "no pollster provides the meter {}{suggestion}",
+            "no pollster provides the meter {}{hint}",
             quote_if_needed(name)
         );
         self.report(self.severity_of_unknown(), location, message);
@@ -388,7 +421,7 @@ impl<'a> Reader<'a> {
             let Some(url) = self.read_text(fields, "publishers", node) else {
                 continue;
             };
-            for url in expand_collectors(url, &self.against.collectors) {
+            for url in expand_collectors(url, &self.main_config.collectors) {
                 let Some(publisher) = self.parse_publisher(&location, &url) else {
                     continue;
                 };
@@ -407,7 +440,7 @@ impl<'a> Reader<'a> {
 
     /// Parses one publisher URL and reports its warnings. Reports an error and returns `None` if it is invalid.
     fn parse_publisher(&mut self, location: &Location, url: &str) -> Option<Publisher> {
-        match Publisher::parse(url, &self.against.topic) {
+        match Publisher::parse(url, &self.main_config.topic) {
             Ok(ParsedUrl {
                 publisher,
                 warnings,
@@ -448,18 +481,15 @@ impl<'a> Reader<'a> {
 
     /// Returns the fields of a YAML map. If the map has a `name` field, that name is used in the title of its problems.
     /// Reports an error and returns `None` if the node is not a map.
-    fn read_fields<'n>(
-        &mut self,
-        node: &'n Node,
-        what: &str,
-        known_keys: &[&str],
-    ) -> Option<Fields<'n>> {
+    fn read_fields<'n>(&mut self, node: &'n Node, map_kind: MapKind) -> Option<Fields<'n>> {
+        let known_keys = map_kind.known_keys();
         let mut map_location = Location {
             line: line_of(node),
-            title: what.to_owned(),
+            title: map_kind.noun().to_owned(),
         };
         let Kind::Map(entries) = &node.value else {
-            let is_old_format = what == "pipeline" && matches!(node.value, Kind::List(_));
+            let is_old_format =
+                map_kind == MapKind::TopLevel && matches!(node.value, Kind::List(_));
             let found = node.value.type_name();
             let known_keys = known_keys.join(", ");
             let hint = if is_old_format { OLD_FORMAT_HINT } else { "" };
@@ -471,7 +501,7 @@ impl<'a> Reader<'a> {
             && let Kind::Text(name) = &name.value
             && !name.is_empty()
         {
-            map_location.title = format!("{what} {}", quote_if_needed(name));
+            map_location.title = format!("{} {}", map_kind.noun(), quote_if_needed(name));
         }
         for (key, _) in entries {
             let location = Location {
@@ -511,8 +541,8 @@ impl<'a> Reader<'a> {
     fn read_name<'o>(
         &mut self,
         fields: &Fields<'_>,
-        what: &str,
-        mut others: impl Iterator<Item = &'o String>,
+        map_kind: MapKind,
+        mut earlier_names: impl Iterator<Item = &'o String>,
     ) -> String {
         let Some(node) = fields.get("name") else {
             self.report_missing(fields, "name");
@@ -524,8 +554,9 @@ impl<'a> Reader<'a> {
         };
         if name.is_empty() {
             self.report_missing(fields, "name");
-        } else if others.any(|other| other == name) {
-            let message = format!("Duplicated {what} names: {}", quote_if_needed(name));
+        } else if earlier_names.any(|earlier| earlier == name) {
+            let noun = map_kind.noun();
+            let message = format!("Duplicated {noun} names: {}", quote_if_needed(name));
             self.error(fields.map_location.clone(), message);
         }
         name.to_owned()
@@ -539,10 +570,15 @@ impl<'a> Reader<'a> {
         self.error(fields.locate_field(name), message);
     }
 
+    /// Returns the strings in a list field. Other items are reported and left out.
     fn read_texts(&mut self, fields: &Fields<'_>, name: &str) -> Vec<String> {
-        let nodes = self.read_list(fields, name).iter();
-        let texts = nodes.filter_map(|node| self.read_text(fields, name, node).map(str::to_owned));
-        texts.collect()
+        let mut texts = Vec::new();
+        for node in self.read_list(fields, name) {
+            if let Some(text) = self.read_text(fields, name, node) {
+                texts.push(text.to_owned());
+            }
+        }
+        texts
     }
 
     /// Returns a list of at most `ITEMS_MAX` items. The limit applies because each item needs a thread, directly or
@@ -603,7 +639,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the severity of an unknown name. As with unknown options, it is an error only in strict mode.
     fn severity_of_unknown(&self) -> Severity {
-        if self.against.strict {
+        if self.main_config.strict {
             Severity::Error
         } else {
             Severity::Warning
@@ -652,10 +688,10 @@ fn undefined_sink_hint(name: &str, defined: &[Sink]) -> String {
 
 /// Turns a `udp://` URL without a host into one URL for each collector. Any other URL is returned as it is.
 fn expand_collectors(url: &str, collectors: &[String]) -> Vec<String> {
-    match options_for_all_collectors(url) {
-        Some(options) if !collectors.is_empty() => collectors
+    match query_of_hostless_udp_url(url) {
+        Some(query) if !collectors.is_empty() => collectors
             .iter()
-            .map(|collector| format!("udp://{collector}{options}"))
+            .map(|collector| format!("udp://{collector}{query}"))
             .collect(),
         _ => vec![url.to_owned()],
     }
@@ -684,7 +720,7 @@ fn number_text(number: f64) -> String {
 /// Returns a short, printable name unchanged, and any other text quoted and truncated.
 fn quote_if_needed(name: &str) -> String {
     let is_plain = |c: char| !c.is_control() && !c.is_whitespace();
-    if name.chars().all(is_plain) && name.chars().nth(SHOWN_CHARS_MAX).is_none() {
+    if name.chars().all(is_plain) && name.chars().count() <= SHOWN_CHARS_MAX {
         name.to_owned()
     } else {
         quoted(name)

@@ -48,7 +48,7 @@ pub struct UdpTarget {
 }
 
 /// Ceilometer's publisher schemes that are not supported, each with a hint that names the alternative, if any.
-const FOREIGN_SCHEMES: &[(&str, &str)] = &[
+const UNSUPPORTED_SCHEMES: &[(&str, &str)] = &[
     ("rpc", "; notifier:// replaces rpc://"),
     ("kafka", "; RabbitMQ is the only supported message broker"),
     ("direct", "; the collector writes to the database"),
@@ -134,9 +134,10 @@ impl UdpTarget {
         self.path.strip_suffix(COMPACT).unwrap_or(&self.path)
     }
 
+    /// Parses `HOST` or `HOST:PORT`.
     fn parse(authority: &str) -> Result<Self, PublisherError> {
         if authority.contains('@') {
-            return Err(PublisherError::User);
+            return Err(PublisherError::CredentialsInUrl);
         }
         let (host, port) = match authority.rsplit_once(':') {
             // In `[fd00::1]`, the last colon is inside the brackets and does not start a port.
@@ -145,10 +146,10 @@ impl UdpTarget {
         };
         // Reject an IPv6 address without brackets, which was split at its last colon.
         if host.contains(':') && !host.starts_with('[') {
-            return Err(PublisherError::Host);
+            return Err(PublisherError::InvalidHost);
         }
         let host = host_in(host)
-            .ok_or(PublisherError::Host)?
+            .ok_or(PublisherError::InvalidHost)?
             .to_ascii_lowercase();
         let path = format!("udp://{}", join_host_port(&host, port));
         Ok(UdpTarget { host, port, path })
@@ -164,44 +165,13 @@ fn parse_udp_url(after_scheme: &str) -> Result<ParsedUrl, PublisherError> {
     let mut target = UdpTarget::parse(authority)?;
     let options = parse_udp_options(after_authority)?;
     if options.is_compact {
+        // `UdpTarget` is released API and cannot gain a field, so the format is recorded in its URL.
         target.path += COMPACT;
     }
     Ok(ParsedUrl {
         publisher: Publisher::Udp(target),
         warnings: options.warning.into_iter().collect(),
     })
-}
-
-fn parse_port(text: &str) -> Result<u16, PublisherError> {
-    // `parse` alone would also accept a sign.
-    let is_all_digits = text.chars().all(|c| c.is_ascii_digit());
-    match text.parse() {
-        Ok(port) if is_all_digits && port > 0 => Ok(port),
-        _ => Err(PublisherError::Port(
-            text.chars().take(QUOTED_PORT_CHARS_MAX).collect(),
-        )),
-    }
-}
-
-/// Returns the error for an unsupported scheme. Text that does not look like a scheme may be a password and is not
-/// quoted.
-fn unsupported_scheme_error(scheme: &str) -> PublisherError {
-    let lower = scheme.to_ascii_lowercase();
-    if let Some((name, alternative)) = FOREIGN_SCHEMES.iter().find(|(name, _)| *name == lower) {
-        return PublisherError::Foreign(name, alternative);
-    }
-    let is_scheme_char = |c: char| c.is_ascii_lowercase() || c == '+';
-    let looks_like_scheme =
-        (1..=SCHEME_CHARS_MAX).contains(&lower.len()) && lower.chars().all(is_scheme_char);
-    if !looks_like_scheme {
-        return PublisherError::NoUrl;
-    }
-    let hint = match nearest(&lower, ["udp", "notifier"]) {
-        Some("udp") => "; did you mean udp",
-        Some(_) => "; did you mean notifier",
-        None => "",
-    };
-    PublisherError::Unknown(scheme.to_owned(), hint)
 }
 
 /// What follows the host and port in a `udp://` URL.
@@ -224,13 +194,15 @@ fn parse_udp_options(after_authority: &str) -> Result<UdpOptions, PublisherError
             ("format", "ceilometer") => is_compact = false,
             ("format", _) => {
                 let quoted = value.chars().take(QUOTED_FORMAT_CHARS_MAX).collect();
-                return Err(PublisherError::Format(quoted));
+                return Err(PublisherError::InvalidFormat(quoted));
             }
-            _ => warning = warning.or(Some(UrlWarning::option(&name))),
+            _ if warning.is_none() => warning = Some(UrlWarning::unknown_parameter(&name)),
+            // Only the first unknown parameter is reported.
+            _ => {}
         }
     }
-    let has_other_text = !matches!(path, "" | "/") || after_authority.contains('#');
-    if warning.is_none() && has_other_text {
+    let has_path_or_fragment = !matches!(path, "" | "/") || after_authority.contains('#');
+    if warning.is_none() && has_path_or_fragment {
         warning = Some(UrlWarning::Ignored("unexpected text".to_owned()));
     }
     Ok(UdpOptions {
@@ -239,9 +211,41 @@ fn parse_udp_options(after_authority: &str) -> Result<UdpOptions, PublisherError
     })
 }
 
+fn parse_port(text: &str) -> Result<u16, PublisherError> {
+    // `parse` alone would also accept a sign.
+    let is_all_digits = text.chars().all(|c| c.is_ascii_digit());
+    match text.parse() {
+        Ok(port) if is_all_digits && port > 0 => Ok(port),
+        _ => Err(PublisherError::InvalidPort(
+            text.chars().take(QUOTED_PORT_CHARS_MAX).collect(),
+        )),
+    }
+}
+
+/// Returns the error for an unsupported scheme. Text that does not look like a scheme may be a password and is not
+/// quoted.
+fn unsupported_scheme_error(scheme: &str) -> PublisherError {
+    let lower = scheme.to_ascii_lowercase();
+    if let Some((name, alternative)) = UNSUPPORTED_SCHEMES.iter().find(|(name, _)| *name == lower) {
+        return PublisherError::UnsupportedScheme(name, alternative);
+    }
+    let is_scheme_char = |c: char| c.is_ascii_lowercase() || c == '+';
+    let looks_like_scheme =
+        (1..=SCHEME_CHARS_MAX).contains(&lower.len()) && lower.chars().all(is_scheme_char);
+    if !looks_like_scheme {
+        return PublisherError::NotAUrl;
+    }
+    let hint = match nearest(&lower, ["udp", "notifier"]) {
+        Some("udp") => "; did you mean udp",
+        Some(_) => "; did you mean notifier",
+        None => "",
+    };
+    PublisherError::UnknownScheme(scheme.to_owned(), hint)
+}
+
 /// A `udp://` URL without a host stands for all configured collectors. Returns the query string of such a URL, or
 /// `None` for any other URL.
-pub(super) fn options_for_all_collectors(url: &str) -> Option<&str> {
+pub(super) fn query_of_hostless_udp_url(url: &str) -> Option<&str> {
     let (scheme, rest) = url.split_once("://")?;
     let has_no_host = rest.is_empty() || rest.starts_with('?');
     (scheme.eq_ignore_ascii_case("udp") && has_no_host).then_some(rest)
@@ -320,37 +324,43 @@ mod tests {
         use PublisherError::*;
         let near = "; did you mean udp";
         for (url, error) in [
-            ("rpc", Foreign("rpc", "; notifier:// replaces rpc://")),
+            (
+                "rpc",
+                UnsupportedScheme("rpc", "; notifier:// replaces rpc://"),
+            ),
             (
                 "notifer://",
-                Unknown("notifer".into(), "; did you mean notifier"),
+                UnknownScheme("notifer".into(), "; did you mean notifier"),
             ),
-            ("file:///var/log/x", Foreign("file", "")),
+            ("file:///var/log/x", UnsupportedScheme("file", "")),
             (
                 "gnocchi://u:hunter2@h",
-                Foreign(
+                UnsupportedScheme(
                     "gnocchi",
                     "; set meter_dispatchers = gnocchi on the collector",
                 ),
             ),
-            ("upd://h", Unknown("upd".into(), near)),
-            ("carrier+pigeon://h", Unknown("carrier+pigeon".into(), "")),
-            ("hunter2@h", NoUrl),
-            ("", NoUrl),
-            ("udp", Host),
-            ("udp://", Host),
-            ("udp://:4953", Host),
-            ("udp://a b:4953", Host),
-            ("udp://fd00::1", Host),
-            ("udp://[fd00::1", Host),
-            ("udp://[fd00::1]4953", Host),
-            ("udp://[10.0.0.1]:4953", Host),
-            ("udp://10.0.0.300:4953", Host),
-            ("udp://u:p@h:4953", User),
-            ("udp://h:0", Port("0".into())),
-            ("udp://h:+1", Port("+1".into())),
-            ("udp://h:65536", Port("65536".into())),
-            ("udp://h:", Port(String::new())),
+            ("upd://h", UnknownScheme("upd".into(), near)),
+            (
+                "carrier+pigeon://h",
+                UnknownScheme("carrier+pigeon".into(), ""),
+            ),
+            ("hunter2@h", NotAUrl),
+            ("", NotAUrl),
+            ("udp", InvalidHost),
+            ("udp://", InvalidHost),
+            ("udp://:4953", InvalidHost),
+            ("udp://a b:4953", InvalidHost),
+            ("udp://fd00::1", InvalidHost),
+            ("udp://[fd00::1", InvalidHost),
+            ("udp://[fd00::1]4953", InvalidHost),
+            ("udp://[10.0.0.1]:4953", InvalidHost),
+            ("udp://10.0.0.300:4953", InvalidHost),
+            ("udp://u:p@h:4953", CredentialsInUrl),
+            ("udp://h:0", InvalidPort("0".into())),
+            ("udp://h:+1", InvalidPort("+1".into())),
+            ("udp://h:65536", InvalidPort("65536".into())),
+            ("udp://h:", InvalidPort(String::new())),
         ] {
             assert_eq!(Publisher::parse(url, "t"), Err(error), "{url}");
         }

@@ -9,36 +9,38 @@ const OPTION_CHARS_MAX: usize = 32;
 /// An invalid or unsupported publisher URL. Messages quote only parts that cannot be a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PublisherError {
+    /// A scheme of Ceilometer, such as `kafka`, and a hint that is appended to the message.
     #[error("unsupported publisher {0}://, expected udp://host:port or notifier://{1}")]
-    Foreign(&'static str, &'static str),
+    UnsupportedScheme(&'static str, &'static str),
+    /// Any other scheme, and a hint such as `; did you mean udp`.
     #[error("unknown publisher {0}://, expected udp://host:port or notifier://{1}")]
-    Unknown(String, &'static str),
+    UnknownScheme(String, &'static str),
     #[error("invalid publisher URL, expected udp://host:port or notifier://")]
-    NoUrl,
+    NotAUrl,
     #[error(
         "udp:// takes no credentials; use udp://host:port and set [publisher] telemetry_secret"
     )]
-    User,
+    CredentialsInUrl,
     #[error("invalid host in udp:// publisher, expected udp://host:port (IPv6 in brackets)")]
-    Host,
+    InvalidHost,
     #[error("invalid port {0:?} in udp:// publisher, expected 1 to 65535")]
-    Port(String),
+    InvalidPort(String),
     #[error("invalid format {0:?} in udp:// publisher, expected compact or ceilometer")]
-    Format(String),
+    InvalidFormat(String),
     #[error(
         "notifier:// takes no broker address; use notifier://?topic=TOPIC and set [DEFAULT] \
          transport_url"
     )]
-    OwnBroker,
+    BrokerInUrl,
     #[error("notifier:// takes one topic; add a separate publisher for each")]
-    Topics,
+    SeveralTopics,
     #[error(
         "invalid notifier:// topic in ?topic= or [publisher_notifier] metering_topic, expected up \
          to 200 letters, digits, '.', '_' and '-'"
     )]
-    Topic,
+    InvalidTopic,
     #[error("invalid {name} {found:?} in notifier:// publisher, expected {expected}")]
-    Option {
+    InvalidParameter {
         name: &'static str,
         found: String,
         expected: &'static str,
@@ -59,7 +61,7 @@ pub(super) enum UrlWarning {
 impl UrlWarning {
     /// Creates the warning for an unknown parameter. Text that does not look like a name may be a password and is not
     /// quoted.
-    pub(super) fn option(name: &str) -> Self {
+    pub(super) fn unknown_parameter(name: &str) -> Self {
         let is_name = (1..=OPTION_CHARS_MAX).contains(&name.len())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         UrlWarning::Ignored(if is_name {

@@ -54,13 +54,13 @@ pub(super) fn line_of<T>(spanned: &Spanned<T>) -> Option<usize> {
 }
 
 /// A YAML syntax error.
-pub(super) struct Unreadable {
+pub(super) struct SyntaxError {
     pub(super) line: Option<usize>,
     pub(super) message: String,
 }
 
 /// Parses a YAML document. An empty one is [`Kind::Null`].
-pub(super) fn read(text: &str) -> Result<Node, Unreadable> {
+pub(super) fn read(text: &str) -> Result<Node, SyntaxError> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_MAX,
@@ -73,15 +73,17 @@ pub(super) fn read(text: &str) -> Result<Node, Unreadable> {
         },
         with_snippet: false,
     };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| Unreadable {
-        line: error
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+        let line = error
             .location()
-            .and_then(|location| usize::try_from(location.line()).ok()),
-        message: sanitise_message(
-            &error
-                .without_snippet()
-                .render_with_formatter(&serde_saphyr::UserMessageFormatter),
-        ),
+            .and_then(|location| usize::try_from(location.line()).ok());
+        let message = error
+            .without_snippet()
+            .render_with_formatter(&serde_saphyr::UserMessageFormatter);
+        SyntaxError {
+            line,
+            message: sanitise_message(&message),
+        }
     })
 }
 

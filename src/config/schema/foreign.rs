@@ -141,7 +141,11 @@ pub fn is_section(name: &str) -> bool {
 
 /// Whether an option belongs to another service.
 pub fn is_option(group: &str, name: &str) -> bool {
-    section_options(group).is_some_and(|options| options.is_empty() || options.contains_key(name))
+    let Some(options) = section_options(group) else {
+        return false;
+    };
+    let is_whole_section_foreign = options.is_empty();
+    is_whole_section_foreign || options.contains_key(name)
 }
 
 /// Returns the default of a foreign option, if known.

@@ -8,20 +8,26 @@ use std::sync::LazyLock;
 use super::options::OPTIONS;
 use super::spec::{DEFAULT, OptionSpec};
 
-/// An option that a name may refer to, depending on the section.
+/// The rank of an option's current name. Its deprecated names have the ranks 1, 2 and so on, in declaration order. If a
+/// file sets an option under several names, the lowest rank wins.
+const CURRENT_NAME_RANK: usize = 0;
+
+/// An option that a name refers to in one section. A name such as `timeout` occurs in several sections.
 struct Candidate {
     section: &'static str,
     spec: &'static OptionSpec,
-    /// 0 for the option's current name, higher for deprecated ones.
     rank: usize,
 }
 
 /// The options by current and deprecated name. Every line of a configuration file is looked up here.
-static BY_NAME: LazyLock<BTreeMap<&str, Vec<Candidate>>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<BTreeMap<&str, Vec<Candidate>>> = LazyLock::new(build_index);
+
+fn build_index() -> BTreeMap<&'static str, Vec<Candidate>> {
     let mut index: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for spec in OPTIONS {
-        let names = std::iter::once(spec.key()).chain(spec.deprecated.iter().copied());
-        for (rank, (section, name)) in names.enumerate() {
+        let mut names = vec![(spec.group, spec.name)];
+        names.extend_from_slice(spec.deprecated);
+        for (rank, (section, name)) in names.into_iter().enumerate() {
             index.entry(name).or_default().push(Candidate {
                 section,
                 spec,
@@ -30,13 +36,13 @@ static BY_NAME: LazyLock<BTreeMap<&str, Vec<Candidate>>> = LazyLock::new(|| {
         }
     }
     index
-});
+}
 
 /// Finds an option by its current section and name. As in oslo.config, section names other than `DEFAULT` are
 /// case-insensitive.
 pub fn find(group: &str, name: &str) -> Option<&'static OptionSpec> {
     let (spec, rank) = find_by_any_name(group, name)?;
-    (rank == 0).then_some(spec)
+    (rank == CURRENT_NAME_RANK).then_some(spec)
 }
 
 /// Finds an option by its current or a deprecated name. Also returns the name's rank: 0 for the current name, higher

@@ -1,5 +1,8 @@
 //! Defines which options each program uses.
 //!
+//! An option is identified by its title, such as `[compute] ping_count`. The lists below hold prefixes of titles, so
+//! `[compute]` covers a whole section, and `[DEFAULT] pipeline_` every option there whose name starts that way.
+//!
 //! Pure: no I/O and no clock.
 
 /// The kind of program that loads the configuration, which determines the options it uses. A compute node may have a

@@ -43,9 +43,11 @@ pub struct OptionSpec {
     pub reload: Reload,
     /// The version that introduced the option.
     pub since: &'static str,
-    /// Validates constraints beyond those of the type, and returns the normalised text.
+    /// The first step of [`OptionSpec::normalise`]: checks constraints beyond those of the type, and may rewrite the
+    /// text. The `Path` is the directory against which relative paths are resolved.
     pub(super) rule: fn(&str, &Path) -> Result<String, InvalidValue>,
-    /// Parses text as the option's type and formats it in canonical form.
+    /// The second step: parses the text as the option's Rust type and formats it in canonical form. It is a function
+    /// pointer so that options of all types fit in one list.
     pub(crate) parse_and_format: fn(&str, &OptionSpec, &Path) -> Result<Normalised, InvalidValue>,
 }
 
@@ -154,7 +156,8 @@ impl Reader for Defaults {
     }
 }
 
-/// Placeholder for a field that `settings` computes after reading all options.
+/// Initialises a derived field in an `and` block of `options!` with a placeholder. `validation::settings::build` sets
+/// the real value once all options have been read.
 pub(super) fn deferred<T: Default>(_: &impl Reader) -> T {
     T::default()
 }

@@ -31,7 +31,7 @@ const MYSQL_PORT: u16 = 3306;
 const EXPECTED: &str = "sqlite:////path or mysql+pymysql://USER:PASSWORD@HOST/DATABASE";
 
 /// Unsupported engines that are safe to name in an error message. Any other text before `://` might be a secret.
-const FOREIGN_ENGINES: &[&str] = &[
+const UNSUPPORTED_ENGINES: &[&str] = &[
     "postgresql",
     "postgres",
     "mongodb",
@@ -47,7 +47,7 @@ const FOREIGN_ENGINES: &[&str] = &[
 ];
 
 /// Driver parameters that produce no warning, because they are either supported or harmless to ignore.
-const KNOWN_PARAMETERS: &[&str] = &[
+const ACCEPTED_PARAMETERS: &[&str] = &[
     "host",
     "unix_socket",
     "charset",
@@ -78,7 +78,7 @@ const TLS_PARAMETERS: &[&str] = &[
 ];
 
 /// Login and address parameters that must be given before the `?`, not in the query string.
-const BEFORE_QUERY: &[&str] = &[
+const FORBIDDEN_PARAMETERS: &[&str] = &[
     "user", "username", "password", "passwd", "port", "database", "db",
 ];
 
@@ -154,10 +154,12 @@ impl Connection {
     pub fn parse(url: &str) -> Result<Connection, ConnectionError> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid(EXPECTED))?;
         let scheme = scheme.to_ascii_lowercase();
-        match scheme.split('+').next().unwrap_or_default() {
+        // In `mysql+pymysql`, the part after the `+` names a Python driver, which does not matter here.
+        let engine = scheme.split('+').next().unwrap_or_default();
+        match engine {
             "sqlite" => parse_sqlite_path(rest).map(Connection::Sqlite),
             "mysql" | "mariadb" => parse_mysql_url(rest).map(Connection::Mysql),
-            engine if FOREIGN_ENGINES.contains(&engine) => Err(invalid(format!(
+            _ if UNSUPPORTED_ENGINES.contains(&engine) => Err(invalid(format!(
                 "{EXPECTED}: {engine} is not supported, only mysql and sqlite"
             ))),
             _ => Err(invalid(EXPECTED)),
@@ -234,7 +236,7 @@ fn parameter_warning(name: &str) -> Option<&'static str> {
         );
     }
     // An unknown TLS parameter is not ignored: it makes the URL invalid.
-    if name.is_empty() || name.starts_with("ssl") || KNOWN_PARAMETERS.contains(&name) {
+    if name.is_empty() || name.starts_with("ssl") || ACCEPTED_PARAMETERS.contains(&name) {
         return None;
     }
     Some("an unsupported URL parameter is ignored")
@@ -319,12 +321,25 @@ fn split_login(text: &str) -> (Login<'_>, &str) {
 }
 
 /// Splits `PASSWORD@LOCATION`. Returns `None` without any `@`, in which case the preceding `:` was that of `HOST:PORT`.
+///
+/// The password may contain an unencoded `@` or `?`, and the query may contain `@`:
+///
+/// | Text | Password |
+/// |-|-|
+/// | `p@ss@host/db` | `p@ss` |
+/// | `pass@host/db?ssl_ca=/a@b` | `pass` |
+/// | `p?ss@host/db` | `p?ss` |
 fn split_password(text: &str) -> Option<(&str, &str)> {
-    // The password may itself contain `@`, so it ends at the last `@` before the first `?`. If there is no `@` before
-    // that `?`, the `?` is part of the password, which then ends at the last `@` of the whole text.
-    let before_query = text.split('?').next().unwrap_or(text);
-    let end = before_query.rfind('@').or_else(|| text.rfind('@'))?;
-    Some((text.get(..end)?, text.get(end + 1..)?))
+    let before_question_mark = text.split('?').next().unwrap_or(text);
+    let at_sign = if before_question_mark.contains('@') {
+        before_question_mark.rfind('@')?
+    } else {
+        // The `?`, if any, is part of the password.
+        text.rfind('@')?
+    };
+    let password = text.get(..at_sign)?;
+    let location = text.get(at_sign + 1..)?;
+    Some((password, location))
 }
 
 /// Parses comma-separated hosts (MariaDB connector syntax) and repeated `host` parameters (SQLAlchemy syntax).
@@ -332,13 +347,18 @@ fn parse_endpoints(
     hosts: &str,
     options: &[(&str, String)],
 ) -> Result<Vec<Endpoint>, ConnectionError> {
-    let named = options.iter().filter(|(name, _)| *name == "host");
-    let mut endpoints = std::iter::once(hosts)
-        .chain(named.map(|(_, hosts)| hosts.as_str()))
-        .flat_map(|hosts| hosts.split(','))
-        .filter(|host| !host.is_empty())
-        .map(parse_tcp_endpoint)
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut host_lists = vec![hosts];
+    for (name, value) in options {
+        if *name == "host" {
+            host_lists.push(value.as_str());
+        }
+    }
+    let mut endpoints = Vec::new();
+    for list in host_lists {
+        for host in list.split(',').filter(|host| !host.is_empty()) {
+            endpoints.push(parse_tcp_endpoint(host)?);
+        }
+    }
     if endpoints.is_empty() {
         endpoints.push(Endpoint::Tcp("localhost".to_owned(), MYSQL_PORT));
     }
@@ -396,7 +416,7 @@ fn parse_query(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
     let mut options = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        if BEFORE_QUERY.contains(&name) {
+        if FORBIDDEN_PARAMETERS.contains(&name) {
             return Err(invalid(
                 "user, password, port and database before the ?: \
                  mysql+pymysql://USER:PASSWORD@HOST:PORT/DATABASE",
@@ -413,8 +433,8 @@ fn parse_query(query: &str) -> Result<Vec<(&str, String)>, ConnectionError> {
 
 /// Returns the last value of a query parameter.
 fn last_parameter<'a>(options: &'a [(&str, String)], name: &str) -> Option<&'a str> {
-    let mut values = options.iter().rev().filter(|(other, _)| *other == name);
-    values.next().map(|(_, value)| value.as_str())
+    let (_, value) = options.iter().rfind(|(other, _)| *other == name)?;
+    Some(value.as_str())
 }
 
 /// Returns the path in a query parameter, or `None` if the parameter is absent. The path must be absolute.
@@ -431,10 +451,13 @@ fn path_parameter(
 
 /// Returns the value of a boolean query parameter, or `None` if the parameter is absent.
 fn bool_parameter(options: &[(&str, String)], name: &str) -> Result<Option<bool>, ConnectionError> {
-    let parsed = last_parameter(options, name).map(|word| {
-        value::parse_bool(word).ok_or_else(|| invalid(format!("true or false for {name}")))
-    });
-    parsed.transpose()
+    let Some(word) = last_parameter(options, name) else {
+        return Ok(None);
+    };
+    match value::parse_bool(word) {
+        Some(flag) => Ok(Some(flag)),
+        None => Err(invalid(format!("true or false for {name}"))),
+    }
 }
 
 /// Reads the TLS settings from the `ssl_*` query parameters.
@@ -452,10 +475,8 @@ fn parse_tls(options: &[(&str, String)]) -> Result<Tls, ConnectionError> {
     Ok(Tls { mode, ca, identity })
 }
 
-/// Derives the TLS mode from the URL's parameters. `ssl_disabled=true` takes precedence, followed by `ssl_mode`.
-/// Otherwise, a CA or a request for verification selects full verification, unless another parameter turns off the
-/// check of the certificate or of the host name. A client certificate or `ssl_disabled=false` alone requires TLS
-/// without verification.
+/// Derives the TLS mode from the URL's parameters. The Python drivers offer several overlapping ones, so the checks
+/// below are in order of precedence.
 fn derive_tls_mode(
     options: &[(&str, String)],
     has_ca: bool,
@@ -470,22 +491,27 @@ fn derive_tls_mode(
         return parse_ssl_mode(word);
     }
     let verify_cert = bool_parameter(options, "ssl_verify_cert")?;
-    let verify_host = bool_parameter(options, "ssl_check_hostname")?
-        .or(bool_parameter(options, "ssl_verify_identity")?);
+    // These two are synonyms.
+    let check_hostname = bool_parameter(options, "ssl_check_hostname")?;
+    let verify_identity = bool_parameter(options, "ssl_verify_identity")?;
+    let verify_host = check_hostname.or(verify_identity);
     if verify_cert == Some(false) {
         return Ok(TlsMode::Required);
     }
     let wants_verification = has_ca || verify_cert == Some(true) || verify_host == Some(true);
-    let mode = if wants_verification && verify_host == Some(false) {
-        TlsMode::VerifyCa
-    } else if wants_verification {
-        TlsMode::VerifyIdentity
-    } else if has_cert || ssl_disabled == Some(false) {
-        TlsMode::Required
+    if wants_verification {
+        // The host name is checked too, unless that is explicitly turned off.
+        return Ok(match verify_host {
+            Some(false) => TlsMode::VerifyCa,
+            Some(true) | None => TlsMode::VerifyIdentity,
+        });
+    }
+    let wants_encryption = has_cert || ssl_disabled == Some(false);
+    if wants_encryption {
+        Ok(TlsMode::Required)
     } else {
-        TlsMode::Preferred
-    };
-    Ok(mode)
+        Ok(TlsMode::Preferred)
+    }
 }
 
 fn parse_ssl_mode(word: &str) -> Result<TlsMode, ConnectionError> {

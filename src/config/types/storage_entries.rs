@@ -22,7 +22,7 @@ use super::connection::{host_in, join_host_port, parse_host_port};
 use super::value::items;
 use crate::schema::spec::{InvalidValue, invalid, invalid_part};
 
-/// The default port of a scheme that has none. It is invalid, so an entry without a port is rejected.
+/// Stands in as the default port of `tcp://`. `parse_host_port` rejects port 0, so such an entry must give a port.
 const NO_DEFAULT_PORT: u16 = 0;
 
 /// The supported schemes and their default ports.
@@ -37,40 +37,73 @@ const SCHEMES: [(ProbeKind, u16); 4] = [
 /// characters.
 const PATH_BYTES_MAX: usize = 160;
 
-/// Normalises `storage_server_address`. Pinged gateways are listed first, because a plain address after `ceph://` would
-/// be read as a Ceph monitor when the result is parsed again.
-pub(crate) fn normalise_servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
-    let mut names = Vec::new();
-    let mut in_mon_host = false;
-    for item in split_outside_brackets(text, |c| c == ',') {
-        let has_scheme = item.contains("://");
-        let continues_mon_host = in_mon_host && !has_scheme;
-        if continues_mon_host || starts_mon_host(item) {
-            in_mon_host = true;
-            names.extend(parse_monitors(item)?);
-        } else if has_scheme {
-            in_mon_host = false;
-            names.push(parse_service(item)?);
-        } else {
-            names.push(parse_gateway(item)?);
-        }
-    }
+/// The prefixes that name a protocol version in a Ceph monitor's address, each with its default port.
+const CEPH_PROTOCOLS: [(&str, u16); 3] = [
+    ("v1:", CEPH_V1_PORT),
+    ("v2:", CEPH_V2_PORT),
+    ("any:", CEPH_V2_PORT),
+];
+
+/// The kind of one comma-separated entry of `storage_server_address`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EntryKind {
+    Gateway,
+    Service,
+    CephMonitors,
+}
+
+/// Rewrites `storage_server_address` as a comma-separated list of probe names.
+///
+/// Every option validator is passed a directory for resolving relative paths. This option has no paths.
+pub(crate) fn normalise_servers(text: &str, _base_dir: &Path) -> Result<String, InvalidValue> {
+    let names = parse_server_list(text)?;
+    // The result is parsed again later. Gateways go first, because after a `ceph://` they would be read as monitors.
     let (gateways, services): (Vec<String>, Vec<String>) =
         names.into_iter().partition(|name| is_ping(name));
     Ok([gateways, services].concat().join(", "))
 }
 
-/// Returns the probe names of the servers of one kind, given as a `HOST[:PORT]` or as a `mon_host` value. An invalid
-/// text has none.
+/// Returns the probe names for an address without a scheme: a `HOST[:PORT]`, or Ceph's `mon_host` value. For example,
+/// `filer` of the kind NFS gives `nfs://filer:2049`. The result is empty if the text is invalid.
 pub fn services_of(kind: ProbeKind, text: &str) -> Vec<String> {
-    let names =
-        normalise_servers(&format!("{}{text}", kind.prefix()), Path::new("")).unwrap_or_default();
-    let names = items(&names).filter(|name| ProbeKind::of(name) == kind);
-    names.map(str::to_owned).collect()
+    let with_scheme = format!("{}{text}", kind.prefix());
+    let mut names = parse_server_list(&with_scheme).unwrap_or_default();
+    // Entries after a comma in `text` may be of other kinds.
+    names.retain(|name| ProbeKind::of(name) == kind);
+    names
 }
 
-/// Normalises `storage_paths`.
-pub(crate) fn normalise_paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
+/// Parses a list in the syntax of `storage_server_address` into probe names, in the order given.
+fn parse_server_list(text: &str) -> Result<Vec<String>, InvalidValue> {
+    let mut names = Vec::new();
+    let mut previous_kind = None;
+    for item in split_outside_brackets(text, |c| c == ',') {
+        let kind = classify_entry(item, previous_kind);
+        match kind {
+            EntryKind::Gateway => names.push(parse_gateway(item)?),
+            EntryKind::Service => names.push(parse_service(item)?),
+            EntryKind::CephMonitors => names.extend(parse_mon_host_entry(item)?),
+        }
+        previous_kind = Some(kind);
+    }
+    Ok(names)
+}
+
+fn classify_entry(item: &str, previous_kind: Option<EntryKind>) -> EntryKind {
+    if has_ceph_prefix(item) {
+        EntryKind::CephMonitors
+    } else if item.contains("://") {
+        EntryKind::Service
+    } else if previous_kind == Some(EntryKind::CephMonitors) {
+        // In `ceph://10.0.0.2, 10.0.0.3`, the second address is a monitor too.
+        EntryKind::CephMonitors
+    } else {
+        EntryKind::Gateway
+    }
+}
+
+/// Validates `storage_paths` and removes duplicates. Relative paths are rejected, so the base directory is not needed.
+pub(crate) fn normalise_paths(text: &str, _base_dir: &Path) -> Result<String, InvalidValue> {
     let mut paths: Vec<&str> = Vec::new();
     for item in items(text) {
         let path = Path::new(item);
@@ -103,14 +136,14 @@ fn is_plain_absolute_path(text: &str) -> bool {
 }
 
 /// Whether an address identifies a single host: it is neither unspecified nor multicast.
-pub(crate) fn is_one_host(address: &IpAddr) -> bool {
+pub(crate) fn is_unicast(address: &IpAddr) -> bool {
     !address.is_unspecified() && !address.is_multicast()
 }
 
 /// Whether `host` can be probed: it is either not an IP address, or the address of a single host.
-fn is_name_or_single_host(host: &str) -> bool {
+fn is_name_or_unicast(host: &str) -> bool {
     match host.parse::<IpAddr>() {
-        Ok(address) => is_one_host(&address),
+        Ok(address) => is_unicast(&address),
         Err(_) => true,
     }
 }
@@ -132,14 +165,13 @@ fn split_outside_brackets(
     parts.map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// Like `str::strip_prefix`, but ignores ASCII case.
-fn without_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+fn strip_prefix_ignoring_case<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
     let (start, rest) = text.split_at_checked(prefix.len())?;
     start.eq_ignore_ascii_case(prefix).then_some(rest)
 }
 
 /// Fails with a specific message if an IPv6 address has a zone, as in `fe80::1%eth0`.
-fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
+fn reject_ipv6_zone(item: &str) -> Result<(), InvalidValue> {
     let Some((before_zone, _)) = item.split_once('%') else {
         return Ok(());
     };
@@ -156,9 +188,9 @@ fn refuse_zone(item: &str) -> Result<(), InvalidValue> {
 
 /// Parses an entry without a scheme, which is the address or name of a gateway to ping.
 fn parse_gateway(item: &str) -> Result<String, InvalidValue> {
-    refuse_zone(item)?;
+    reject_ipv6_zone(item)?;
     let expected = "IPv4 or IPv6 addresses, host names or services such as tcp://HOST:PORT, separated by commas";
-    let host = host_in(item).filter(|host| is_name_or_single_host(host));
+    let host = host_in(item).filter(|host| is_name_or_unicast(host));
     host.ok_or_else(|| invalid_part(item, expected))
 }
 
@@ -166,96 +198,109 @@ fn parse_gateway(item: &str) -> Result<String, InvalidValue> {
 fn parse_service(item: &str) -> Result<String, InvalidValue> {
     // Strip any credentials, so that the error message cannot reveal a password.
     let shown = item.rsplit_once('@').map_or(item, |(_, rest)| rest);
-    refuse_zone(shown)?;
-    let scheme = SCHEMES.into_iter().find_map(|(kind, default_port)| {
-        let address = without_prefix(item, kind.prefix())?;
-        Some((kind, default_port, address))
-    });
-    let Some((kind, default_port, address)) = scheme else {
-        let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
-        return Err(invalid_part(shown, expected));
+    reject_ipv6_zone(shown)?;
+    for (kind, default_port) in SCHEMES {
+        if let Some(address) = strip_prefix_ignoring_case(item, kind.prefix()) {
+            let name = probe_name(kind, address.trim_end_matches('/'), default_port);
+            return name.ok_or_else(|| invalid_part(shown, expected_syntax(kind, default_port)));
+        }
+    }
+    let expected = "one of the schemes tcp://, ceph://, nfs:// and iscsi://";
+    Err(invalid_part(shown, expected))
+}
+
+/// Describes a valid service entry of this kind, for an error message.
+fn expected_syntax(kind: ProbeKind, default_port: u16) -> String {
+    let port = if default_port == NO_DEFAULT_PORT {
+        ":PORT"
+    } else {
+        "[:PORT]"
     };
-    probe_name(kind, address.trim_end_matches('/'), default_port).ok_or_else(|| {
-        let port = if default_port == NO_DEFAULT_PORT {
-            ":PORT"
-        } else {
-            "[:PORT]"
-        };
-        let expected = format!(
-            "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
-            kind.prefix()
-        );
-        invalid_part(shown, expected)
-    })
+    format!(
+        "{}HOST{port} without a user or path, IPv6 in brackets, and commas between entries",
+        kind.prefix()
+    )
 }
 
 /// Builds `SCHEME://HOST:PORT` from `HOST[:PORT]`. Returns `None` if the address is invalid or not a single host's.
 fn probe_name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
-    let (host, port) =
-        parse_host_port(address, default_port).filter(|(host, _)| is_name_or_single_host(host))?;
+    let (host, port) = parse_host_port(address, default_port)?;
+    if !is_name_or_unicast(&host) {
+        return None;
+    }
     Some(format!("{}{}", kind.prefix(), join_host_port(&host, port)))
 }
 
-/// Whether an item starts a Ceph `mon_host` list. Addresses with a `v1:` or `v2:` prefix are recognised without the
-/// `ceph://` scheme.
-fn starts_mon_host(item: &str) -> bool {
-    let mut starts = [ProbeKind::Ceph.prefix(), "[v2:", "[v1:", "v2:", "v1:"].into_iter();
-    starts.any(|start| without_prefix(item, start).is_some())
+/// Whether an entry starts with `ceph://`, or with a Ceph protocol version, which needs no scheme.
+fn has_ceph_prefix(item: &str) -> bool {
+    [ProbeKind::Ceph.prefix(), "[v2:", "[v1:", "v2:", "v1:"]
+        .into_iter()
+        .any(|prefix| strip_prefix_ignoring_case(item, prefix).is_some())
 }
 
-/// Returns the probe name of each monitor in a part of a `mon_host` value.
-fn parse_monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
+/// Returns the probe name of each Ceph monitor in an entry. Ceph also separates monitors by semicolons and spaces, so
+/// one entry may hold several, as in `ceph://10.0.0.2;10.0.0.3`.
+fn parse_mon_host_entry(item: &str) -> Result<Vec<String>, InvalidValue> {
     let expected = "Ceph monitors as in mon_host, such as ceph://10.0.0.1 or \
         ceph://[v2:10.0.0.1:3300,v1:10.0.0.1:6789]";
-    let words = split_outside_brackets(item, |c| c == ';' || c.is_whitespace())
-        .map(|word| without_prefix(word, ProbeKind::Ceph.prefix()).unwrap_or(word))
-        .map(|word| word.trim_matches(['"', '\'']))
-        .filter(|word| !word.is_empty());
-    let names: Vec<String> = words
-        .map(|word| parse_monitor(word).ok_or_else(|| invalid_part(word, expected)))
-        .collect::<Result<_, _>>()?;
-    if names.is_empty() {
-        Err(invalid(expected))
-    } else {
-        Ok(names)
+    let mut names = Vec::new();
+    for word in split_outside_brackets(item, |c| c == ';' || c.is_whitespace()) {
+        let without_scheme =
+            strip_prefix_ignoring_case(word, ProbeKind::Ceph.prefix()).unwrap_or(word);
+        let monitor = without_scheme.trim_matches(['"', '\'']);
+        if monitor.is_empty() {
+            continue;
+        }
+        match parse_ceph_address(monitor).or_else(|| choose_from_address_vector(monitor)) {
+            Some(name) => names.push(name),
+            None => return Err(invalid_part(monitor, expected)),
+        }
     }
+    if names.is_empty() {
+        return Err(invalid(expected));
+    }
+    Ok(names)
 }
 
-/// Parses a monitor given as one address or as a bracketed list, such as `[v2:HOST:3300,v1:HOST:6789]`. The address
-/// for msgr2, the newer of Ceph's two protocols, is preferred.
-fn parse_monitor(word: &str) -> Option<String> {
-    if let Some(name) = parse_monitor_address(word) {
-        return Some(name);
-    }
-    let vector = word.strip_prefix('[')?.strip_suffix(']')?;
-    let addresses: Vec<&str> = split_outside_brackets(vector, |c| c == ',').collect();
-    // Only one of the addresses is probed, but all must be valid.
+/// Parses the alternative addresses of one monitor, such as `[v2:HOST:3300,v1:HOST:6789]`, and returns the probe name
+/// for the `v2:` address, or else for the first. Returns `None` if any of them is invalid.
+fn choose_from_address_vector(text: &str) -> Option<String> {
+    let inside_brackets = text.strip_prefix('[')?.strip_suffix(']')?;
+    let addresses: Vec<&str> = split_outside_brackets(inside_brackets, |c| c == ',').collect();
     let are_all_valid = addresses
         .iter()
-        .all(|address| parse_monitor_address(address).is_some());
+        .all(|address| parse_ceph_address(address).is_some());
     if !are_all_valid {
         return None;
     }
-    let msgr2_address = addresses
+    let v2_address = addresses
         .iter()
-        .find(|address| without_prefix(address, "v2:").is_some());
-    parse_monitor_address(msgr2_address.or(addresses.first())?)
+        .find(|address| strip_prefix_ignoring_case(address, "v2:").is_some());
+    let chosen = v2_address.or(addresses.first())?;
+    parse_ceph_address(chosen)
 }
 
-/// Parses one monitor address of the form `[TYPE:]HOST[:PORT][/NONCE]`.
-fn parse_monitor_address(text: &str) -> Option<String> {
-    let types = [
-        ("v1:", CEPH_V1_PORT),
-        ("v2:", CEPH_V2_PORT),
-        ("any:", CEPH_V2_PORT),
-    ];
-    let typed = types
-        .into_iter()
-        .find_map(|(prefix, port)| Some((without_prefix(text, prefix)?, port)));
-    let (text, port) = typed.unwrap_or((text, CEPH_V2_PORT));
-    let (address, nonce) = text.split_once('/').unwrap_or((text, ""));
-    let name = probe_name(ProbeKind::Ceph, address, port)?;
-    nonce.chars().all(|c| c.is_ascii_digit()).then_some(name)
+/// Parses `[PROTOCOL:]HOST[:PORT][/NONCE]` into a probe name. The nonce is a number that Ceph appends to addresses, as
+/// in `v2:10.0.0.2:3300/0`. It is dropped.
+fn parse_ceph_address(text: &str) -> Option<String> {
+    let (without_protocol, default_port) = strip_ceph_protocol(text);
+    let (address, nonce) = without_protocol
+        .split_once('/')
+        .unwrap_or((without_protocol, ""));
+    if !nonce.chars().all(|c| c.is_ascii_digit()) {
+        return None;
+    }
+    probe_name(ProbeKind::Ceph, address, default_port)
+}
+
+/// Returns an address without its protocol prefix, and that protocol's default port. No prefix means `v2:`.
+fn strip_ceph_protocol(text: &str) -> (&str, u16) {
+    for (prefix, default_port) in CEPH_PROTOCOLS {
+        if let Some(address) = strip_prefix_ignoring_case(text, prefix) {
+            return (address, default_port);
+        }
+    }
+    (text, CEPH_V2_PORT)
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ const EXPECTED: &str = "rabbit://USER:PASSWORD@HOST:PORT[,USER:PASSWORD@HOST:POR
 
 /// Unsupported oslo.messaging drivers that are safe to name in an error message. Any other text before `://` might be a
 /// secret.
-const FOREIGN_DRIVERS: &[&str] = &["amqp", "fake", "kafka", "kombu", "pika", "qpid", "zmq"];
+const UNSUPPORTED_DRIVERS: &[&str] = &["amqp", "fake", "kafka", "kombu", "pika", "qpid", "zmq"];
 
 /// Connection and declaration settings for a broker cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -120,38 +120,29 @@ pub(crate) fn parse(url: &str) -> Result<Transport, String> {
     if url.is_empty() {
         return Ok(Transport::default());
     }
-    let (driver, rest) = url.split_once("://").ok_or(EXPECTED)?;
-    if is_foreign(url) {
-        let expected = format!("{EXPECTED}: driver {driver} is not supported, only rabbit");
-        return Err(expected);
-    }
-    if !driver.eq_ignore_ascii_case("rabbit") {
-        return Err(EXPECTED.to_owned());
-    }
-    let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (hosts, virtual_host) = match rest.split_once('/') {
+    let after_scheme = strip_rabbit_scheme(url)?;
+    let (before_fragment, fragment) = after_scheme.split_once('#').unwrap_or((after_scheme, ""));
+    let (hosts_and_path, query) = before_fragment
+        .split_once('?')
+        .unwrap_or((before_fragment, ""));
+    let (hosts, virtual_host) = match hosts_and_path.split_once('/') {
         // An empty path selects the virtual host `/`.
         Some((hosts, "")) => (hosts, Some("/".to_owned())),
         Some((hosts, path)) => (hosts, Some(percent_decode(path, "the virtual host")?)),
-        None => (rest, None),
+        None => (hosts_and_path, None),
     };
-    let member_texts: Vec<&str> = hosts
-        .split(',')
-        .filter(|member| !member.is_empty())
-        .collect();
-    let members = member_texts
-        .iter()
-        .copied()
-        .map(parse_member)
-        .collect::<Result<Vec<_>, _>>()?;
+
+    let mut members = Vec::new();
+    let mut login_count = 0;
+    for text in hosts.split(',').filter(|text| !text.is_empty()) {
+        members.push(parse_member(text)?);
+        if has_full_login(text) {
+            login_count += 1;
+        }
+    }
     if members.len() > BROKERS_MAX {
         return Err(format!("at most {BROKERS_MAX} brokers"));
     }
-    let login_count = member_texts
-        .iter()
-        .filter(|member| has_full_login(member))
-        .count();
     Ok(Transport {
         has_mixed_logins: login_count > 0 && login_count < members.len(),
         members,
@@ -161,10 +152,24 @@ pub(crate) fn parse(url: &str) -> Result<Transport, String> {
     })
 }
 
+/// Returns the text after `rabbit://`. Any other scheme, which oslo.messaging calls a driver, is an error.
+fn strip_rabbit_scheme(url: &str) -> Result<&str, String> {
+    let (driver, after_scheme) = url.split_once("://").ok_or(EXPECTED)?;
+    if driver.eq_ignore_ascii_case("rabbit") {
+        Ok(after_scheme)
+    } else if has_unsupported_driver(url) {
+        Err(format!(
+            "{EXPECTED}: driver {driver} is not supported, only rabbit"
+        ))
+    } else {
+        Err(EXPECTED.to_owned())
+    }
+}
+
 /// Whether a URL names an unsupported oslo.messaging driver.
-pub(crate) fn is_foreign(url: &str) -> bool {
+pub(crate) fn has_unsupported_driver(url: &str) -> bool {
     let driver = url.split_once("://").map_or("", |(driver, _)| driver);
-    FOREIGN_DRIVERS.contains(&driver.to_ascii_lowercase().as_str())
+    UNSUPPORTED_DRIVERS.contains(&driver.to_ascii_lowercase().as_str())
 }
 
 /// Whether a broker's part of the URL starts with both a user and a password.

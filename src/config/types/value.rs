@@ -33,17 +33,25 @@ pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
 /// must be marked `#[default]`:
 ///
 /// ```text
-/// words! { Mode { #[default] Off = "off", #[doc = "Enabled."] On = "on", } }
+/// words! {
+///     Mode {
+///         /// Disabled.
+///         #[default]
+///         Off = "off",
+///         /// Enabled.
+///         On = "on",
+///     }
+/// }
 /// ```
 macro_rules! words {
     ($(
-        $(#[$about:meta])*
-        $name:ident { $($(#[$each:meta])+ $variant:ident = $word:literal,)+ }
+        $(#[$enum_attribute:meta])*
+        $name:ident { $($(#[$variant_attribute:meta])+ $variant:ident = $word:literal,)+ }
     )+) => {$(
         ha_model::closed_list! {
-            $(#[$about])*
+            $(#[$enum_attribute])*
             #[derive(Default)]
-            pub $name { $($(#[$each])+ $variant = $word;)+ }
+            pub $name { $($(#[$variant_attribute])+ $variant = $word;)+ }
         }
 
         impl OptionType for $name {
@@ -157,14 +165,14 @@ pub(super) fn parse_bool(text: &str) -> Option<bool> {
 /// Implements [`OptionType`] for numeric types. An entry such as `"integer" "an integer" Int: u16 u64;` gives the
 /// type's name in the reference, its description in error messages, its [`Form`], and the Rust types.
 macro_rules! numbers {
-    ($($takes:literal $expected:literal $form:ident: $($type:ident)+;)+) => {$($(
+    ($($type_name:literal $description:literal $form:ident: $($type:ident)+;)+) => {$($(
         impl OptionType for $type {
-            const TYPE_NAME: &'static str = $takes;
+            const TYPE_NAME: &'static str = $type_name;
             const RANGE: RangeInclusive<f64> = $type::MIN as f64..=$type::MAX as f64;
             const FORM: Form = Form::$form;
 
             fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
-                parse_number_in_range(text, $expected, &spec.range)
+                parse_number_in_range(text, $description, &spec.range)
             }
 
             fn text(&self) -> String {
@@ -185,13 +193,16 @@ impl OptionType for Duration {
     const UNSET: &'static str = "0";
 
     fn parse(text: &str, spec: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
-        let seconds =
-            parse_number_in_range(text, Self::TYPE_NAME, &spec.range).map_err(|mut invalid| {
-                if text.ends_with(|c: char| c.is_ascii_alphabetic()) {
-                    invalid.expected.push_str(", without a unit");
+        let seconds = match parse_number_in_range(text, Self::TYPE_NAME, &spec.range) {
+            Ok(seconds) => seconds,
+            Err(mut error) => {
+                let ends_in_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
+                if ends_in_unit {
+                    error.expected.push_str(", without a unit");
                 }
-                invalid
-            })?;
+                return Err(error);
+            }
+        };
         Duration::try_from_secs_f64(seconds).map_err(|_| invalid(Self::TYPE_NAME))
     }
 
@@ -345,10 +356,13 @@ impl<T: OptionType> OptionType for Vec<T> {
                 .map(|line| T::parse(line, spec, base))
                 .collect();
         }
-        let parse = |item| {
-            T::parse(item, spec, base).map_err(|invalid| invalid_part(item, invalid.expected))
-        };
-        let values: Vec<T> = items(text).map(parse).collect::<Result<_, _>>()?;
+        let mut values = Vec::new();
+        for item in items(text) {
+            match T::parse(item, spec, base) {
+                Ok(value) => values.push(value),
+                Err(error) => return Err(invalid_part(item, error.expected)),
+            }
+        }
         // A list of keywords needs at least one item. Any other list may be empty.
         if values.is_empty() && !T::WORDS.is_empty() {
             Err(invalid(one_of(T::WORDS)))

@@ -6,7 +6,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::problem::{Problem, Problems, Severity, settle};
 use super::settings;
@@ -29,14 +29,13 @@ impl Draft {
     pub(crate) fn validate(mut self) -> Result<Loaded, Problems> {
         let mut values = Values::read(&self);
         let mut settings = settings::build(&mut values, &self.host_name);
-        let Values {
-            set_options: options,
-            problems: value_problems,
-            ..
-        } = values;
+        let set_options = values.set_options;
+        let value_problems = values.problems;
+
+        // Start with the problems that were found while reading the sources, such as syntax errors.
         let mut problems = std::mem::take(&mut self.problems);
         problems.extend(value_problems);
-        // Operator commands run often, so their output is kept short. The same applies to the decider.
+        // `compute-ha` commands, including the decider, omit minor problems so as not to repeat them on every run.
         if matches!(self.scope, Scope::Operator | Scope::Decider) {
             problems.retain(|problem| self.is_essential(problem));
         }
@@ -49,7 +48,7 @@ impl Draft {
         Ok(Loaded {
             settings,
             warnings,
-            options,
+            options: set_options,
             texts: self,
         })
     }
@@ -63,7 +62,7 @@ impl Draft {
         }
     }
 
-    /// Turns the errors despite which this program can start into warnings.
+    /// Turns an error into a warning if this program can start without the option concerned.
     ///
     /// An error in the broker's options is fatal only if the program consumes from the broker. For other programs, the
     /// broker is marked as unusable, so that they fail later and only if they need it.
@@ -85,6 +84,7 @@ impl Draft {
     fn consumes_from_broker(&self, settings: &Settings) -> bool {
         match self.scope {
             Scope::Agent | Scope::Operator | Scope::Decider | Scope::Wire => false,
+            // A collector connects to the broker only if it has a topic to listen to.
             Scope::Collector | Scope::Everything => {
                 let collector = &settings.collector;
                 !collector.topics.is_empty() || !collector.notification_topics.is_empty()
@@ -95,11 +95,11 @@ impl Draft {
 
 /// Sort key that orders problems by file, in the order of `files`, and then by line. Problems without a file come last.
 fn sort_key(problem: &Problem, files: &[PathBuf]) -> (usize, usize) {
-    let is_same_file =
-        |known: &PathBuf, file: &Path| known.to_string_lossy() == file.to_string_lossy();
-    let file_index = problem
-        .file
-        .as_ref()
-        .and_then(|file| files.iter().position(|known| is_same_file(known, file)));
+    // Compare lossily: a problem's path has passed through a string, which alters a name that is not UTF-8.
+    let file_index = problem.file.as_ref().and_then(|file| {
+        files
+            .iter()
+            .position(|known| known.to_string_lossy() == file.to_string_lossy())
+    });
     (file_index.unwrap_or(usize::MAX), problem.line.unwrap_or(0))
 }

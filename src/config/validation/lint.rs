@@ -12,7 +12,7 @@ use super::names::{
     self, Hints, MISSPELT_DEFAULT, corrected_section, is_own_section, name_for_message,
 };
 use super::problem::{Problem, Severity};
-use crate::input::ini::{Document, Entry, Fault, FaultContext, FaultKind};
+use crate::input::ini::{Document, Entry, InvalidLine, SyntaxError, SyntaxErrorKind};
 use crate::input::layers::{CONNECTION_PARAMETERS, OVERRIDING_OPTIONS};
 use crate::input::origin::Origin;
 use crate::input::secret_text::SecretText;
@@ -46,12 +46,12 @@ impl Linter {
     /// Checks the syntax, sections and option names of one configuration file.
     pub(crate) fn check_file(&mut self, source: &IniFile) {
         let file = &*source.path.to_string_lossy();
-        self.check_faults(file, &source.document);
+        self.check_syntax(file, &source.document);
         self.check_sections(file, &source.document);
-        let (assignments, others) = source.entries();
-        for entry in others {
+        for entry in source.unsupported_entries() {
             self.check_unsupported_option(file, corrected_section(&entry.section), entry);
         }
+        let assignments = source.assignments();
         self.check_values(file, &assignments);
         self.check_deprecated_names(file, &assignments);
     }
@@ -84,7 +84,10 @@ impl Linter {
                     let hint = self.hints.suggest_credential(&name);
                     let message =
                         format!("unknown credential, expected the name <group>.<option>{hint}");
-                    self.push_unknown(message, format!("credential {}", name_for_message(&name)));
+                    self.report_unknown_name(
+                        message,
+                        format!("credential {}", name_for_message(&name)),
+                    );
                 }
             }
         }
@@ -102,7 +105,7 @@ impl Linter {
             // Other OpenStack services use the same form, so a variable is reported only if it seems meant for us.
             if is_own_section(&group) || OPTIONS.iter().any(|spec| spec.name == name) {
                 let message = format!("unknown option{}", self.hints.suggest_option(&group, &name));
-                self.push_unknown(message, name_for_message(variable));
+                self.report_unknown_name(message, name_for_message(variable));
             }
         }
     }
@@ -132,7 +135,7 @@ impl Linter {
         }
     }
 
-    fn push_unknown(&mut self, message: String, about: String) {
+    fn report_unknown_name(&mut self, message: String, about: String) {
         let problem = Problem::new(self.severity_of_unknown(), message);
         self.problems.push(problem.about(about));
     }
@@ -151,26 +154,27 @@ impl Linter {
     }
 
     /// Reports syntax errors, each with a suggested correction if one is found.
-    fn check_faults(&mut self, file: &str, document: &Document) {
-        for Fault {
-            line,
-            kind,
-            context,
-        } in &document.faults
-        {
-            let hint = match (kind, context) {
-                (
-                    FaultKind::OpenHeader | FaultKind::LostHeader,
-                    Some(FaultContext { text, .. }),
-                ) => self.hints.suggest_for_header(text),
-                (FaultKind::NoSeparator, Some(FaultContext { section, text })) => self
-                    .hints
-                    .suggest_for_line(corrected_section(section), text),
-                _ => String::new(),
-            };
-            let message = format!("{kind}{hint}");
-            let problem = Problem::new(Severity::Error, message);
-            self.problems.push(problem.in_file(file, Some(*line)));
+    fn check_syntax(&mut self, file: &str, document: &Document) {
+        for error in &document.syntax_errors {
+            let hint = self.suggest_correction(error);
+            let problem = Problem::new(Severity::Error, format!("{}{hint}", error.kind));
+            self.problems.push(problem.in_file(file, Some(error.line)));
+        }
+    }
+
+    /// Returns a suffix such as `; did you mean [compute]` for the message of a syntax error, or an empty string.
+    fn suggest_correction(&mut self, error: &SyntaxError) -> String {
+        let Some(InvalidLine { section, text }) = &error.context else {
+            return String::new();
+        };
+        match error.kind {
+            SyntaxErrorKind::UnclosedHeader | SyntaxErrorKind::UnopenedHeader => {
+                self.hints.suggest_for_header(text)
+            }
+            SyntaxErrorKind::NoSeparator => self
+                .hints
+                .suggest_for_line(corrected_section(section), text),
+            _ => String::new(),
         }
     }
 
@@ -178,12 +182,12 @@ impl Linter {
     fn check_sections(&mut self, file: &str, document: &Document) {
         // keystonemiddleware reads its options from the section that `auth_section` names, so that section is not
         // unknown.
-        let auth_sections = document
+        let auth_sections: BTreeSet<&str> = document
             .entries
             .iter()
-            .filter(|entry| entry.key == "auth_section");
-        let auth_sections: BTreeSet<&str> =
-            auth_sections.map(|entry| entry.value.as_str()).collect();
+            .filter(|entry| entry.key == "auth_section")
+            .map(|entry| entry.value.as_str())
+            .collect();
         let mut seen = BTreeSet::new();
         for section in &document.sections {
             let name = section.name.as_str();
@@ -192,6 +196,7 @@ impl Linter {
                 continue;
             }
             let (severity, message) = if section.name == MISSPELT_DEFAULT {
+                // The legacy sample file has this typo, so files copied from it must load even in strict mode.
                 let message = format!("unknown section, read as [{DEFAULT}]; correct the header");
                 (Severity::Warning, message)
             } else {
@@ -228,7 +233,7 @@ impl Linter {
             let message = format!("ignored: {advice}");
             self.report(Severity::Warning, message, file, entry.line, title());
         } else if foreign::is_option(group, &entry.key) {
-            self.note_foreign(group, &entry.key);
+            self.list_as_ignored(group, &entry.key);
         } else if is_own_section(group) {
             let hint = self.hints.suggest_option(group, &entry.key);
             let message = format!("unknown option{hint}");
@@ -242,18 +247,9 @@ impl Linter {
         }
     }
 
-    /// Remembers another service's option for the note that lists everything ignored.
-    fn note_foreign(&mut self, group: &str, name: &str) {
-        let key = group_key(group);
-        let option = (key.as_str(), name);
-        // Some foreign options do have an effect, so they are not listed as ignored. `connection_parameters` is
-        // appended to the database URL, and others override one of our options, as `metering_connection` overrides
-        // `connection`.
-        let has_effect = option == CONNECTION_PARAMETERS
-            || OVERRIDING_OPTIONS
-                .iter()
-                .any(|(group, name, _)| option == (*group, *name));
-        if has_effect {
+    /// Remembers another service's option for the note that lists everything ignored, unless it has an effect.
+    fn list_as_ignored(&mut self, group: &str, name: &str) {
+        if foreign_option_has_effect(group, name) {
             return;
         }
         if foreign::is_section(group) {
@@ -266,10 +262,22 @@ impl Linter {
     }
 }
 
+/// Whether we honour an option although it belongs to another service. `connection_parameters` is appended to the
+/// database URL, and a few others override one of our options, as `metering_connection` overrides `connection`.
+fn foreign_option_has_effect(group: &str, name: &str) -> bool {
+    let group = group_key(group);
+    let overrides_ours = OVERRIDING_OPTIONS
+        .iter()
+        .any(|option| option.group == group && option.name == name);
+    overrides_ours || (group.as_str(), name) == CONNECTION_PARAMETERS
+}
+
 /// Detects probably unintended content in a value: invalid UTF-8 or an inline comment.
 fn suspicious_content(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
-    let may_be_secret = spec.form.is_secret() || spec.form == Form::Multi;
+    // Bytes that are not UTF-8 were replaced by U+FFFD when the file was read.
     if entry.value.contains(char::REPLACEMENT_CHARACTER) {
+        // An altered secret cannot work. Repeatable options hold URLs and commands, which may contain one.
+        let may_be_secret = spec.form.is_secret() || spec.form == Form::Multi;
         let severity = if may_be_secret {
             Severity::Error
         } else {
@@ -294,15 +302,18 @@ fn has_comment(spec: &OptionSpec, text: &str) -> bool {
         Form::Command | Form::Multi => &['#'],
         _ => &['#', ';'],
     };
-    let is_host_name = spec.key() == Settings::host.key();
-    text.match_indices(markers).any(|(at, _)| {
-        let (before, rest) = text.split_at(at);
-        let is_beside_space = before.ends_with(char::is_whitespace)
-            || rest.chars().nth(1).is_some_and(char::is_whitespace);
-        // A marker at the very start, as in `option = #comment`, suggests that the value was commented out. A secret is
-        // exempt, because it may start with any character.
-        let replaces_value = before.is_empty() && !spec.form.is_secret();
-        // In a host name, a marker is suspicious at any position.
-        is_beside_space || replaces_value || is_host_name
+    // In a host name, a marker is suspicious at any position.
+    if spec.key() == Settings::host.key() {
+        return text.contains(markers);
+    }
+    // `option = #value` looks like a value that was commented out. A secret, however, may start with any character.
+    if text.starts_with(markers) && !spec.form.is_secret() {
+        return true;
+    }
+    // Otherwise a marker counts only next to whitespace: in `4 #pings` or `4# pings`, but not in `a#b`.
+    text.match_indices(markers).any(|(position, marker)| {
+        let (before, from_marker) = text.split_at(position);
+        let after = from_marker.strip_prefix(marker).unwrap_or_default();
+        before.ends_with(char::is_whitespace) || after.starts_with(char::is_whitespace)
     })
 }

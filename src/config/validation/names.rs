@@ -26,8 +26,8 @@ const HINTS_MAX: usize = 200;
 /// Whether this section contains a supported option, under a current or deprecated name.
 pub(super) fn is_own_section(name: &str) -> bool {
     OPTIONS.iter().any(|spec| {
-        let old = spec.deprecated.iter().map(|(group, _)| *group);
-        old.chain([spec.group]).any(|group| same_group(group, name))
+        let mut deprecated_groups = spec.deprecated.iter().map(|(group, _)| *group);
+        same_group(spec.group, name) || deprecated_groups.any(|group| same_group(group, name))
     })
 }
 
@@ -55,10 +55,10 @@ impl Hints {
     /// Suggests a credential name, as in `; did you mean compute.ping_count`. Empty if none is similar.
     pub(crate) fn suggest_credential(&mut self, name: &str) -> String {
         self.within_budget(|| {
-            let known = OPTIONS
+            let known: Vec<String> = OPTIONS
                 .iter()
-                .map(|spec| format!("{}.{}", spec.group, spec.name));
-            let known: Vec<String> = known.collect();
+                .map(|spec| format!("{}.{}", spec.group, spec.name))
+                .collect();
             match nearest(name, known.iter().map(String::as_str)) {
                 Some(suggestion) => format!("; did you mean {suggestion}"),
                 None => String::new(),
@@ -66,7 +66,8 @@ impl Hints {
         })
     }
 
-    /// Suggests a correction for an unknown option in a supported section.
+    /// Returns the text that follows "unknown option" for a name in one of our sections. If the name has invalid
+    /// characters, the text also states which ones are allowed.
     pub(crate) fn suggest_option(&mut self, group: &str, name: &str) -> String {
         let suggestion = self.within_budget(|| option_suggestion(group, name));
         let is_well_formed = name
@@ -81,15 +82,16 @@ impl Hints {
 
     /// Suggests a section for a malformed header line.
     pub(crate) fn suggest_for_header(&mut self, line: &str) -> String {
-        let name = line.trim_start_matches(['[', '(', '{']);
-        let name = name.split([']', ')', '}', '#', ';']).next();
+        // Extract `compute` from a line such as `[compute] # comment` or `(compute)`.
+        let after_bracket = line.trim_start_matches(['[', '(', '{']);
+        let name = after_bracket.split([']', ')', '}', '#', ';']).next();
         self.suggest_section(name.unwrap_or_default().trim())
     }
 
     /// Suggests an option for the first word of a line without a separator.
     pub(crate) fn suggest_for_line(&mut self, group: &str, line: &str) -> String {
         let word = line.split_whitespace().next().unwrap_or_default();
-        self.within_budget(|| match similar_names(group, word).as_slice() {
+        self.within_budget(|| match similar_names_in_section(group, word).as_slice() {
             [] => String::new(),
             several => format!("; did you mean {}", several.join(" or ")),
         })
@@ -112,17 +114,19 @@ fn option_suggestion(group: &str, name: &str) -> String {
     if let Some(hint) = suggest_in_other_sections(&[name]) {
         return hint;
     }
-    match similar_names(group, name).as_slice() {
-        [suggestion] => format!("; did you mean {suggestion}"),
-        [] => {
-            let similar_anywhere = all_nearest(name, OPTIONS.iter().map(|spec| spec.name));
-            suggest_in_other_sections(&similar_anywhere).unwrap_or_default()
-        }
-        several => format!("; did you mean one of {}", several.join(", ")),
+    let similar_here = similar_names_in_section(group, name);
+    if let [only] = similar_here.as_slice() {
+        return format!("; did you mean {only}");
     }
+    if !similar_here.is_empty() {
+        return format!("; did you mean one of {}", similar_here.join(", "));
+    }
+    let similar_anywhere = all_nearest(name, OPTIONS.iter().map(|spec| spec.name));
+    suggest_in_other_sections(&similar_anywhere).unwrap_or_default()
 }
 
-/// Suggests every option that has one of these names, with its section. The hint continues the words "unknown option".
+/// Suggests every option that has one of these names, with its section. The complete message then reads
+/// `unknown option here; did you mean [compute] ping_count`.
 fn suggest_in_other_sections(names: &[&str]) -> Option<String> {
     let matching = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
     let titles: Vec<String> = matching.map(OptionSpec::title).collect();
@@ -133,20 +137,20 @@ fn suggest_in_other_sections(names: &[&str]) -> Option<String> {
 }
 
 /// Returns the most similar names in a section, among current, deprecated and foreign options.
-fn similar_names(group: &str, name: &str) -> Vec<&'static str> {
+fn similar_names_in_section(group: &str, name: &str) -> Vec<&'static str> {
     let current_names = OPTIONS
         .iter()
         .filter(|spec| same_group(spec.group, group))
         .map(|spec| spec.name);
-    let old = OPTIONS
+    let deprecated_names = OPTIONS
         .iter()
         .flat_map(|spec| spec.deprecated)
-        .filter(|(old, _)| same_group(old, group))
+        .filter(|(old_group, _)| same_group(old_group, group))
         .map(|(_, name)| *name);
-    all_nearest(
-        name,
-        current_names.chain(old).chain(foreign::options_in(group)),
-    )
+    let candidates = current_names
+        .chain(deprecated_names)
+        .chain(foreign::options_in(group));
+    all_nearest(name, candidates)
 }
 
 /// Returns `name` if it looks like a valid name. Otherwise returns a placeholder that gives only its length, because a
@@ -164,6 +168,7 @@ pub(super) fn name_for_message(name: &str) -> String {
 /// Maps `OS_COMPUTE__PING_COUNT` to `[compute] ping_count`. Returns `None` for variables of any other form.
 pub(crate) fn option_of_variable(variable: &str) -> Option<(String, String)> {
     let (group, name) = variable.strip_prefix("OS_")?.split_once("__")?;
+    // `DEFAULT` is the only section whose name is in upper case.
     let group = if group == DEFAULT {
         group.to_owned()
     } else {

@@ -216,6 +216,7 @@ impl HistorySettings {
 impl DatabaseSettings {
     /// Returns the configured history interval and retention.
     pub fn history(&self) -> HistorySettings {
+        // Like zero, a negative `metering_time_to_live` means forever.
         let duration = |seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         HistorySettings {
             interval: self.history_interval.map(duration),
@@ -298,6 +299,7 @@ fn resolve_syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option
     let text = &log.syslog_log_facility;
     let name = text.to_ascii_uppercase();
     let name = name.strip_prefix("LOG_").unwrap_or(&name);
+    // `FACILITIES` has empty entries for the unassigned facility numbers.
     let mut known = FACILITIES.to_vec();
     known.retain(|name| !name.is_empty());
     if !known.contains(&name) {
@@ -310,22 +312,24 @@ fn resolve_syslog_facility(log: &LogSettings, values: &mut Values<'_>) -> Option
 /// Removes duplicates from `storage_server_address`, and limits the numbers of gateways and services.
 fn dedup_and_limit_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
     let option = &ComputeSettings::storage_server_address;
-    let mut gateways: Vec<String> = Vec::new();
-    for gateway in std::mem::take(&mut compute.storage_server_address) {
-        if gateways
+    let mut entries: Vec<String> = Vec::new();
+    for entry in std::mem::take(&mut compute.storage_server_address) {
+        let is_duplicate = entries
             .iter()
-            .any(|other| other.eq_ignore_ascii_case(&gateway))
-        {
-            let message = format!("duplicate gateway {gateway} is counted once");
+            .any(|earlier| earlier.eq_ignore_ascii_case(&entry));
+        if is_duplicate {
+            let message = format!("duplicate gateway {entry} is counted once");
             values.report(Warning, option, message);
         } else {
-            gateways.push(gateway);
+            entries.push(entry);
         }
     }
-    let pinged = gateways.iter().filter(|name| is_ping(name)).count();
-    values.check_count(option, pinged, "gateways", GATEWAYS_MAX);
-    values.check_count(option, gateways.len() - pinged, "services", SERVICES_MAX);
-    compute.storage_server_address = gateways;
+    // A plain address is a gateway, which is pinged. An entry with a scheme, such as `nfs://filer`, is a service.
+    let gateway_count = entries.iter().filter(|name| is_ping(name)).count();
+    let service_count = entries.len() - gateway_count;
+    values.check_count(option, gateway_count, "gateways", GATEWAYS_MAX);
+    values.check_count(option, service_count, "services", SERVICES_MAX);
+    compute.storage_server_address = entries;
 }
 
 fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) {
@@ -418,7 +422,7 @@ fn check_collector(collector: &CollectorSettings, values: &mut Values<'_>) {
     if timeout > BATCH_TIMEOUT_ADVISED {
         let advice = "or less: buffered samples are lost if the collector crashes";
         let option = &CollectorSettings::batch_timeout;
-        warn_duration(values, option, timeout, BATCH_TIMEOUT_ADVISED, advice);
+        recommend_duration(values, option, timeout, BATCH_TIMEOUT_ADVISED, advice);
     }
     if collector.trust.require_proof && collector.trust.host_keys_file.is_none() {
         let message = "requires host keys; set [collector] host_keys_file";
@@ -431,7 +435,7 @@ fn select_consumed_topics(collector: &mut CollectorSettings, values: &Values<'_>
     let consumes_from_broker = match collector.notifier {
         ConsumeNotifier::Yes => true,
         ConsumeNotifier::No => false,
-        ConsumeNotifier::Auto => broker::is_chosen(values),
+        ConsumeNotifier::Auto => broker::is_configured(values),
     };
     if consumes_from_broker {
         collector.topics.dedup();
@@ -441,7 +445,7 @@ fn select_consumed_topics(collector: &mut CollectorSettings, values: &Values<'_>
 }
 
 /// Warns about a valid but inadvisable duration, and recommends another value.
-fn warn_duration(
+fn recommend_duration(
     values: &mut Values<'_>,
     option: &OptionSpec,
     found: Duration,
@@ -462,7 +466,7 @@ fn check_history(history: HistorySettings, values: &mut Values<'_>) {
         let advice = "or less: a fencing tool that counts samples over 240 s would find too few \
             and treat the host as silent";
         let option = &DatabaseSettings::history_interval;
-        warn_duration(values, option, interval, HISTORY_INTERVAL, advice);
+        recommend_duration(values, option, interval, HISTORY_INTERVAL, advice);
     }
     if let Some(kept) = history.keep
         && !kept.is_zero()
@@ -471,7 +475,7 @@ fn check_history(history: HistorySettings, values: &mut Values<'_>) {
         let advice = "or more: samples could expire within a fencing tool's 240 s window, making \
             the host look silent";
         let option = &DatabaseSettings::metering_time_to_live;
-        warn_duration(values, option, kept, RETENTION_CALM, advice);
+        recommend_duration(values, option, kept, RETENTION_CALM, advice);
     }
 }
 
@@ -531,29 +535,38 @@ fn check_secret(
     values: &mut Values<'_>,
 ) {
     let count = secret.chars().count();
+    // An option that is not set also has an empty secret, but only an explicitly empty one is a mistake.
     let is_set = values
         .set_options
         .iter()
         .any(|set| set.spec.key() == option.key());
     if is_set && let Some(weakness) = weakness(secret) {
-        // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
-        // start after an upgrade.
-        let is_tolerated_example = weakness == Weakness::Example && !values.draft.strict;
-        let (severity, workaround) = if publisher.allow_weak_secret || is_tolerated_example {
-            (Warning, "")
-        } else {
-            (Error, ", or set allow_weak_secret = true")
-        };
-        let message = format!(
-            "{weakness}; generate one for all hosts with `openssl rand -hex 24`{workaround}"
-        );
-        values.report(severity, option, message);
+        report_weak_secret(option, weakness, publisher, values);
     } else if !secret.is_empty() && count < SECRET_CHARS_MIN {
         let message = format!(
             "the secret has only {count} characters; use at least {SECRET_CHARS_MIN}, for example \
              from `openssl rand -hex 24`"
         );
         values.report(Warning, option, message);
+    }
+}
+
+/// Reports an empty or publicly known secret. This is an error unless `allow_weak_secret` is set.
+fn report_weak_secret(
+    option: &OptionSpec,
+    weakness: Weakness,
+    publisher: &PublisherSettings,
+    values: &mut Values<'_>,
+) {
+    let message = format!("{weakness}; generate one for all hosts with `openssl rand -hex 24`");
+    // An example from the manual is only a warning unless `--strict` is set, so that installations that copied one
+    // still start after an upgrade.
+    let is_tolerated_example = weakness == Weakness::Example && !values.draft.strict;
+    if publisher.allow_weak_secret || is_tolerated_example {
+        values.report(Warning, option, message);
+    } else {
+        let message = format!("{message}, or set allow_weak_secret = true");
+        values.report(Error, option, message);
     }
 }
 
@@ -569,9 +582,10 @@ fn check_gnocchi(settings: &Settings, values: &mut Values<'_>) {
 /// Reports a dashboard that other hosts could reach without a token or without TLS, and a key without a certificate.
 fn check_dashboard(dashboard: &DashboardSettings, values: &mut Values<'_>) {
     let has_token = dashboard.token.is_some() || dashboard.token_file.is_some();
+    let is_behind_proxy = !dashboard.proxies.is_empty();
     if let Some(address) = dashboard.http_listen
         && !address.ip().is_loopback()
-        && dashboard.proxies.is_empty()
+        && !is_behind_proxy
     {
         if !has_token {
             let message = format!(
@@ -608,7 +622,7 @@ fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
     if grace < GRACE_PERIOD_ADVISED {
         let advice = "or more: a brief network outage would fence healthy hosts";
         let option = &DeciderSettings::grace_period;
-        warn_duration(values, option, grace, GRACE_PERIOD_ADVISED, advice);
+        recommend_duration(values, option, grace, GRACE_PERIOD_ADVISED, advice);
     }
     check_project_ids(&DeciderSettings::included_projects, values);
     check_project_ids(&DeciderSettings::excluded_projects, values);
