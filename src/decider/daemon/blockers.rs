@@ -9,7 +9,7 @@ use ha_decider_core::{Cause, Event, EventKind};
 use ha_model::UtcTime;
 
 /// How long a blocker must persist before it is journalled. An API restart takes less time, so it is not reported.
-const ANNOUNCE_AFTER: Duration = Duration::from_secs(30);
+const JOURNAL_AFTER: Duration = Duration::from_secs(30);
 
 /// The code of the blocker that is reported when the coverage report fails, although Nova is available.
 const CLOUD_UNLISTED: &str = "cloud_unlisted";
@@ -24,7 +24,7 @@ pub(super) struct Blockers {
 
 #[derive(PartialEq)]
 enum Stage {
-    /// The blocker has not lasted for [`ANNOUNCE_AFTER`] yet. If it disappears now, nothing is journalled.
+    /// The blocker has not lasted for [`JOURNAL_AFTER`] yet. If it disappears now, nothing is journalled.
     Pending { since: Instant },
     /// The blocker has had its `Blocked` event, so it gets an `Unblocked` event when it disappears.
     Journalled,
@@ -32,45 +32,55 @@ enum Stage {
 
 impl Blockers {
     /// Replaces the current blockers, and returns the `Blocked` and `Unblocked` events that must now be journalled.
+    ///
+    /// `now` measures how long each blocker has lasted, and `at` is the timestamp of the events.
     pub(super) fn update(
         &mut self,
         current: Vec<Blocker>,
         now: Instant,
         at: UtcTime,
     ) -> Vec<Event> {
-        let event = |kind, message| Event {
-            at,
-            host: String::new(),
-            incident: None,
-            kind,
-            message,
-            basis: None,
-        };
-        let mut events = Vec::new();
-
-        let is_current = |code: &String| current.iter().any(|blocker| blocker.code == *code);
-        for (code, stage) in &self.stages {
-            if *stage == Stage::Journalled && !is_current(code) {
-                events.push(event(EventKind::Unblocked, format!("{code}: resolved")));
-            }
-        }
-        self.stages.retain(|code, _| is_current(code));
-
+        let mut events = self.remove_resolved(&current, at);
         for blocker in &current {
             let stage = self
                 .stages
                 .entry(blocker.code.clone())
                 .or_insert(Stage::Pending { since: now });
             if let Stage::Pending { since } = *stage
-                && now >= since + ANNOUNCE_AFTER
+                && now >= since + JOURNAL_AFTER
             {
                 *stage = Stage::Journalled;
                 let message = format!("{}: {}; {}", blocker.code, blocker.message, blocker.remedy);
-                events.push(event(EventKind::Blocked, message));
+                events.push(event_without_host(EventKind::Blocked, message, at));
             }
         }
         self.current = current;
         events
+    }
+
+    /// Forgets the blockers that are not in `current`. Returns an `Unblocked` event for each that was journalled.
+    fn remove_resolved(&mut self, current: &[Blocker], at: UtcTime) -> Vec<Event> {
+        let is_current = |code: &String| current.iter().any(|blocker| blocker.code == *code);
+        let mut events = Vec::new();
+        for (code, stage) in &self.stages {
+            if *stage == Stage::Journalled && !is_current(code) {
+                let message = format!("{code}: resolved");
+                events.push(event_without_host(EventKind::Unblocked, message, at));
+            }
+        }
+        self.stages.retain(|code, _| is_current(code));
+        events
+    }
+}
+
+fn event_without_host(kind: EventKind, message: String, at: UtcTime) -> Event {
+    Event {
+        at,
+        host: String::new(),
+        incident: None,
+        kind,
+        message,
+        basis: None,
     }
 }
 

@@ -1,5 +1,8 @@
 //! Tracks how long evidence has been read continuously, without a read gap or a jump of the database's clock.
 //!
+//! The evidence is what the database holds about each host. The decider reads it in a loop. To notice that the
+//! database's clock has been set, each read is also timed by this host's uptime, which cannot be set.
+//!
 //! Pure: no I/O and no clock.
 
 use std::fmt;
@@ -46,8 +49,15 @@ impl fmt::Display for Interruption {
 
 #[derive(Debug, Default)]
 pub(super) struct Continuity {
-    /// The latest read, and the time since which the reads have been uninterrupted.
-    latest: Option<(Read, UtcTime)>,
+    /// The current period; None before the first read.
+    period: Option<Period>,
+}
+
+/// A period of uninterrupted reads.
+#[derive(Debug, Clone, Copy)]
+struct Period {
+    since: UtcTime,
+    latest_read: Read,
 }
 
 impl Continuity {
@@ -55,40 +65,52 @@ impl Continuity {
     /// a new period, also returns the interruption that caused it.
     pub(super) fn record(&mut self, read: Read) -> (UtcTime, Option<Interruption>) {
         let now = read.database.end;
-        let interruption = self
-            .latest
-            .and_then(|(last, _)| detect_interruption(last, read));
-        let since = match (self.latest, interruption) {
-            // A small step back is tolerated, but must not leave the start of the period in the future.
-            (Some((_, since)), None) => since.min(now),
-            _ => now,
-        };
-        self.latest = Some((read, since));
+        let mut since = now;
+        let mut interruption = None;
+        if let Some(period) = self.period {
+            interruption = detect_interruption(period.latest_read, read);
+            if interruption.is_none() {
+                // The clock may have stepped back by too little to count as a jump. The period must not then start in
+                // the future.
+                since = period.since.min(now);
+            }
+        }
+        self.period = Some(Period {
+            since,
+            latest_read: read,
+        });
         (since, interruption)
     }
 }
 
-/// Detects a gap or clock jump between two reads.
-///
-/// The database may have read its clock at any moment during a read, so the uptimes only give a range for the elapsed
-/// time. Only a database time outside that range indicates a jump.
-fn detect_interruption(last: Read, read: Read) -> Option<Interruption> {
-    let jump_between_reads = clock_jump(
-        read.database.start.seconds_since(last.database.end),
-        read.uptime.start.saturating_sub(last.uptime.end),
-        read.uptime.end.saturating_sub(last.uptime.start),
-    );
-    let jump_during_read = clock_jump(
-        read.database.end.seconds_since(read.database.start),
-        Duration::ZERO,
-        read.uptime.end.saturating_sub(read.uptime.start),
-    );
-    if let Some(seconds) = jump_between_reads.or(jump_during_read) {
+/// Detects a clock jump or a gap, from the end of the `previous` read to the end of this one.
+fn detect_interruption(previous: Read, read: Read) -> Option<Interruption> {
+    if let Some(seconds) = jump_between_reads(previous, read) {
         return Some(Interruption::ClockJump(seconds));
     }
-
-    let gap = read.uptime.end.saturating_sub(last.uptime.end);
+    if let Some(seconds) = jump_during_read(read) {
+        return Some(Interruption::ClockJump(seconds));
+    }
+    let gap = read.uptime.end.saturating_sub(previous.uptime.end);
     (gap > GAP_MAX).then_some(Interruption::Gap(gap))
+}
+
+/// Compares the last database time of the `previous` read with the first one of this read.
+///
+/// The database may have read its clock at any moment during a read. The real time between the two is therefore at
+/// least the pause between the reads, and at most that pause plus both reads.
+fn jump_between_reads(previous: Read, read: Read) -> Option<f64> {
+    let elapsed_seconds = read.database.start.seconds_since(previous.database.end);
+    let pause = read.uptime.start.saturating_sub(previous.uptime.end);
+    let pause_and_both_reads = read.uptime.end.saturating_sub(previous.uptime.start);
+    clock_jump(elapsed_seconds, pause, pause_and_both_reads)
+}
+
+/// Compares the two database times of one read. The real time between them is at most the duration of the read.
+fn jump_during_read(read: Read) -> Option<f64> {
+    let elapsed_seconds = read.database.end.seconds_since(read.database.start);
+    let read_duration = read.uptime.end.saturating_sub(read.uptime.start);
+    clock_jump(elapsed_seconds, Duration::ZERO, read_duration)
 }
 
 /// Returns by how many seconds the database's clock has jumped, or None if it has not.

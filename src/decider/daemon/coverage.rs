@@ -1,10 +1,11 @@
 //! Computes and publishes the coverage report while this decider is the leader.
 //!
-//! Each report is computed on a dedicated thread, with its own connections, from a copy of the leader's state. Making
-//! that copy is the only work added to a decision step.
-//!
 //! The coverage report shows which hosts and instances a failover would protect, and the reasons why the others are not
 //! protected. It is published in the database as one row per host, plus a summary.
+//!
+//! [`Schedule`] runs in the leader's main loop, and decides when to start a report. [`Job`] computes and publishes one
+//! report on a dedicated thread, with its own connections, from a copy of the leader's state. Making that copy is the
+//! only work added to the main loop.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -50,7 +51,7 @@ const BATCH_ITEMS_MAX: usize = 2500;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// The timeout for reading a report's input.
-const DURATION_MAX: Duration = Duration::from_secs(1800);
+const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 
 metrics! {
     /// The coverage report's metrics.
@@ -82,9 +83,9 @@ pub(super) struct Schedule {
     /// Whether an operator has asked for a report that has not been started yet.
     is_requested: bool,
     /// Whether a fence device has changed since the running report began.
-    is_outdated: bool,
+    has_device_changed_during_report: bool,
     /// The report that is being computed, if any.
-    running: Option<Running>,
+    running: Option<RunningReport>,
     /// The hashes of the published rows. They are None until the term's first report has been published, while the
     /// report thread has them, and after publishing has failed.
     digests: Option<Digests>,
@@ -99,15 +100,15 @@ pub(super) struct Schedule {
 }
 
 /// A report that is being computed.
-struct Running {
-    thread: JoinHandle<Finished>,
+struct RunningReport {
+    thread: JoinHandle<ReportResult>,
     /// Dropping this sender cancels the report.
     _cancel: oneshot::Sender<()>,
 }
 
 /// The result of a report thread.
 #[derive(Default)]
-struct Finished {
+struct ReportResult {
     digests: Option<Digests>,
     /// None if the report failed.
     figures: Option<Figures>,
@@ -120,6 +121,7 @@ struct Finished {
 struct Figures {
     hosts: BTreeMap<(Mode, Protection), usize>,
     instances: BTreeMap<(Mode, Protection), usize>,
+    /// The number of instances that each reason leaves unprotected or in need of approval.
     gaps: BTreeMap<(Mode, Reason), usize>,
     blockers: Vec<Blocker>,
 }
@@ -136,7 +138,7 @@ pub struct Job {
     pub facts: Facts,
     /// The Nova client; None without credentials.
     pub nova: Option<Arc<Nova>>,
-    /// See [`Input::is_watched`].
+    /// Whether the decider has a notification channel, or its metrics are being scraped.
     pub is_watched: bool,
     /// The database that holds the evidence.
     pub database: Database,
@@ -147,15 +149,22 @@ pub struct Job {
 }
 
 impl Schedule {
-    /// Makes the next report due within [`DEVICE_CHANGE_DELAY`], because a fence device has changed.
-    ///
-    /// A running report does not see the change, so this method is called again once that report has finished. The
-    /// term's first report is never moved forward.
+    /// Schedules an early report, because a fence device has changed.
     pub(super) fn note_device_change(&mut self) {
-        self.is_outdated = self.running.is_some();
-        let is_between_reports = self.digests.is_some();
-        if is_between_reports {
-            self.due = self.due.min(Some(clock::now() + DEVICE_CHANGE_DELAY));
+        if self.running.is_some() {
+            // The running report does not see the change, so another one is scheduled once it has finished.
+            self.has_device_changed_during_report = true;
+        } else {
+            self.bring_next_report_forward();
+        }
+    }
+
+    /// Makes the next report due within [`DEVICE_CHANGE_DELAY`]. The term's first report, and the retry after a failure
+    /// to publish, keep their time.
+    fn bring_next_report_forward(&mut self) {
+        let has_published_rows = self.digests.is_some();
+        if has_published_rows && let Some(due) = self.due {
+            self.due = Some(due.min(clock::now() + DEVICE_CHANGE_DELAY));
         }
     }
 
@@ -173,8 +182,7 @@ impl Schedule {
         self.collect_finished_report(facts.decider.has_nova);
         self.reschedule_after_recovery(state);
 
-        let mut commands = facts.commands.iter();
-        if commands.any(|command| command.order == Order::RefreshCoverage) {
+        if has_refresh_command(facts) {
             self.is_requested = true;
         }
         // Delay the first report until the startup period has ended, because the first device checks run during that
@@ -187,6 +195,7 @@ impl Schedule {
         }
 
         self.is_requested = false;
+        // This is the time of the retry if the report cannot be started. A finished report replaces it.
         self.due = Some(clock::now() + PAUSE_MAX);
         let started = match Job::copy_input(connection, journal, token, setup, state, facts) {
             Ok(job) => spawn(job, self.digests.take()),
@@ -211,8 +220,9 @@ impl Schedule {
         let pause = (finished.took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         self.digests = finished.digests;
         self.due = Some(clock::now() + pause);
-        if self.is_outdated {
-            self.note_device_change();
+        if self.has_device_changed_during_report {
+            self.has_device_changed_during_report = false;
+            self.bring_next_report_forward();
         }
 
         update_metrics(finished.figures.as_ref(), has_nova);
@@ -286,12 +296,11 @@ impl Job {
             }
             Err(error) => {
                 // Keep the summary of the last successful report, and publish the error with it.
-                let earlier: Option<(_, Latest)> =
-                    self.journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+                let previous = self.read_latest().await?;
                 Latest {
                     attempted_at,
                     error: Some(Chain(&**error).to_string()),
-                    summary: earlier.and_then(|(_, latest)| latest.summary),
+                    summary: previous.and_then(|previous| previous.summary),
                 }
             }
         };
@@ -304,8 +313,14 @@ impl Job {
         result
     }
 
+    /// Reads what the previous attempt at a report has published.
+    async fn read_latest(&self) -> Result<Option<Latest>, JournalError> {
+        let document = self.journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+        Ok(document.map(|(_, latest)| latest))
+    }
+
     async fn compute(&self) -> Result<Coverage, Error> {
-        match tokio::time::timeout(DURATION_MAX, self.read_input()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.read_input()).await {
             Ok(input) => Ok(coverage::assess(&input?)),
             Err(_) => Err("timed out reading Nova and the database".into()),
         }
@@ -321,6 +336,7 @@ impl Job {
         let storage_observers =
             evidence::storage_observers(&self.database, &names, &self.topology).await?;
         let guests = evidence::all_guests(&self.database).await?;
+        // The preflight checks the decider's rights in OpenStack, using a few instances as samples.
         let samples = coverage::samples(&cloud, &guests, &self.policy);
         Ok(Input {
             preflight: nova.detached().preflight(&samples).await,
@@ -348,19 +364,19 @@ impl Job {
         };
         let mut new = Digests::new();
         let mut batch = Vec::new();
-        let mut items = 0;
+        let mut batch_items = 0;
         for row in rows {
-            let digest = Some(hash_row(row));
-            new.insert(row.host.clone(), digest);
-            let has_changed = old.remove(&row.host) != Some(digest);
-            if has_changed {
+            let digest = hash_row(row);
+            new.insert(row.host.clone(), Some(digest));
+            let published_digest = old.remove(&row.host).flatten();
+            if published_digest != Some(digest) {
                 batch.push((row.host.clone(), row));
-                items += 1 + row.instances.len();
+                batch_items += 1 + row.instances.len();
             }
-            if items >= BATCH_ITEMS_MAX {
+            if batch_items >= BATCH_ITEMS_MAX {
                 journal.publish(token, HOST_KIND, &batch, &[]).await?;
                 batch.clear();
-                items = 0;
+                batch_items = 0;
                 tokio::time::sleep(BATCH_PAUSE).await;
             }
         }
@@ -407,6 +423,14 @@ impl Figures {
     }
 }
 
+/// Whether an operator has asked for a new report.
+fn has_refresh_command(facts: &Facts) -> bool {
+    facts
+        .commands
+        .iter()
+        .any(|command| command.order == Order::RefreshCoverage)
+}
+
 /// Whether any failover is in progress. Scheduled reports wait meanwhile, because listing the whole cloud could slow
 /// the failover down.
 fn is_any_failover_running(state: &State) -> bool {
@@ -418,12 +442,12 @@ fn is_any_failover_running(state: &State) -> bool {
 }
 
 /// Starts a report on a new thread.
-fn spawn(job: Job, digests: Option<Digests>) -> Result<Running, Error> {
+fn spawn(job: Job, digests: Option<Digests>) -> Result<RunningReport, Error> {
     let (cancel, cancelled) = oneshot::channel();
     let thread = thread::Builder::new()
         .name("coverage".to_owned())
         .spawn(move || report_thread(job, digests, cancelled))?;
-    Ok(Running {
+    Ok(RunningReport {
         thread,
         _cancel: cancel,
     })
@@ -434,7 +458,7 @@ fn report_thread(
     job: Job,
     mut digests: Option<Digests>,
     cancelled: oneshot::Receiver<()>,
-) -> Finished {
+) -> ReportResult {
     let has_nova = job.nova.is_some();
     let began = clock::now();
     let result = run_until_cancelled(job, &mut digests, cancelled);
@@ -451,7 +475,7 @@ fn report_thread(
         Ok(Some(coverage)) => Some(Figures::from_coverage(&coverage)),
         Ok(None) | Err(_) => None,
     };
-    Finished {
+    ReportResult {
         digests,
         figures,
         error,

@@ -42,6 +42,10 @@ const PASS_PERIOD: Duration = Duration::from_millis(500);
 /// about to advance (`Term::is_time_critical`).
 const CRITICAL_PASS_PERIOD: Duration = Duration::from_millis(50);
 
+/// During that time, the interval is this multiple of the last pass's duration, so that the database is still idle most
+/// of the time.
+const CRITICAL_PERIOD_FACTOR: u32 = 3;
+
 /// The minimum pause between passes. It lets several replies accumulate for one pass.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
@@ -55,9 +59,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The state of the main loop, which lasts across leadership terms.
 pub(super) struct Driver {
-    setups: Shared<Setup>,
+    /// The current configuration, which a reload replaces.
+    shared_setup: Shared<Setup>,
     health: Arc<DeciderHealth>,
     connection: Secret,
+    /// The connection on which the evidence is read.
     database: Database,
     /// The executor's connection. It is separate from `database`, so that an action cannot delay the reading of
     /// evidence.
@@ -65,7 +71,7 @@ pub(super) struct Driver {
     evidence: Evidence,
     continuity: Continuity,
     /// Whether the latest read succeeded. A decider that cannot read does not take or renew the lease.
-    can_read: bool,
+    has_read_succeeded: bool,
     /// Whether the latest pass ended with an error.
     is_failing: bool,
     leadership: Leadership,
@@ -79,6 +85,14 @@ pub(super) struct Driver {
     powered_off: BTreeMap<String, Duration>,
 }
 
+/// A successful read of the evidence.
+struct CompletedRead {
+    /// When the read ended, by the database's clock. The decision step uses this as the current time.
+    ended_at: UtcTime,
+    /// Whether that clock has jumped since the previous read.
+    has_clock_jumped: bool,
+}
+
 /// What the leader does with the lease after a step.
 enum AfterStep {
     KeepLease,
@@ -90,18 +104,16 @@ impl Driver {
     /// Creates the driver. Fails only if the database URL is invalid.
     pub(super) fn new(
         settings: &Settings,
-        setups: Shared<Setup>,
+        shared_setup: Shared<Setup>,
         health: Arc<DeciderHealth>,
     ) -> Result<Self, StoreError> {
         let connection = &settings.database.connection;
-        let setup = setups.get();
+        let setup = shared_setup.get();
         // The executor writes maintenance windows, whereas the evidence is only read.
         let is_executor_database_written = true;
         let is_evidence_database_written = false;
         let executor_database = Arc::new(Database::new(connection, is_executor_database_written)?);
-        // A placeholder for the two times that the first successful read of the evidence sets.
-        let never = UtcTime::from_unix_micros(0);
-        telemetry::show_modes(&setup.policy);
+        telemetry::set_mode_metrics(&setup.policy);
         let mode = setup.policy.mode.as_str();
         let missing = setup.missing().join(", ");
         // The log line omits a field that is None.
@@ -112,29 +124,14 @@ impl Driver {
             database: Database::new(connection, is_evidence_database_written)?,
             evidence: Evidence::new(setup.topology.clone()),
             continuity: Continuity::default(),
-            can_read: false,
+            has_read_succeeded: false,
             is_failing: false,
             leadership: Leadership::new(Journal::new(connection)?),
             executor: Arc::new(Executor::new(setup, vec![], Arc::clone(&executor_database))),
             notifier: Notifier::new(settings)?,
-            facts: Facts {
-                decider: Decider {
-                    host: settings.host.clone(),
-                    lease: None,
-                    standbys: Vec::new(),
-                    read_at: never,
-                    continuous_since: never,
-                    is_stopped: false,
-                    has_nova: false,
-                    powered_off: BTreeSet::new(),
-                },
-                hosts: BTreeMap::new(),
-                devices: BTreeMap::new(),
-                replies: Vec::new(),
-                commands: Vec::new(),
-            },
+            facts: initial_facts(settings.host.clone()),
             powered_off: BTreeMap::new(),
-            setups,
+            shared_setup,
             health,
             executor_database,
         })
@@ -162,13 +159,12 @@ impl Driver {
         }
     }
 
-    /// Returns the interval between pass starts, given the duration of the last pass. While a failover is about to
-    /// advance, the interval shrinks to three times that duration, which still leaves the database idle most of the
-    /// time.
+    /// Returns the interval between pass starts, given the duration of the last pass. It is shorter while a failover is
+    /// about to advance.
     fn pass_period(&self, took: Duration) -> Duration {
         match &self.leadership.term {
             Some(term) if term.is_time_critical => {
-                (3 * took).clamp(CRITICAL_PASS_PERIOD, PASS_PERIOD)
+                (took * CRITICAL_PERIOD_FACTOR).clamp(CRITICAL_PASS_PERIOD, PASS_PERIOD)
             }
             _ => PASS_PERIOD,
         }
@@ -207,7 +203,7 @@ impl Driver {
         let blockers = self.leadership.blockers();
         let cloud_blocker = blockers.iter().find(|blocker| blocker.is_of_cloud);
         let problem = cloud_blocker.map(|blocker| blocker.message.clone());
-        self.health.pass_ended(problem);
+        self.health.record_pass(problem);
     }
 
     /// Ends the term if the lease was lost, logs the error and updates the health status.
@@ -222,7 +218,7 @@ impl Driver {
         if let Some(suppressed) = now_and_then("decider pass", "", clock::now()) {
             tracing::warn!(suppressed, "{problem}; retrying");
         }
-        self.health.pass_ended(Some(problem));
+        self.health.record_pass(Some(problem));
     }
 
     /// Runs one pass of the loop: lease, commands, evidence, decision step and pruning.
@@ -235,14 +231,19 @@ impl Driver {
         // A lease or command error must not interrupt the reading of evidence, so it is returned only after the read.
         let lease_result = self.maintain_lease_and_collect_input(&setup).await;
         self.notifier.start_or_stop(&self.leadership, &setup).await;
-        let step_time = self.read_evidence().await?;
+        // This describes the previous pass. If its read failed, the lease has been neither taken nor renewed above.
+        let was_lease_maintained = self.has_read_succeeded;
+        let read_result = self.read_evidence().await;
+        self.has_read_succeeded = read_result.is_ok();
+        let read = read_result?;
         lease_result?;
 
         // The lease may have expired during a slow read.
         self.leadership.forget_finished_effects();
         self.leadership.end_term_if_expired();
-        if let Some(now) = step_time {
-            self.decide(&setup, now).await?;
+        // After a clock jump, the step would compare times from before and after the jump.
+        if was_lease_maintained && !read.has_clock_jumped {
+            self.decide(&setup, read.ended_at).await?;
         }
         self.leadership.prune(&setup).await;
         Ok(())
@@ -250,14 +251,15 @@ impl Driver {
 
     /// Applies the new configuration if it has been reloaded, and returns the current configuration.
     fn apply_reloaded_setup(&mut self) -> Arc<Setup> {
-        let setup = self.setups.get();
-        if !Arc::ptr_eq(&setup, &self.executor.setup) {
+        let setup = self.shared_setup.get();
+        let was_reloaded = !Arc::ptr_eq(&setup, &self.executor.setup);
+        if was_reloaded {
             self.evidence.configure(&setup.topology);
             self.rebuild_executor(Arc::clone(&setup));
             // The lease records the action timeouts. Renew it now, so that no effect runs with a longer timeout than
             // the lease records.
             self.leadership.renew_soon();
-            telemetry::show_modes(&setup.policy);
+            telemetry::set_mode_metrics(&setup.policy);
         }
         self.facts.decider.has_nova = setup.files.nova.is_some();
         setup
@@ -293,7 +295,7 @@ impl Driver {
     ) -> Result<(), JournalError> {
         self.facts.commands.clear();
         let leadership = &mut self.leadership;
-        if self.can_read {
+        if self.has_read_succeeded {
             leadership.maintain(setup, &mut self.facts.decider).await?;
         }
         if let Some(term) = &mut leadership.term {
@@ -303,13 +305,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads the latest evidence. Returns the current time for the decision step, or None if the step must wait for the
-    /// next pass.
-    async fn read_evidence(&mut self) -> Result<Option<UtcTime>, StoreError> {
-        let previous_read_succeeded = self.can_read;
-        // The flag stays false if the read below fails.
-        self.can_read = false;
-
+    /// Updates the facts about the hosts from the database, and checks for a read gap or a clock jump.
+    async fn read_evidence(&mut self) -> Result<CompletedRead, StoreError> {
         let wanted = self.hosts_to_reread();
         let began = clock::now();
         let uptime_before = clock::uptime();
@@ -326,11 +323,10 @@ impl Driver {
                 end: clock::uptime(),
             },
         });
-        self.can_read = true;
 
         self.facts.decider.read_at = pass.began_at;
         self.facts.decider.continuous_since = since;
-        telemetry::evidence_read(began, pass.hosts_read);
+        telemetry::record_evidence_read(began, pass.hosts_read);
         if pass.is_list_changed {
             self.rebuild_executor(Arc::clone(&self.executor.setup));
         }
@@ -340,15 +336,15 @@ impl Driver {
         }
         // After a clock jump, the timestamps of the lease and of the hosts that were not reread predate the jump, so
         // both must be refreshed.
-        let has_jumped = matches!(interruption, Some(Interruption::ClockJump(_)));
-        if has_jumped {
+        let has_clock_jumped = matches!(interruption, Some(Interruption::ClockJump(_)));
+        if has_clock_jumped {
             self.evidence.reset();
             self.leadership.renew_soon();
         }
-        // The step is skipped in two cases. If the previous read failed, this pass has neither taken nor renewed the
-        // lease. If the clock has jumped, the step would compare times from before and after the jump.
-        let may_decide = previous_read_succeeded && !has_jumped;
-        Ok(may_decide.then_some(pass.ended_at))
+        Ok(CompletedRead {
+            ended_at: pass.ended_at,
+            has_clock_jumped,
+        })
     }
 
     /// Returns the hosts whose evidence must be reread for the next step.
@@ -361,7 +357,7 @@ impl Driver {
                 }
             }
         }
-        // An operator may spell the host's name differently from its agent.
+        // These two commands concern one host, whose name the operator may spell differently from its agent.
         for command in &self.facts.commands {
             if let Order::Explain { host } | Order::ConfirmIdentity { host } = &command.order {
                 let names: HostNames<'_> = self.facts.hosts.keys().map(String::as_str).collect();
@@ -379,8 +375,8 @@ impl Driver {
         let Some(state) = &term.state else {
             return false;
         };
-        self.facts.hosts.get(name).is_some_and(lacks_readings)
-            && !state.stored().incidents.contains_key(name)
+        let has_incident = state.stored().incidents.contains_key(name);
+        !has_incident && self.facts.hosts.get(name).is_some_and(lacks_readings)
     }
 
     /// Runs one decision step. Ends the term afterwards if a commit has failed, or if the core asks for a hand-over.
@@ -446,5 +442,27 @@ impl Driver {
         } else {
             Ok(AfterStep::KeepLease)
         }
+    }
+}
+
+/// Returns the facts before the first pass. `host` is the machine on which this decider runs.
+fn initial_facts(host: String) -> Facts {
+    // A placeholder for the two times that the first successful read of the evidence sets.
+    let never = UtcTime::from_unix_micros(0);
+    Facts {
+        decider: Decider {
+            host,
+            lease: None,
+            standbys: Vec::new(),
+            read_at: never,
+            continuous_since: never,
+            is_stopped: false,
+            has_nova: false,
+            powered_off: BTreeSet::new(),
+        },
+        hosts: BTreeMap::new(),
+        devices: BTreeMap::new(),
+        replies: Vec::new(),
+        commands: Vec::new(),
     }
 }

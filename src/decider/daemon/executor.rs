@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use ha_db::{Database, StoreError};
 use ha_decider_core::{
-    Action, CephIdentity, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome,
-    Request, Sessions, Survey, find_duplicates, match_services,
+    Action, CephIdentity, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck,
+    Migration, Outcome, Request, Sessions, Survey, find_duplicates, match_services,
 };
 use ha_fence::{CHECK_REUSE, Fencer};
 use ha_model::{HostNames, Maintenance, Resolved, UtcTime};
@@ -73,7 +73,7 @@ impl Executor {
                 survey.await.map(Outcome::Survey)
             }
             Action::ListGuests => {
-                let list = self.query(evidence::guest_list(&self.database, host));
+                let list = self.query_with_timeout(evidence::guest_list(&self.database, host));
                 list.await.map(Outcome::Guests)
             }
             Action::FindQueued {
@@ -164,7 +164,7 @@ impl Executor {
             Action::ResetState { instance } => self.nova()?.reset_state(instance).await.map(done),
             Action::MeasureRoom => self.nova()?.room().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self
-                .query(self.set_maintenance(request, *is_on))
+                .query_with_timeout(self.set_maintenance(request, *is_on))
                 .await
                 .map(done),
             Action::Stop { instance } => self.nova()?.stop(instance).await.map(done),
@@ -174,11 +174,12 @@ impl Executor {
                 Ok(Outcome::Preflight(self.nova()?.preflight(samples).await))
             }
             Action::ListCrashes => self
-                .query(evidence::crashes(&self.database))
+                .query_with_timeout(evidence::crashes(&self.database))
                 .await
                 .map(Outcome::Crashes),
             Action::ListDuplicates { known } => {
-                let search = self.query(evidence::duplicates(&self.database, known.as_deref()));
+                let search =
+                    self.query_with_timeout(evidence::duplicates(&self.database, known.as_deref()));
                 search.await.map(Outcome::Duplicates)
             }
             // The driver performs the hand-over by ending the leadership term, so there is nothing to do here.
@@ -225,9 +226,9 @@ impl Executor {
         host: &str,
         identity: CephIdentity<'_>,
     ) -> Result<bool, Failure> {
-        let now = self.query(self.database.now()).await?;
+        let now = self.query_with_timeout(self.database.now()).await?;
         let list = self
-            .query(evidence::guest_list(&self.database, host))
+            .query_with_timeout(evidence::guest_list(&self.database, host))
             .await?;
         let is_client = |guest: &Guest| {
             let is_running = guest.is_current && guest.state == GuestState::Running;
@@ -256,19 +257,16 @@ impl Executor {
             None => None,
         };
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
-        let ids: Vec<String> = servers.map(|server| server.id.clone()).collect();
+        let instance_ids: Vec<String> = servers.map(|server| server.id.clone()).collect();
 
-        // A poll time is when a host's agent last reported its complete list of guests. It is needed for the
-        // destination of each migration that has not succeeded. Read these times before the guests, so that the guest
-        // lists are at least as recent as the times.
-        let destinations = nova
-            .iter()
-            .flat_map(|inventory| &inventory.migrations)
-            .filter(|migration| !migration.has_succeeded() && ids.contains(&migration.instance))
-            .flat_map(|migration| &migration.destination)
-            .collect();
+        // A poll time is when a host's agent last reported its complete list of guests. Read these times before the
+        // guests, so that the guest lists are at least as recent as the times.
+        let destinations = match &nova {
+            Some(inventory) => unsuccessful_destinations(&inventory.migrations, &instance_ids),
+            None => BTreeSet::new(),
+        };
         let mut polled_at = self.read_poll_times(destinations).await?;
-        let mut guests = self.read_guests(host, &ids).await?;
+        let mut guests = self.read_guests(host, &instance_ids).await?;
 
         // The poll times of hosts that run a second copy of a guest are needed too.
         let duplicates = find_duplicates(&guests);
@@ -276,7 +274,7 @@ impl Executor {
             let duplicate_hosts = duplicates.values().flatten().collect();
             polled_at.extend(self.read_poll_times(duplicate_hosts).await?);
             // Read the guests again, so that they are also at least as recent as these poll times.
-            guests = self.read_guests(host, &ids).await?;
+            guests = self.read_guests(host, &instance_ids).await?;
         }
         Ok(Survey {
             nova,
@@ -287,7 +285,7 @@ impl Executor {
 
     /// Reads the guests of `host`, and any other host's guests that belong to `instances`.
     async fn read_guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, Failure> {
-        self.query(evidence::guests(&self.database, host, instances))
+        self.query_with_timeout(evidence::guests(&self.database, host, instances))
             .await
     }
 
@@ -316,6 +314,7 @@ impl Executor {
         if hosts.is_empty() {
             return Ok(BTreeMap::new());
         }
+        // Nova may spell a host's name differently from its agent. The result uses the caller's spelling.
         let agents: HostNames<'_> = self.agents.iter().map(String::as_str).collect();
         let agent_of = |host: &String| match agents.resolve(host) {
             Resolved::Host(agent) => Some(agent.to_owned()),
@@ -323,7 +322,7 @@ impl Executor {
         };
         let names: Vec<String> = hosts.iter().filter_map(|host| agent_of(host)).collect();
         let polls = self
-            .query(evidence::complete_polls(&self.database, &names))
+            .query_with_timeout(evidence::complete_polls(&self.database, &names))
             .await?;
         let mut polled_at = BTreeMap::new();
         for host in hosts {
@@ -337,7 +336,7 @@ impl Executor {
     }
 
     /// Runs a database query within `api_timeout`, and converts its error to an action's failure.
-    async fn query<T>(
+    async fn query_with_timeout<T>(
         &self,
         query: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, Failure> {
@@ -360,6 +359,23 @@ impl Executor {
         let fencer = self.fencer.as_ref();
         fencer.ok_or_else(|| not_configured("fence devices"))
     }
+}
+
+/// Returns the destination hosts of these instances' migrations that have not succeeded.
+fn unsuccessful_destinations<'a>(
+    migrations: &'a [Migration],
+    instances: &[String],
+) -> BTreeSet<&'a String> {
+    let mut destinations = BTreeSet::new();
+    for migration in migrations {
+        if !migration.has_succeeded()
+            && instances.contains(&migration.instance)
+            && let Some(destination) = &migration.destination
+        {
+            destinations.insert(destination);
+        }
+    }
+    destinations
 }
 
 fn not_configured(what: &str) -> Failure {

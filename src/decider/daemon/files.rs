@@ -35,12 +35,14 @@ pub struct DeciderFiles {
     pub(crate) nova: Option<Arc<Nova>>,
     pub(crate) devices: Option<DevicesFile>,
     pub(crate) channels: Vec<Channel>,
-    /// Digests of the files, to report what a reload changed.
+    /// The SHA-256 digest of each file in [`FILE_LABELS`], to report what a reload changed.
     digests: [Option<[u8; 32]>; 4],
 }
 
 impl DeciderFiles {
     /// Reads the files and reports all their problems together. It contacts no server.
+    ///
+    /// `draft` shows which options the operator has set, and which have their default.
     pub fn load(
         all: &AllSettings,
         draft: &Draft,
@@ -64,17 +66,9 @@ impl DeciderFiles {
 
         let mut files = DeciderFiles::default();
         let mut errors = Vec::new();
-        if let Some(path) = clouds_path {
-            match Nova::from_clouds_yaml(path, settings.cloud.as_deref(), settings.api_timeout) {
-                Ok(nova) => files.nova = Some(Arc::new(nova)),
-                Err(error) => errors.push(error_about(clouds_option, Chain(&error).to_string())),
-            }
-        } else if let Some(path) = &settings.clouds_file
-            && settings.may_act()
-        {
-            let path = path.display();
-            let message = format!("approve and auto modes require OpenStack credentials in {path}");
-            errors.push(error_about(clouds_option, message));
+        match load_nova(clouds_path, settings) {
+            Ok(nova) => files.nova = nova,
+            Err(message) => errors.push(error_about(clouds_option, message)),
         }
         if let Some(path) = devices_path {
             match DevicesFile::load(path) {
@@ -147,6 +141,28 @@ impl ComponentFiles for DeciderFiles {
         }
         changed
     }
+}
+
+/// Creates the Nova client from the credentials in `clouds_path`. Without that file there is no client.
+fn load_nova(
+    clouds_path: Option<&Path>,
+    settings: &DeciderSettings,
+) -> Result<Option<Arc<Nova>>, String> {
+    if let Some(path) = clouds_path {
+        let nova = Nova::from_clouds_yaml(path, settings.cloud.as_deref(), settings.api_timeout)
+            .map_err(|error| Chain(&error).to_string())?;
+        return Ok(Some(Arc::new(nova)));
+    }
+    // The file at the default path may be missing only if every cluster is in `observe` mode.
+    if let Some(default_path) = &settings.clouds_file
+        && settings.may_act()
+    {
+        let path = default_path.display();
+        return Err(format!(
+            "approve and auto modes require OpenStack credentials in {path}"
+        ));
+    }
+    Ok(None)
 }
 
 /// Returns an option's path if its file must be loaded. A path that the operator has set is always loaded, so that a

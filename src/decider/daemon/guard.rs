@@ -1,6 +1,10 @@
 //! Checks, immediately before each effect, that the lease is valid and that the stop file is absent.
+//!
+//! An effect is an action that changes a host or the cloud, such as a power-off. The lease makes this decider the
+//! leader. An operator creates the stop file to suspend all effects.
 
-use std::io::ErrorKind;
+use std::fs::Metadata;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,29 +15,32 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Timeout for checking the stop file. After a timeout, the file is treated as present.
-const STOP_FILE_LIMIT: Duration = Duration::from_secs(2);
+const STOP_FILE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of concurrent stop file checks, which limits the threads that a hung file system can block.
 /// Additional checks wait and time out.
 const CHECKS_MAX: usize = 4;
 
-static CHECKS: Semaphore = Semaphore::const_new(CHECKS_MAX);
+static CHECK_SLOTS: Semaphore = Semaphore::const_new(CHECKS_MAX);
 
-/// Permission to start effects until the lease expires. It holds the expiry time as an uptime, which all clones share.
+/// Permission to start effects until the lease expires. All clones share one expiry time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Permit(Arc<Mutex<Duration>>);
+pub(super) struct Permit {
+    /// This machine's uptime at which the lease expires. The default of zero has always passed.
+    expires_at_uptime: Arc<Mutex<Duration>>,
+}
 
 impl Permit {
     pub(super) fn extend_to(&self, uptime: Duration) {
-        *self.0.lock() = uptime;
+        *self.expires_at_uptime.lock() = uptime;
     }
 
     pub(super) fn revoke(&self) {
-        self.extend_to(Duration::ZERO);
+        *self.expires_at_uptime.lock() = Duration::ZERO;
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        clock::uptime() < *self.0.lock()
+        clock::uptime() < *self.expires_at_uptime.lock()
     }
 
     /// Fails unless an effect may start now. The lease is checked last, because the file check can be slow.
@@ -53,16 +60,7 @@ impl Permit {
 /// Returns why the stop file counts as present, or None if it is certainly absent.
 pub(super) async fn stop_reason(path: PathBuf) -> Option<String> {
     let shown = path.display().to_string();
-    let check = async {
-        let slot = CHECKS.acquire().await;
-        let stat = move || {
-            // The blocking thread owns the slot, because it keeps running after a timeout.
-            let _slot = slot;
-            path.symlink_metadata()
-        };
-        tokio::task::spawn_blocking(stat).await?
-    };
-    let metadata = match tokio::time::timeout(STOP_FILE_LIMIT, check).await {
+    let metadata = match tokio::time::timeout(STOP_FILE_TIMEOUT, read_metadata(path)).await {
         Ok(result) => result,
         Err(_) => Err(ErrorKind::TimedOut.into()),
     };
@@ -71,6 +69,17 @@ pub(super) async fn stop_reason(path: PathBuf) -> Option<String> {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => Some(format!("failed to check the stop file {shown}: {error}")),
     }
+}
+
+/// Reads a file's metadata on a blocking thread, once fewer than [`CHECKS_MAX`] such threads are running.
+async fn read_metadata(path: PathBuf) -> io::Result<Metadata> {
+    let slot = CHECK_SLOTS.acquire().await;
+    let task = tokio::task::spawn_blocking(move || {
+        // The thread owns the slot, because it keeps running after the caller has timed out.
+        let _slot = slot;
+        path.symlink_metadata()
+    });
+    task.await?
 }
 
 #[cfg(test)]

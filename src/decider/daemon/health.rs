@@ -1,4 +1,6 @@
 //! Provides the decider's responses to `/healthz`, `/readyz` and `/metrics`.
+//!
+//! Health depends on how the latest pass of the decider's main loop ended, and how long ago that was.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +12,10 @@ use parking_lot::Mutex;
 
 /// The loop is reported as stuck if no pass has finished for this long. An unavailable database does not reach this
 /// limit, because a pass then fails much sooner.
-const PASS_LIMIT: Duration = Duration::from_secs(60);
+const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// The decider is reported as not ready if no pass has finished for this long, because its lease has expired by then.
-const READY_LIMIT: Duration = Duration::from_secs(10);
+const NOT_READY_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct DeciderHealth {
     metrics: &'static [Metrics],
@@ -38,22 +40,23 @@ impl DeciderHealth {
         }
     }
 
-    pub(super) fn pass_ended(&self, problem: Option<String>) {
+    /// Records that a pass has just ended, with the problem that prevents the decider from acting, if any.
+    pub(super) fn record_pass(&self, problem: Option<String>) {
         *self.latest.lock() = LatestPass {
             ended_at: clock::now(),
             problem,
         };
     }
 
-    fn idle_time(&self) -> Duration {
+    fn time_since_last_pass(&self) -> Duration {
         clock::now().saturating_duration_since(self.latest.lock().ended_at)
     }
 }
 
 impl Health for DeciderHealth {
     fn stuck(&self) -> Vec<String> {
-        let idle = self.idle_time();
-        if idle > PASS_LIMIT {
+        let idle = self.time_since_last_pass();
+        if idle > STUCK_AFTER {
             vec![describe_stall(idle)]
         } else {
             Vec::new()
@@ -61,13 +64,13 @@ impl Health for DeciderHealth {
     }
 
     fn not_ready(&self) -> Vec<String> {
-        let idle = self.idle_time();
+        let idle = self.time_since_last_pass();
         let mut reasons = Vec::new();
         if let Some(problem) = &self.latest.lock().problem {
             reasons.push(problem.clone());
         }
-        // Beyond `PASS_LIMIT`, `stuck` reports the idle time.
-        if idle > READY_LIMIT && idle <= PASS_LIMIT {
+        // Beyond `STUCK_AFTER`, `stuck` reports the idle time.
+        if idle > NOT_READY_AFTER && idle <= STUCK_AFTER {
             reasons.push(describe_stall(idle));
         }
         reasons

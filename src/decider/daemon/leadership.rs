@@ -13,8 +13,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ha_decider_core::Decider;
 use ha_decider_core::coverage::Blocker;
+use ha_decider_core::{Decider, Lease};
 use ha_support::clock;
 use ha_support::log::Chain;
 use tokio::task::JoinSet;
@@ -23,7 +23,7 @@ use super::guard::Permit;
 use super::setup::Setup;
 use super::telemetry;
 use super::term::Term;
-use crate::journal::{DeciderStatus, Journal, JournalError, Tenure};
+use crate::journal::{DeciderStatus, Journal, JournalError};
 
 /// Interval at which the decider renews the lease and publishes its status. Two renewals can fail before the lease
 /// expires.
@@ -37,7 +37,7 @@ const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
 
 /// How long a leader that steps down waits for its in-flight effects. A shutdown may take 5 s, and the remaining time
 /// is needed to release the lease.
-const EFFECTS_LIMIT: Duration = Duration::from_secs(3);
+const EFFECTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often expired journal entries are deleted.
 const PRUNE_PERIOD: Duration = Duration::from_secs(3600);
@@ -50,11 +50,17 @@ pub(super) struct Leadership {
     pub(super) effects: JoinSet<()>,
     /// The lease token of an ended term, until the token has been released in the database.
     unreleased_token: Option<u64>,
-    /// The status that was last announced, and when the next announcement is due.
-    announced: Option<(DeciderStatus, Instant)>,
+    /// The status that this decider last wrote to the list of running deciders.
+    announced: Option<Announcement>,
     /// When to renew the lease or to try to acquire it.
     lease_due: Instant,
     prune_due: Instant,
+}
+
+struct Announcement {
+    status: DeciderStatus,
+    /// When the status must be written again, even if it has not changed.
+    repeat_at: Instant,
 }
 
 impl Leadership {
@@ -82,28 +88,39 @@ impl Leadership {
         if clock::now() < self.lease_due {
             return Ok(());
         }
-        // The lease records how long one of this decider's requests can take, so that the next leader knows how long to
-        // wait for them.
-        let longest_effect = setup.policy.longest_effect();
-        let tenure = match &self.term {
-            Some(term) => Some(self.journal.renew(term.token, longest_effect).await?),
-            None => self.journal.acquire(&decider.host, longest_effect).await?,
-        };
-        let Some(Tenure { lease, valid_until }) = tenure else {
-            // Another decider holds the lease.
+        let Some(lease) = self.renew_or_acquire(setup, &decider.host).await? else {
             self.lease_due = clock::now() + ACQUIRE_PERIOD;
             return Ok(());
         };
-        let term = match self.term.take() {
-            Some(term) => term,
-            None => self.begin_term(lease.token).await?,
-        };
-        term.permit.extend_to(valid_until);
-        self.term = Some(term);
         self.lease_due = clock::now() + RENEW_PERIOD;
         decider.lease = Some(lease);
         decider.standbys = self.journal.standbys().await?;
         Ok(())
+    }
+
+    /// Renews the leader's lease. A standby instead tries to acquire it, and begins a term if that succeeds. Returns
+    /// None if another decider holds the lease.
+    async fn renew_or_acquire(
+        &mut self,
+        setup: &Setup,
+        host: &str,
+    ) -> Result<Option<Lease>, JournalError> {
+        // The lease records how long one of this decider's requests can take, so that the next leader knows how long to
+        // wait for them.
+        let longest_effect = setup.policy.longest_effect();
+        if let Some(term) = &self.term {
+            let tenure = self.journal.renew(term.token, longest_effect).await?;
+            term.permit.extend_to(tenure.valid_until);
+            return Ok(Some(tenure.lease));
+        }
+
+        let Some(tenure) = self.journal.acquire(host, longest_effect).await? else {
+            return Ok(None);
+        };
+        let term = self.begin_term(tenure.lease.token).await?;
+        term.permit.extend_to(tenure.valid_until);
+        self.term = Some(term);
+        Ok(Some(tenure.lease))
     }
 
     /// Returns the conditions that would block a failover; empty on a standby.
@@ -142,7 +159,7 @@ impl Leadership {
     pub(super) fn end_term(&mut self, reason: &str) {
         if let Some(term) = self.term.take() {
             tracing::info!(token = term.token, "no longer the leader: {reason}");
-            telemetry::show_standby();
+            telemetry::set_standby_metrics();
             self.unreleased_token = Some(term.token);
             self.lease_due = clock::now() + ACQUIRE_PERIOD;
         }
@@ -160,6 +177,7 @@ impl Leadership {
     pub(super) async fn shut_down(&mut self) -> Result<(), JournalError> {
         self.wait_for_effects().await;
         self.end_term("shutting down");
+        // Release the lease before aborting the remaining effects, so that they still count as in flight.
         let released = self.release_ended_lease().await;
         self.effects.shutdown().await;
         released?;
@@ -220,12 +238,13 @@ impl Leadership {
             blockers: self.blockers().to_vec(),
         };
         let is_due = match &self.announced {
-            Some((announced, due)) => *announced != status || clock::now() >= *due,
+            Some(last) => last.status != status || clock::now() >= last.repeat_at,
             None => true,
         };
         if is_due {
             self.journal.announce(&decider.host, &status).await?;
-            self.announced = Some((status, clock::now() + RENEW_PERIOD));
+            let repeat_at = clock::now() + RENEW_PERIOD;
+            self.announced = Some(Announcement { status, repeat_at });
         }
         Ok(())
     }
@@ -247,7 +266,7 @@ impl Leadership {
     /// Waits briefly for the effects in flight.
     async fn wait_for_effects(&mut self) {
         let all = async { while self.effects.join_next().await.is_some() {} };
-        if tokio::time::timeout(EFFECTS_LIMIT, all).await.is_err() {
+        if tokio::time::timeout(EFFECTS_TIMEOUT, all).await.is_err() {
             let requests = self.effects.len();
             tracing::warn!(
                 requests,

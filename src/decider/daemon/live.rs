@@ -17,16 +17,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::{Journal, JournalError};
 
+/// The kind and the name under which the journal stores the document.
 const KIND: &str = "previews";
 const NAME: &str = "all";
 
 /// The shortest time between two writes.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// The longest time between two writes. While only the numbers in the previews change, the time between writes is a
-/// tenth of the previews' age, up to this limit. For example, previews that are ten minutes old are written once a
-/// minute. This saves writes, because an incident can await approval for days.
+/// The longest time between two writes.
 const PERIOD_MAX: Duration = Duration::from_secs(600);
+
+/// While only the countdowns change, the time between writes is the previews' age divided by this number. For example,
+/// previews that are ten minutes old are written once a minute. This saves writes, because an incident can await
+/// approval for days.
+const AGE_DIVISOR: u32 = 10;
 
 /// Maximum number of instances listed in the document. Each preview gets an equal share. Instances beyond that share
 /// are counted but not listed.
@@ -54,7 +58,7 @@ pub struct PreviewPublisher {
 #[derive(Debug, Clone, Copy)]
 struct Published {
     /// The [`outline`] hash of the previews.
-    outline: u64,
+    outline_hash: u64,
     /// When previews with this hash were first written.
     since: Instant,
 }
@@ -64,24 +68,19 @@ impl PreviewPublisher {
     /// interrupt a failover.
     pub async fn publish(&mut self, journal: &Journal, token: u64, previews: Vec<Preview>) {
         let now = clock::now();
-        let outline = outline(&previews);
-        if !self.is_due(&previews, outline, now) {
+        let outline_hash = outline(&previews);
+        if !self.is_due(&previews, outline_hash, now) {
             return;
         }
-        let mut changed = Vec::new();
-        let mut removed = Vec::new();
-        if previews.is_empty() {
-            removed.push(NAME.to_owned());
-        } else {
-            changed.push((NAME.to_owned(), truncate_previews(previews)));
-        }
-        let result = journal.publish(token, KIND, &changed, &removed).await;
-
+        let result = write_document(journal, token, previews).await;
         self.attempted_at = Some(now);
         match result {
             Ok(()) => {
-                let since = self.unchanged_since(outline).unwrap_or(now);
-                self.published = Some(Published { outline, since });
+                let since = self.unchanged_since(outline_hash).unwrap_or(now);
+                self.published = Some(Published {
+                    outline_hash,
+                    since,
+                });
             }
             Err(error) => {
                 // It is now unknown what the database holds.
@@ -95,21 +94,41 @@ impl PreviewPublisher {
         }
     }
 
-    /// Returns when previews with this `outline` hash were first published, or None if the database may hold others.
-    fn unchanged_since(&self, outline: u64) -> Option<Instant> {
+    /// Returns when previews with this hash were first published, or None if the database may hold others.
+    fn unchanged_since(&self, outline_hash: u64) -> Option<Instant> {
         let published = self.published?;
-        (published.outline == outline).then_some(published.since)
+        (published.outline_hash == outline_hash).then_some(published.since)
     }
 
-    fn is_due(&self, previews: &[Preview], outline: u64, now: Instant) -> bool {
-        let period = match self.unchanged_since(outline) {
+    /// Whether to write now. Changed previews wait for [`PERIOD_MIN`], and unchanged ones longer as they age.
+    fn is_due(&self, previews: &[Preview], outline_hash: u64, now: Instant) -> bool {
+        let period = match self.unchanged_since(outline_hash) {
             // The document has already been deleted.
             Some(_) if previews.is_empty() => return false,
-            Some(since) => (now.duration_since(since) / 10).clamp(PERIOD_MIN, PERIOD_MAX),
+            Some(since) => {
+                let age = now.duration_since(since);
+                (age / AGE_DIVISOR).clamp(PERIOD_MIN, PERIOD_MAX)
+            }
             None => PERIOD_MIN,
         };
         self.attempted_at.is_none_or(|at| now >= at + period)
     }
+}
+
+/// Stores the previews, or deletes the document if there are none.
+async fn write_document(
+    journal: &Journal,
+    token: u64,
+    previews: Vec<Preview>,
+) -> Result<(), JournalError> {
+    let mut changed = Vec::new();
+    let mut removed = Vec::new();
+    if previews.is_empty() {
+        removed.push(NAME.to_owned());
+    } else {
+        changed.push((NAME.to_owned(), truncate_previews(previews)));
+    }
+    journal.publish(token, KIND, &changed, &removed).await
 }
 
 /// The published previews. They are out of date if the leader has stopped.
@@ -124,10 +143,10 @@ pub fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for preview in previews {
         let assessment = &preview.assessment;
-        let grace = assessment.grace.as_ref().map(|grace| &grace.detail);
-        let gates: Vec<_> = assessment.gates.iter().map(|gate| gate.opened_by).collect();
+        let grace_reason = assessment.grace.as_ref().map(|grace| &grace.detail);
+        let gate_remedies: Vec<_> = assessment.gates.iter().map(|gate| gate.opened_by).collect();
         (preview.incident, assessment.mode, assessment.verdict).hash(&mut hasher);
-        (grace, assessment.is_due(), gates).hash(&mut hasher);
+        (grace_reason, assessment.is_due(), gate_remedies).hash(&mut hasher);
         for instance in &preview.instances {
             (&instance.id, &instance.exclusion).hash(&mut hasher);
         }
@@ -194,7 +213,7 @@ mod tests {
             let publisher = PreviewPublisher {
                 attempted_at: Some(at(0)),
                 published: Some(Published {
-                    outline: outline(old),
+                    outline_hash: outline(old),
                     since: start,
                 }),
             };

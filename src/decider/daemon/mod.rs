@@ -6,6 +6,9 @@
 //!                                        └─────────── replies ───────────┘
 //! ```
 //!
+//! The lease makes one decider the leader. Commands come from operators, and the evidence is what the database holds
+//! about each host. A step is one call of the core, which makes all decisions.
+//!
 //! | module | job |
 //! |---|---|
 //! | `driver` | the loop above |
@@ -72,6 +75,7 @@ pub const METRICS: &[Metrics] = &[
     outbox::METRICS,
 ];
 
+/// Creates the reader of the decider's configuration, which also loads the files that the options name.
 fn reader(args: &ConfigArgs) -> Reader {
     Reader::new(args, Scope::Decider).with_files(DeciderFiles::load)
 }
@@ -84,28 +88,37 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        print_plan(&configuration)?;
-        check_config::print_connection(&settings.database)?;
-        check_config::print_log(&settings.log)?;
-        return check_config::print_options(&configuration.options);
+        return print_configuration(&configuration);
     }
     let address = settings.decider.http_listen;
-    let end = ShutdownSignals::listen(&runtime)?;
+    let shutdown = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(&settings, None, &[])?);
     runtime.block_on(async {
         let decider = Decider::start(&configuration)?;
+        // Report readiness to systemd.
         let service = Arc::new(Service::ready(vec![decider.health()]));
+
+        // Serve the health endpoints, and reload the configuration at each SIGHUP.
         let parts = vec![decider.part()];
         let reloads = Reloads::start(reader, configuration, &log, &service, parts)?;
         tokio::spawn(http::serve(address, reloads.watch(decider.health())));
         tokio::spawn(reloads.at(hangups));
-        end.wait().await;
+
+        shutdown.wait().await;
         service.stopping();
         decider.stop().await;
         Ok(())
     })?;
     runtime.shutdown_background();
     Ok(())
+}
+
+/// Prints the output of `--check-config`.
+fn print_configuration(configuration: &Configuration) -> Result<(), DaemonError> {
+    print_plan(configuration)?;
+    check_config::print_connection(&configuration.settings.database)?;
+    check_config::print_log(&configuration.settings.log)?;
+    check_config::print_options(&configuration.options)
 }
 
 /// A running decider.
@@ -135,12 +148,14 @@ impl Decider {
         })
     }
 
+    /// Returns the source of the responses to `/healthz`, `/readyz` and `/metrics`.
     pub fn health(&self) -> Arc<dyn Health> {
         self.health.clone()
     }
 
+    /// Returns the hook through which a reload passes its new configuration to this decider.
     pub fn part(&self) -> Arc<dyn Part> {
-        Arc::new(Reloadable(self.setup.clone()))
+        Arc::new(ReloadHook(self.setup.clone()))
     }
 
     /// Waits briefly for in-flight effects, and releases the lease.
@@ -158,9 +173,9 @@ impl Decider {
 }
 
 /// Replaces the running decider's setup at each reload.
-struct Reloadable(Shared<Setup>);
+struct ReloadHook(Shared<Setup>);
 
-impl Part for Reloadable {
+impl Part for ReloadHook {
     fn reload(&self, configuration: &Configuration, _: &Secret) -> Result<(), DaemonError> {
         self.0.set(Setup::new(configuration));
         Ok(())

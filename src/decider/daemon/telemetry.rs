@@ -65,15 +65,15 @@ metrics! {
         .buckets(&[10.0, 15.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0, 900.0]);
 }
 
-/// Initializes the two-label metric series, and sets the metrics to a standby's values.
+/// Starts each action's counters at 0, and sets the other metrics to a standby's values.
 pub(super) fn begin() {
     for action in <Action as strum::VariantNames>::VARIANTS {
         RESULTS.begin(&[("action", action)]);
     }
-    show_standby();
+    set_standby_metrics();
 }
 
-pub(super) fn show_modes(policy: &Policy) {
+pub(super) fn set_mode_metrics(policy: &Policy) {
     metrics::change(|| {
         MODE.clear();
         MODE.set(&["", policy.mode.as_str()], true);
@@ -83,55 +83,64 @@ pub(super) fn show_modes(policy: &Policy) {
     });
 }
 
-pub(super) fn evidence_read(began: Instant, hosts: usize) {
+pub(super) fn record_evidence_read(began: Instant, hosts: usize) {
     LAG.restart(&[], began);
     HOSTS_READ.add(&[], hosts);
 }
 
 /// Updates the leader-only metrics.
-pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
+pub(super) fn set_leader_metrics(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
     for downtime in &report.downtimes {
         DOWNTIMES.observe(&[], *downtime);
     }
-    let computes = facts.hosts.values().filter(|host| host.is_compute).count();
-    // Compute hosts that the report does not list count as healthy.
-    let unlisted = computes.saturating_sub(report.verdicts.len());
-    let incidents = || stored.incidents.values();
+    let compute_hosts = facts.hosts.values().filter(|host| host.is_compute).count();
     metrics::change(|| {
-        for verdict in Verdict::ALL {
-            let mut hosts = report
-                .verdicts
-                .iter()
-                .filter(|(_, listed)| *listed == verdict)
-                .count();
-            if verdict == Verdict::Healthy {
-                hosts += unlisted;
-            }
-            HOSTS.set(&[verdict.as_str()], hosts);
-        }
-        for state in incident_states() {
-            let in_state = incidents().filter(|incident| incident.state() == state);
-            INCIDENTS.set(&[state], in_state.count());
-        }
-        HOST_INCIDENT.clear();
-        for incident in incidents().filter(|incident| !incident.is_draining()) {
-            HOST_INCIDENT.set(
-                &[&incident.host, policy.mode_of(&incident.cluster).as_str()],
-                incident.id,
-            );
-        }
-        for code in NeedCode::ALL {
-            let needy =
-                incidents().filter(|incident| incident.needs.iter().any(|need| need.code == code));
-            NEEDS.set(&[code.as_str()], needy.count());
-        }
-        let problems = stored.hosts.values().map(|host| host.device_problems.len());
+        set_verdict_metrics(report, compute_hosts);
+        set_incident_metrics(policy, stored);
         DUPLICATES.set(&[], report.duplicates.len());
-        DEVICE_PROBLEMS.set(&[], problems.sum::<usize>());
+        let problems_per_host = stored.hosts.values().map(|host| host.device_problems.len());
+        DEVICE_PROBLEMS.set(&[], problems_per_host.sum::<usize>());
     });
 }
 
-pub(super) fn show_blockers(blockers: &[Blocker]) {
+/// Counts the compute hosts by verdict. Those that the report does not list are healthy.
+fn set_verdict_metrics(report: &Report, compute_hosts: usize) {
+    let unlisted_hosts = compute_hosts.saturating_sub(report.verdicts.len());
+    for verdict in Verdict::ALL {
+        let mut hosts = report
+            .verdicts
+            .iter()
+            .filter(|(_, listed)| *listed == verdict)
+            .count();
+        if verdict == Verdict::Healthy {
+            hosts += unlisted_hosts;
+        }
+        HOSTS.set(&[verdict.as_str()], hosts);
+    }
+}
+
+/// Exports the open incidents by state, by host, and by the reason why they need an operator.
+fn set_incident_metrics(policy: &Policy, stored: &Stored) {
+    let incidents = || stored.incidents.values();
+    for state in incident_states() {
+        let in_state = incidents().filter(|incident| incident.state() == state);
+        INCIDENTS.set(&[state], in_state.count());
+    }
+
+    HOST_INCIDENT.clear();
+    for incident in incidents().filter(|incident| !incident.is_draining()) {
+        let mode = policy.mode_of(&incident.cluster);
+        HOST_INCIDENT.set(&[&incident.host, mode.as_str()], incident.id);
+    }
+
+    for code in NeedCode::ALL {
+        let with_need =
+            incidents().filter(|incident| incident.needs.iter().any(|need| need.code == code));
+        NEEDS.set(&[code.as_str()], with_need.count());
+    }
+}
+
+pub(super) fn set_blocker_metrics(blockers: &[Blocker]) {
     metrics::change(|| {
         BLOCKED.clear();
         for blocker in blockers {
@@ -140,7 +149,8 @@ pub(super) fn show_blockers(blockers: &[Blocker]) {
     });
 }
 
-pub(super) fn show_standby() {
+/// Marks this decider as a standby, and removes the gauges that only the leader exports.
+pub(super) fn set_standby_metrics() {
     metrics::change(|| {
         LEADER.set(&[], false);
         for gauge in [
@@ -159,7 +169,7 @@ pub(super) fn show_standby() {
 
 /// Counts an action's result in the metrics. A failed read action is also logged here, because the journal records only
 /// the failures of effects.
-pub(super) fn action_ended(request: &Request, result: &Result<Outcome, Failure>) {
+pub(super) fn record_action_result(request: &Request, result: &Result<Outcome, Failure>) {
     let action = request.action.name();
     let Err(failure) = result else {
         RESULTS.inc(&[action, SUCCEEDED]);
@@ -197,6 +207,7 @@ fn host_field(host: &str) -> Option<&str> {
     if host.is_empty() { None } else { Some(host) }
 }
 
+/// The values of the label `state`: every phase of an incident, and `needs_operator`.
 fn incident_states() -> Vec<&'static str> {
     let phases = Phase::ALL.map(Phase::as_str).into_iter();
     phases.chain([NEEDS_OPERATOR]).collect()

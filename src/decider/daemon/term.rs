@@ -39,7 +39,7 @@ pub(super) struct Term {
     pub(super) relied_on: BTreeSet<String>,
     /// The number of hosts whose verdict in the latest step was a shared storage outage.
     pub(super) hosts_in_shared_outage: usize,
-    /// See [`Report::is_time_critical`].
+    /// Whether the next step should follow sooner than usual, because a failover is about to advance.
     pub(super) is_time_critical: bool,
     /// The core's state; None after a step that could not be committed.
     pub(super) state: Option<State>,
@@ -115,6 +115,9 @@ impl Term {
     }
 
     /// Runs one decision step and commits its report. After an error, the caller must end the term.
+    ///
+    /// An operator's command may expire or be withdrawn between the step and its commit. The commit then fails, and the
+    /// step is repeated without that command.
     pub(super) async fn run_and_commit_step(
         &mut self,
         journal: &Journal,
@@ -124,44 +127,48 @@ impl Term {
     ) -> Result<CommittedStep, JournalError> {
         facts.replies = std::mem::take(&mut self.replies);
         loop {
-            let old = self.state.take().ok_or(JournalError::Deposed)?;
-            // An operator's command may expire or be withdrawn between this step and its commit. The commit then fails,
-            // and the loop repeats the step without that command. The step consumes the old state, so keep a copy
-            // whenever there are commands.
-            let backup = if facts.commands.is_empty() {
+            // The state is missing only after a failed commit, which ends the term.
+            let old_state = self.state.take().ok_or(JournalError::Deposed)?;
+            // The step consumes the old state. Only a step with commands can be repeated, and so needs a copy.
+            let state_for_retry = if facts.commands.is_empty() {
                 None
             } else {
-                Some(old.clone())
+                Some(old_state.clone())
             };
             let Decision {
                 state,
                 actions,
                 report,
-            } = ha_decider_core::step(policy, old, facts, now);
+            } = ha_decider_core::step(policy, old_state, facts, now);
 
             if let Err(error) = self.commit_unless_empty(journal, &report).await {
                 let Some(id) = withdrawn_command(&error, facts) else {
                     return Err(error);
                 };
                 facts.commands.retain(|command| command.id != id);
-                self.state = backup;
+                self.state = state_for_retry;
                 continue;
             }
 
             report.events.iter().for_each(telemetry::log_event);
-            telemetry::show_leader(policy, facts, &report, state.stored());
-            if has_device_event(&report) {
-                self.coverage.note_device_change();
-            }
+            telemetry::set_leader_metrics(policy, facts, &report, state.stored());
             self.state = Some(state);
-            self.hosts_in_shared_outage = count_hosts_in_shared_outage(&report);
-            self.relied_on = report.relied_on;
-            self.previews = report.previews;
-            self.is_time_critical = report.is_time_critical;
-            return Ok(CommittedStep {
-                actions,
-                powered_off: report.powered_off,
-            });
+            return Ok(self.adopt_report(report, actions));
+        }
+    }
+
+    /// Keeps the parts of a committed report that later steps need, and returns the rest for the caller to act on.
+    fn adopt_report(&mut self, report: Report, actions: Vec<Request>) -> CommittedStep {
+        if has_device_event(&report) {
+            self.coverage.note_device_change();
+        }
+        self.hosts_in_shared_outage = count_hosts_in_shared_outage(&report);
+        self.relied_on = report.relied_on;
+        self.previews = report.previews;
+        self.is_time_critical = report.is_time_critical;
+        CommittedStep {
+            actions,
+            powered_off: report.powered_off,
         }
     }
 
@@ -183,7 +190,7 @@ impl Term {
         let sender = self.sender.clone();
         tasks.spawn(async move {
             let result = executor.run(&request, &permit).await;
-            telemetry::action_ended(&request, &result);
+            telemetry::record_action_result(&request, &result);
             let id = request.id;
             // The receiver is gone if the term has ended.
             let _ = sender.send(Reply { id, result });
@@ -205,11 +212,12 @@ impl Term {
         facts: &Facts,
     ) -> Result<(), JournalError> {
         let current = self.current_blockers(policy, facts);
-        telemetry::show_blockers(&current);
+        telemetry::set_blocker_metrics(&current);
+        let events = self
+            .blockers
+            .update(current, clock::now(), facts.decider.read_at);
         let report = Report {
-            events: self
-                .blockers
-                .update(current, clock::now(), facts.decider.read_at),
+            events,
             ..Report::default()
         };
         self.commit_unless_empty(journal, &report).await?;

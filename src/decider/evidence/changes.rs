@@ -59,17 +59,24 @@ impl Hint {
 pub(super) struct Cursor {
     /// Rows up to this ID are no longer searched.
     floor: i64,
-    /// The highest ID at each recent pass, oldest first.
-    recent: VecDeque<(UtcTime, i64)>,
+    /// The passes of the last [`REORDER_SECONDS`], oldest first.
+    recent_passes: VecDeque<RecentPass>,
     /// The IDs above `floor` that were already returned.
     seen: BTreeSet<i64>,
+}
+
+/// The highest ID that `ha_change` had at the time of one pass.
+#[derive(Debug, Clone, Copy)]
+struct RecentPass {
+    at: UtcTime,
+    newest_id: i64,
 }
 
 impl Cursor {
     fn at(floor: i64) -> Self {
         Cursor {
             floor,
-            recent: VecDeque::new(),
+            recent_passes: VecDeque::new(),
             seen: BTreeSet::new(),
         }
     }
@@ -90,14 +97,19 @@ impl Cursor {
 
     /// Raises the floor to the highest ID of [`REORDER_SECONDS`] ago, and forgets the seen IDs up to it.
     fn raise_floor(&mut self, newest: i64, now: UtcTime) {
-        self.recent.push_back((now, newest));
-        while let Some(&(at, id)) = self.recent.front()
-            && now.seconds_since(at).abs() > REORDER_SECONDS
+        self.recent_passes.push_back(RecentPass {
+            at: now,
+            newest_id: newest,
+        });
+        // The difference is absolute, so that a clock that jumps back cannot hold the floor down.
+        while let Some(&oldest) = self.recent_passes.front()
+            && now.seconds_since(oldest.at).abs() > REORDER_SECONDS
         {
-            self.floor = id;
-            self.recent.pop_front();
+            self.floor = oldest.newest_id;
+            self.recent_passes.pop_front();
         }
-        self.seen = self.seen.split_off(&self.floor.saturating_add(1));
+        let first_searched_id = self.floor.saturating_add(1);
+        self.seen = self.seen.split_off(&first_searched_id);
     }
 }
 
@@ -110,10 +122,13 @@ pub(super) async fn read(
     let operation = "failed to read state changes";
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
     let newest: i64 = session.fetch_one(operation, text, vec![]).await?;
-    // The highest ID can decrease when the database is restored from a backup.
-    let Some(mut cursor) = cursor.filter(|cursor| cursor.floor <= newest) else {
+    let Some(mut cursor) = cursor else {
         return Ok((Cursor::at(newest), None));
     };
+    // The highest ID can decrease when the database is restored from a backup.
+    if newest < cursor.floor {
+        return Ok((Cursor::at(newest), None));
+    }
     let values = values![cursor.floor, CHANGES_MAX];
     let rows: Vec<(i64, String, i64)> = session.fetch_all(operation, CHANGES, values).await?;
     let has_reached_limit = i64::try_from(rows.len()) == Ok(CHANGES_MAX);
@@ -129,7 +144,7 @@ pub(super) async fn read(
 ///
 /// A host that is merely overdue is not urgent until a collector has confirmed its silence. With `is_urgent_only`, only
 /// the urgent hosts are listed, which is cheap even if every host is overdue.
-pub(super) async fn overdue_or_excused(
+pub(super) async fn list_unrecorded_changes(
     session: &mut DbSession,
     search: &mut OverdueSearch,
     now: UtcTime,
@@ -153,7 +168,9 @@ pub(super) async fn overdue_or_excused(
 /// Builds the query for the hosts that are overdue, dated in the future, or in an identity conflict. Its parameter is
 /// the current time. The columns are the host, and 1 if it is urgent.
 fn overdue_query() -> String {
-    // The first filter uses the shortest possible timeout. It excludes nearly all hosts before the joins are evaluated.
+    // The two WHERE conditions differ only in the timeout. The second uses the host's own timeout, which needs the
+    // joins. The first uses the shortest possible one, and so excludes nearly all hosts before the joins are evaluated.
+    // `shared` is true if two agents use the host's name. That, or a silence confirmed by a collector, makes it urgent.
     format!(
         "SELECT agent.observer, CASE WHEN liveness.silent_until >= clock.now OR {shared} THEN 1 ELSE 0 END \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
@@ -169,6 +186,7 @@ async fn list_silent_or_conflicting(
     session: &mut DbSession,
     now: i64,
 ) -> Result<Vec<(String, i64)>, StoreError> {
+    // `silent_until` is when a confirmation of silence expires, and `rival_at` is when a second agent was last seen.
     let text = "SELECT observer, 1 FROM ha_liveness WHERE silent_until >= ? \
          UNION SELECT observer, 1 FROM ha_observer WHERE rival_at >= ?";
     let values = values![now, now - CONFLICT_MICROS];

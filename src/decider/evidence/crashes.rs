@@ -1,4 +1,8 @@
 //! Finds the guests that have recently crashed.
+//!
+//! A guest is a libvirt domain. In the queries, `observer` is the host whose agent reported it, and `(*)` stands for a
+//! list of host names. `ha_change` has a row for each change of state, from `before_volume` to `volume`. `ha_present`
+//! has the current state as `value`, and its `reason` is NULL if that reading is valid.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +16,20 @@ use serde::Deserialize;
 
 use super::guests::CRASH_REASONS;
 
-/// The guests that went from an active state (1 to 4) to shutoff (5) or crashed (6). The current state's `since` does not
-/// show that, because it restarts after a gap in the readings.
-const STOPS: &str = "SELECT DISTINCT observer, resource_id FROM ha_change \
+/// Selects the guests that have gone from an active state (1 to 4) to shutoff (5) or crashed (6) since a given time.
+///
+/// The `since` of the current state is not enough, because it also restarts after a gap in the readings. A guest that
+/// crashed long ago would then seem to have just crashed.
+const RECENT_STOPS: &str = "SELECT DISTINCT observer, resource_id FROM ha_change \
      WHERE since >= ? AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume IN (1, 2, 3, 4)";
 
 /// Selects the guests of some hosts that are currently shutoff (5) or crashed (6).
-const GUESTS: &str = "SELECT resource, observer, since, metadata FROM ha_present \
+const STOPPED_GUESTS: &str = "SELECT resource, observer, since, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone' AND reason IS NULL AND value IN (5, 6) AND observer IN (*)";
 
 #[derive(Deserialize)]
 struct Metadata {
+    /// libvirt's reason for the guest's state, such as `crashed` or `panicked`.
     reason: String,
 }
 
@@ -35,21 +42,22 @@ async fn read_crashes(session: &mut DbSession) -> Result<Vec<Crash>, StoreError>
     let operation = "failed to list crashed guests";
     let now = UtcTime::from_unix_micros(session.now().await?);
     let oldest = now.before(CRASH_AGE_MAX.as_secs_f64()).unix_micros();
-    let stop_rows: Vec<(String, String)> =
-        session.fetch_all(operation, STOPS, values![oldest]).await?;
-    let stops: BTreeSet<(String, String)> = stop_rows.into_iter().collect();
+    let stop_rows: Vec<(String, String)> = session
+        .fetch_all(operation, RECENT_STOPS, values![oldest])
+        .await?;
+    // Pairs of host and instance.
+    let recent_stops: BTreeSet<(String, String)> = stop_rows.into_iter().collect();
+
     // The set is ordered by host, so equal names are adjacent.
-    let mut hosts: Vec<String> = stops.iter().map(|(host, _)| host.clone()).collect();
+    let mut hosts: Vec<String> = recent_stops.iter().map(|(host, _)| host.clone()).collect();
     hosts.dedup();
-    let rows: Vec<(String, String, i64, String)> =
-        fetch_for_names(session, operation, GUESTS, &hosts).await?;
+    let stopped_guests: Vec<(String, String, i64, String)> =
+        fetch_for_names(session, operation, STOPPED_GUESTS, &hosts).await?;
+
     let mut crashes = Vec::new();
-    for (instance, host, since, metadata) in rows {
-        let Ok(Metadata { reason }) = serde_json::from_str(&metadata) else {
-            continue;
-        };
-        let has_just_stopped = stops.contains(&(host.clone(), instance.clone())) && since >= oldest;
-        if has_just_stopped && CRASH_REASONS.contains(&reason.as_str()) {
+    for (instance, host, since, metadata) in stopped_guests {
+        let has_recent_stop = recent_stops.contains(&(host.clone(), instance.clone()));
+        if has_recent_stop && since >= oldest && has_crash_reason(&metadata) {
             crashes.push(Crash {
                 instance: instance.to_ascii_lowercase(),
                 host,
@@ -58,4 +66,12 @@ async fn read_crashes(session: &mut DbSession) -> Result<Vec<Crash>, StoreError>
         }
     }
     Ok(crashes)
+}
+
+/// Whether a stopped guest's JSON metadata names a crash as the reason. Unreadable metadata does not.
+fn has_crash_reason(metadata: &str) -> bool {
+    match serde_json::from_str::<Metadata>(metadata) {
+        Ok(Metadata { reason }) => CRASH_REASONS.contains(&reason.as_str()),
+        Err(_) => false,
+    }
 }

@@ -32,17 +32,23 @@ const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS 
      WHERE poll.meter = 'instance.round' AND instance_round.missing = 0 AND poll.observer IN (*)";
 
 /// A condition for [`COMPLETE_POLLS`] that accepts only a poll that is still valid.
-const CURRENT: &str = "poll.reason IS NULL";
+const POLL_IS_VALID: &str = "poll.reason IS NULL";
 /// A condition for [`COMPLETE_POLLS`] that also accepts the last poll of a host that has since become silent.
-const CURRENT_OR_LAST: &str = "(poll.reason IS NULL OR poll.reason = 'silent')";
+const POLL_IS_VALID_OR_HOST_SILENT: &str = "(poll.reason IS NULL OR poll.reason = 'silent')";
 
 /// Selects a host's guests that a shutdown or a power loss has interrupted. The parameters are the host and
 /// [`SHUTDOWN_SLACK`].
 ///
-/// A guest is selected if it has a recorded stop (`halt`), and the agent's current run has never seen it active
-/// (`run`). The stop must have been reported by the current run, or at most the slack before the previous run ended.
-/// The first heartbeat of the current run records that end. No time is compared with one from the other run, because
-/// the clock may have been set between them.
+/// For example, a host reboots, and its restarted agent finds a guest shut off that was running before. A guest is
+/// selected if all of these hold:
+///
+/// 1. It has a recorded stop (`halt`).
+/// 2. The agent's current run reported that stop, or the previous run did so at most the slack before it ended. A
+///    shutdown stops the agent and the guests concurrently, so either can happen. The end of the previous run is the
+///    `before_until` of the current run's first `heartbeat`.
+/// 3. The current run has never seen the guest active (`run`).
+///
+/// No time is compared with one from the other run, because the clock may have been set between them.
 const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS halt \
      JOIN ha_observer AS agent ON agent.observer = halt.observer WHERE halt.observer = ? \
      AND halt.meter = 'instance.state' AND halt.volume IN (5, 6) AND halt.before_volume NOT IN (5, 6) \
@@ -56,9 +62,12 @@ const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS ha
 /// a run to consider, and [`SHUTDOWN_SLACK`].
 ///
 /// For example, a host loses power, boots, and loses power again while no decider is running. Its guests stopped two
-/// runs ago, so [`INTERRUPTED`] misses them. This query takes the first heartbeat of each recent run (`launch`), and
-/// selects the guests that stopped just as that run began (`halt`), provided that the host has started no guest since
-/// (`run`).
+/// runs ago, so [`INTERRUPTED`] misses them. A guest is selected if, for some recent run, all of these hold:
+///
+/// 1. `launch` is the first heartbeat of that run: the run has no `earlier` one.
+/// 2. The guest was last seen active before that run began, and its stop (`halt`) was recorded no earlier than the
+///    slack before the preceding run ended.
+/// 3. No guest on the host has been seen active since that run began (`run`).
 const INTERRUPTED_EARLIER: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS launch \
      JOIN ha_change AS halt ON halt.observer = launch.observer WHERE launch.observer = ? \
      AND launch.meter = 'compute.heartbeat' AND launch.since > ? \
@@ -81,6 +90,7 @@ pub(super) const CRASH_REASONS: [&str; 2] = ["crashed", "panicked"];
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Metadata {
+    /// libvirt's reason for the guest's state, such as `crashed` or `ioerror`.
     reason: String,
     event: String,
     #[serde(deserialize_with = "or_default")]
@@ -127,22 +137,22 @@ pub async fn complete_polls(
     database: &Database,
     hosts: &[String],
 ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
-    with_reader!(database, |session| read_polls(
+    with_reader!(database, |session| read_complete_polls(
         session,
         hosts,
-        CURRENT_OR_LAST
+        POLL_IS_VALID_OR_HOST_SILENT
     ))
 }
 
 /// Reads a host's guests, whether that list is complete, and which guests a shutdown or power loss has interrupted.
 async fn read_guest_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
     // Read the poll's status first, so that the guest rows are at least as recent as that poll.
-    let polls = read_polls(session, &[host.to_owned()], CURRENT).await?;
+    let complete_polls = read_complete_polls(session, &[host.to_owned()], POLL_IS_VALID).await?;
     let guests = read_guests(session, host, &[]).await?;
     let interrupted = read_interrupted(session, host).await?;
     Ok(GuestList {
         guests,
-        is_complete: !polls.is_empty(),
+        is_complete: !complete_polls.is_empty(),
         interrupted: interrupted
             .iter()
             .map(|id| id.to_ascii_lowercase())
@@ -171,8 +181,9 @@ async fn read_interrupted(session: &mut DbSession, host: &str) -> Result<Vec<Str
     Ok(interrupted)
 }
 
-/// Returns when each host's latest complete poll arrived. `condition` is [`CURRENT`] or [`CURRENT_OR_LAST`].
-async fn read_polls(
+/// Returns when each host's latest complete poll arrived. `condition` is [`POLL_IS_VALID`] or
+/// [`POLL_IS_VALID_OR_HOST_SILENT`].
+async fn read_complete_polls(
     session: &mut DbSession,
     hosts: &[String],
     condition: &str,
@@ -197,13 +208,15 @@ async fn read_guests(
     session.begin_read(operation).await?;
     let text = format!("{GUESTS} AND observer IN (*)");
     let mut guests = fetch_guests(session, operation, &text, &[host.to_owned()]).await?;
+
     let instances: Vec<String> = instances.iter().map(|id| id.to_ascii_lowercase()).collect();
     let text = format!("{GUESTS} AND resource IN (*)");
     let reports = fetch_guests(session, operation, &text, &instances).await?;
     guests.extend(reports);
     fill_in_ran_until(session, operation, &mut guests).await?;
     session.commit(operation).await?;
-    // Both queries return a listed instance that is on `host`.
+
+    // A guest that is on `host` and also in `instances` was returned by both queries.
     guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
     guests.dedup_by(|a, b| a.instance == b.instance && a.host == b.host);
     Ok(guests)
@@ -231,14 +244,14 @@ async fn fill_in_ran_until(
     let hosts: Vec<String> = hosts.into_iter().collect();
     let rows: Vec<(String, String, i64)> =
         fetch_for_names(session, operation, LAST_SEEN_ACTIVE, &hosts).await?;
-    let mut runs = BTreeMap::new();
+    let mut last_seen_active = BTreeMap::new();
     for (host, instance, until) in rows {
         let until = UtcTime::from_unix_micros(until);
-        runs.insert((host, instance.to_ascii_lowercase()), until);
+        last_seen_active.insert((host, instance.to_ascii_lowercase()), until);
     }
     for guest in guests.iter_mut().filter(|guest| !guest.is_active()) {
         let key = (guest.host.clone(), guest.instance.clone());
-        guest.ran_until = runs.get(&key).copied();
+        guest.ran_until = last_seen_active.get(&key).copied();
     }
     Ok(())
 }
@@ -253,8 +266,8 @@ impl FromRow for GuestRow {
         let value: f64 = row.read()?;
         let since = UtcTime::from_unix_micros(row.read()?);
         // The view gives a reason only for a reading that is not valid.
-        let reason: Option<String> = row.read()?;
-        let is_current = reason.is_none();
+        let invalid_reason: Option<String> = row.read()?;
+        let is_current = invalid_reason.is_none();
         let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
         let state = guest_state(value, &metadata);
         Ok(GuestRow(Guest {

@@ -38,7 +38,7 @@ const GATEWAY_UP: f64 = 0.0;
 const CELL_TAG: &str = "cell";
 
 /// Tag values that mean that the host does not have the role.
-const DENIALS: [&str; 4] = ["false", "no", "off", "0"];
+const FALSE_VALUES: [&str; 4] = ["false", "no", "off", "0"];
 
 /// The settings that define which host tags name failure domains and roles, and which subnets are storage networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,33 +86,20 @@ fn tag_keys(entries: &[String]) -> Vec<String> {
 /// Builds the evidence about one host from its rows.
 pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
     let heartbeat_reading = rows.latest_reading(&meters::HEARTBEAT);
-    let tag = |key: &String| heartbeat_reading?.metadata.user_metadata.get(key);
-    let domain = |key| Some(format!("{key}={}", tag(key)?));
-    let has_role = |key: &&String| tag(key).is_some_and(|value| !is_denial(value));
     let cluster = heartbeat_reading.and_then(|reading| reading.cluster.clone());
-    let is_observer = heartbeat_reading
-        .is_some_and(|reading| reading.metadata.role.as_deref() == Some("observer"));
-    // An agent with the role `observer` still counts as a compute host if it reports on its storage.
-    let is_compute = !is_observer
-        || rows
-            .current_run_reading(&meters::STORAGE_CONNECTIVITY)
-            .is_some();
     let machine = rows.machine_metadata();
+    // The agent's latest poll of its instances also describes the hypervisor.
     let poll = rows
         .latest_reading(&meters::INSTANCE_ROUND)
         .map(|reading| &reading.metadata);
     Host {
         read_at: rows.read_at,
         cluster: cluster.unwrap_or_default(),
-        is_compute,
-        domains: topology.domain_tags.iter().filter_map(domain).collect(),
-        roles: topology
-            .role_tags
-            .iter()
-            .filter(has_role)
-            .cloned()
-            .collect(),
+        is_compute: rows.is_compute(),
+        domains: rows.failure_domains(topology),
+        roles: rows.roles(topology),
         heartbeat: rows.heartbeat(),
+        // The caller sets this, for the few hosts that it tracks as late.
         late_since: None,
         excuse: rows.excuse(),
         is_agent_stopped: rows.announced_shutdown(STOP).is_some(),
@@ -126,7 +113,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         gateways: rows.gateways().filter_map(gateway_from_status).collect(),
         probes: rows.probes(topology),
         hosting: Hosting {
-            cell: tag(&CELL_TAG.to_owned()).cloned(),
+            cell: rows.tag(CELL_TAG).cloned(),
             nova_storage: rows.nova_storage(),
             ceph_fsid: poll.and_then(|metadata| metadata.ceph_fsid.clone()),
         },
@@ -136,10 +123,10 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
     }
 }
 
-fn is_denial(tag_value: &str) -> bool {
-    DENIALS
+fn is_false_value(tag_value: &str) -> bool {
+    FALSE_VALUES
         .iter()
-        .any(|denial| tag_value.eq_ignore_ascii_case(denial))
+        .any(|word| tag_value.eq_ignore_ascii_case(word))
 }
 
 impl HostRows {
@@ -148,18 +135,65 @@ impl HostRows {
         self.own.iter().find(|reading| reading.meter == meter.name)
     }
 
+    /// Returns the value of a host tag. The agent sends its tags with its heartbeat.
+    fn tag(&self, key: &str) -> Option<&String> {
+        let heartbeat = self.latest_reading(&meters::HEARTBEAT)?;
+        heartbeat.metadata.user_metadata.get(key)
+    }
+
+    /// Returns the host's failure domains, such as `rack=r1`.
+    fn failure_domains(&self, topology: &Topology) -> Vec<String> {
+        let mut domains = Vec::new();
+        for key in &topology.domain_tags {
+            if let Some(value) = self.tag(key) {
+                domains.push(format!("{key}={value}"));
+            }
+        }
+        domains
+    }
+
+    /// Returns the role tags that the host has, unless their value is a word such as `false`.
+    fn roles(&self, topology: &Topology) -> Vec<String> {
+        let mut roles = Vec::new();
+        for key in &topology.role_tags {
+            if let Some(value) = self.tag(key)
+                && !is_false_value(value)
+            {
+                roles.push(key.clone());
+            }
+        }
+        roles
+    }
+
+    /// Whether this is a compute host. An agent with the role `observer` counts only if it reports on its storage.
+    fn is_compute(&self) -> bool {
+        let is_observer = self
+            .latest_reading(&meters::HEARTBEAT)
+            .is_some_and(|heartbeat| heartbeat.metadata.role.as_deref() == Some("observer"));
+        if !is_observer {
+            return true;
+        }
+        self.current_run_reading(&meters::STORAGE_CONNECTIVITY)
+            .is_some()
+    }
+
     /// If the host is late, returns when it was last seen. A host is late if its next reading is overdue, but not yet
     /// by enough to count as silent.
     ///
     /// It was last seen when its latest reading arrived, or when an observer last reported that it answers pings,
     /// whichever is newer.
     pub(super) fn late_since(&self) -> Option<UtcTime> {
-        let age = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
-        let replies = self.probes.iter().filter(|probe| probe.value == REACHABLE);
-        let last_seen = replies
-            .map(|probe| self.read_at.before(probe.age_seconds))
-            .fold(self.agent.received_at, Ord::max);
-        LATE_MICROS.contains(&age).then_some(last_seen)
+        let age_micros = self.read_at.unix_micros() - self.agent.received_at.unix_micros();
+        if !LATE_MICROS.contains(&age_micros) {
+            return None;
+        }
+        let mut last_seen = self.agent.received_at;
+        for probe in &self.probes {
+            if probe.value == REACHABLE {
+                last_seen = last_seen.max(self.read_at.before(probe.age_seconds));
+            }
+        }
+        Some(last_seen)
     }
 
     /// The meter's reading from the agent's current run, regardless of its age.
@@ -182,6 +216,7 @@ impl HostRows {
         let Some(heartbeat_reading) = self.latest_reading(&meters::HEARTBEAT) else {
             return unusable("no_heartbeat");
         };
+        // Only an agent of release 0.1 sends a heartbeat that is unfit for fencing, because its messages can be forged.
         if !heartbeat_reading.is_fit_for_fencing {
             return unusable("legacy_agent");
         }
@@ -223,20 +258,20 @@ impl HostRows {
 
     /// If the agent has announced a reboot, returns until when that reboot excuses the host's silence.
     fn reboot_until(&self) -> Option<UtcTime> {
-        self.announced_shutdown(REBOOT)?;
-        let announced_at = self.agent.received_at.unix_micros();
-        let until = announced_at.saturating_add(REBOOT_MICROS_MAX);
-        Some(UtcTime::from_unix_micros(until))
+        let is_rebooting = self.announced_shutdown(REBOOT).is_some();
+        let last_seen_micros = self.agent.received_at.unix_micros();
+        let until_micros = last_seen_micros.saturating_add(REBOOT_MICROS_MAX);
+        is_rebooting.then_some(UtcTime::from_unix_micros(until_micros))
     }
 
     /// Returns why the host's silence is expected: maintenance, an announced reboot, or an announced power-off while no
     /// instance was running.
     fn excuse(&self) -> Option<Excuse> {
-        let lasts = |until: Option<UtcTime>| until.is_some_and(|until| until > self.read_at);
-        let was_empty = |ending: &Reading| ending.metadata.running_instances == Some(0);
-        if lasts(self.agent.maintenance_until) {
+        let is_in_future = |until: Option<UtcTime>| until.is_some_and(|until| until > self.read_at);
+        let was_empty = |shutdown: &Reading| shutdown.metadata.running_instances == Some(0);
+        if is_in_future(self.agent.maintenance_until) {
             Some(Excuse::Maintenance)
-        } else if lasts(self.reboot_until()) {
+        } else if is_in_future(self.reboot_until()) {
             Some(Excuse::Reboot)
         } else if self.announced_shutdown(POWEROFF).is_some_and(was_empty) {
             Some(Excuse::Poweroff)
@@ -282,25 +317,32 @@ impl HostRows {
         stores
     }
 
+    /// Returns the host's report on its connection to the storage, if that reading is valid.
+    fn valid_storage_reading(&self) -> Option<&Reading> {
+        self.latest_reading(&meters::STORAGE_CONNECTIVITY)
+            .filter(|reading| reading.reason.is_none())
+    }
+
     /// Returns whether the host reaches its storage. `rounds` counts the consecutive readings that report a loss.
     fn storage(&self) -> Storage {
-        let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
-        match reading.filter(|reading| reading.reason.is_none()) {
+        match self.valid_storage_reading() {
             Some(up) if up.value == REACHABLE => Storage::Reachable { since: up.since },
             Some(lost) if lost.value == UNREACHABLE => Storage::Lost {
                 since: lost.since,
                 rounds: u32::try_from(lost.rounds.max(0)).unwrap_or(u32::MAX),
+                // A loss is unfit for fencing if the host's readings still arrive over the storage network.
                 is_doubtful: !lost.is_fit_for_fencing,
             },
             _ => Storage::Unknown,
         }
     }
 
+    /// Returns the storage that the host reports as lost.
     fn lost_storage(&self) -> Vec<String> {
-        let reading = self.latest_reading(&meters::STORAGE_CONNECTIVITY);
-        let lost =
-            reading.filter(|reading| reading.reason.is_none() && reading.value == UNREACHABLE);
-        lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
+        match self.valid_storage_reading() {
+            Some(lost) if lost.value == UNREACHABLE => lost.metadata.lost_storage.clone(),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the status readings of the host's gateways. Stale rows, left by gateways that are no longer configured,
@@ -316,9 +358,11 @@ impl HostRows {
     /// Returns one result for each observer that probes this host.
     fn probes(&self, topology: &Topology) -> Vec<Probe> {
         let ignores_pings = self.ignores_pings();
+        let has_lost_storage = matches!(self.storage(), Storage::Lost { .. });
         let mut probes = Vec::with_capacity(self.probes.len());
         for probe in &self.probes {
-            let answers_on_storage = matches!(self.storage(), Storage::Lost { .. })
+            // A host that still answers on the storage network casts doubt on its own report of a loss.
+            let answers_on_storage = has_lost_storage
                 && self.has_storage_ping(&probe.observer, Ping::Answered, topology);
             let result = match classify_ping(probe) {
                 Ping::Answered => ProbeResult::Answers,
@@ -335,15 +379,7 @@ impl HostRows {
                 result,
             });
         }
-        // An observer may probe the host under several spellings of its name. Keep one result per observer, and prefer
-        // a successful probe.
-        let rank = |probe: &Probe| match probe.result {
-            ProbeResult::Answers => 0,
-            ProbeResult::Down { .. } => 1,
-            ProbeResult::Unknown => 2,
-        };
-        probes.sort_by(|a, b| (&a.observer, rank(a)).cmp(&(&b.observer, rank(b))));
-        probes.dedup_by(|a, b| a.observer == b.observer);
+        keep_one_per_observer(&mut probes);
         probes
     }
 
@@ -351,20 +387,27 @@ impl HostRows {
     /// reporting well after all external probes began to fail. A failed probe of such a host is no evidence that it is
     /// down.
     fn ignores_pings(&self) -> bool {
-        let kept_reporting_after =
-            |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
-        if self.agent.ping_failed_at.is_some_and(kept_reporting_after) {
-            return true;
-        }
+        let min_seconds = IGNORING_MICROS as f64 / 1e6;
+        let kept_reporting_after = |at| self.agent.received_at.seconds_since(at) > min_seconds;
+        // Check both the time that a collector has recorded, and the time that the current probes show.
+        self.agent.ping_failed_at.is_some_and(kept_reporting_after)
+            || self
+                .all_pings_failing_since()
+                .is_some_and(kept_reporting_after)
+    }
 
-        let valid_probes = || {
-            self.probes
-                .iter()
-                .filter(|probe| classify_ping(probe) != Ping::Unusable)
-        };
-        let all_fail = valid_probes().all(|probe| classify_ping(probe) == Ping::Unanswered);
-        let latest_change = valid_probes().map(|probe| probe.since).max();
-        all_fail && latest_change.is_some_and(kept_reporting_after)
+    /// Returns since when all usable pings of the host have been failing. Returns None if one is answered, or if there
+    /// is none.
+    fn all_pings_failing_since(&self) -> Option<UtcTime> {
+        let mut latest_start: Option<UtcTime> = None;
+        for probe in &self.probes {
+            match classify_ping(probe) {
+                Ping::Answered => return None,
+                Ping::Unanswered => latest_start = latest_start.max(Some(probe.since)),
+                Ping::Unusable => {}
+            }
+        }
+        latest_start
     }
 
     /// Whether the observer has probed one of the host's storage network addresses and received no answer.
@@ -405,6 +448,18 @@ impl HostRows {
     }
 }
 
+/// An observer may probe the host under several spellings of its name. Keeps one result per observer, and prefers a
+/// successful probe.
+fn keep_one_per_observer(probes: &mut Vec<Probe>) {
+    let rank = |probe: &Probe| match probe.result {
+        ProbeResult::Answers => 0,
+        ProbeResult::Down { .. } => 1,
+        ProbeResult::Unknown => 2,
+    };
+    probes.sort_by(|a, b| (&a.observer, rank(a)).cmp(&(&b.observer, rank(b))));
+    probes.dedup_by(|a, b| a.observer == b.observer);
+}
+
 /// Returns the IP address in a gateway's name, or else the address that its status reading reports.
 fn gateway_ip(status: &Reading) -> Option<IpAddr> {
     let metadata = &status.metadata;
@@ -417,6 +472,7 @@ fn gateway_from_status(status: &Reading) -> Option<Gateway> {
     let is_valid = status.reason.is_none();
     let is_up = is_valid && status.value == GATEWAY_UP;
     let address = status.metadata.gateway.clone()?;
+    // `source` is the storage behind a probed path or service. A pinged address has none.
     let source = if storage_probe::is_ping(&address) {
         None
     } else {

@@ -16,10 +16,10 @@ use ha_model::UtcTime;
 const LATE_MAX: usize = 4;
 
 /// The shortest time between searches, each of which visits every agent.
-const SEARCH_SECONDS: f64 = 0.25;
+const SEARCH_PERIOD_SECONDS: f64 = 0.25;
 
 /// How long the search pauses after a false alarm, in which a late host turned out to be alive.
-const PAUSE_SECONDS: f64 = 10.0;
+const FALSE_ALARM_PAUSE_SECONDS: f64 = 10.0;
 
 #[derive(Debug, Default)]
 pub(super) struct LateHosts {
@@ -46,9 +46,10 @@ impl LateHosts {
         self.pause = Some(Pause { since, seconds });
     }
 
-    /// Tracks the hosts that a search has found. If that would exceed [`LATE_MAX`], none of them is added.
-    pub(super) fn add(&mut self, late_hosts: Vec<String>, now: UtcTime) {
-        self.pause_search(now, SEARCH_SECONDS);
+    /// Records a search: schedules the next one, and tracks the hosts that it has found. If that would exceed
+    /// [`LATE_MAX`], none of them is added.
+    pub(super) fn record_search(&mut self, late_hosts: Vec<String>, now: UtcTime) {
+        self.pause_search(now, SEARCH_PERIOD_SECONDS);
         let mut names = self.names.clone();
         names.extend(late_hosts);
         if names.len() <= LATE_MAX {
@@ -58,7 +59,11 @@ impl LateHosts {
 
     /// Drops the hosts that are no longer late, and pauses the search if one was a false alarm. Call this after the
     /// tracked hosts have been reread.
-    pub(super) fn review(&mut self, hosts: &BTreeMap<String, Host>, now: UtcTime) {
+    pub(super) fn drop_hosts_no_longer_late(
+        &mut self,
+        hosts: &BTreeMap<String, Host>,
+        now: UtcTime,
+    ) {
         let is_false_alarm =
             |host: &Host| host.late_since.is_none() && host.heartbeat == Heartbeat::Alive;
         let has_false_alarm = self
@@ -67,7 +72,7 @@ impl LateHosts {
             .filter_map(|name| hosts.get(name))
             .any(is_false_alarm);
         if has_false_alarm {
-            self.pause_search(now, PAUSE_SECONDS);
+            self.pause_search(now, FALSE_ALARM_PAUSE_SECONDS);
         }
         self.names.retain(|name| {
             hosts
@@ -94,14 +99,14 @@ mod tests {
                 } else {
                     Vec::new()
                 };
-                late.add(late_hosts, now);
+                late.record_search(late_hosts, now);
             }
             let host = Host {
                 heartbeat: Heartbeat::Alive,
                 late_since: is_late(second).then_some(now),
                 ..Host::default()
             };
-            late.review(&BTreeMap::from([(name.clone(), host)]), now);
+            late.drop_hosts_no_longer_late(&BTreeMap::from([(name.clone(), host)]), now);
             if late.names.contains(&name) {
                 seconds.push(second);
             }
@@ -126,7 +131,7 @@ mod tests {
     #[test]
     fn many_late_hosts_cause_no_read() {
         let mut late = LateHosts::default();
-        late.add(
+        late.record_search(
             (0..=LATE_MAX).map(|number| number.to_string()).collect(),
             UtcTime::default(),
         );
@@ -137,7 +142,7 @@ mod tests {
     fn successive_searches_share_the_limit() {
         let mut late = LateHosts::default();
         for number in 0..=LATE_MAX {
-            late.add(vec![number.to_string()], UtcTime::default());
+            late.record_search(vec![number.to_string()], UtcTime::default());
         }
         assert_eq!(late.names.len(), LATE_MAX);
     }

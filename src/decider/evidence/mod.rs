@@ -58,11 +58,11 @@ use self::late::LateHosts;
 const REFRESH_SECONDS: f64 = 50.0;
 /// How many times longer than [`REFRESH_SECONDS`] a standby takes to reread every host. That is safe because, once it
 /// is the leader, it rereads each host that a decision relies on.
-const STANDBY_FACTOR: f64 = 10.0;
+const STANDBY_SLOWDOWN: f64 = 10.0;
 
 /// The rolling refresh reads hosts in batches, because planning its queries costs the database as much as reading
 /// several hosts. It waits until this many hosts are due, or until [`REFRESH_PAUSE_SECONDS`] have passed.
-const REFRESH_HOSTS: f64 = 32.0;
+const REFRESH_BATCH_HOSTS: f64 = 32.0;
 const REFRESH_PAUSE_SECONDS: f64 = 5.0;
 
 /// A pass that takes longer than this is slow, and starts a [`Cooldown`]. Reads that no decision is waiting for would
@@ -91,7 +91,8 @@ pub struct Evidence {
     /// The pause after the latest slow pass.
     cooldown: Option<Cooldown>,
     /// The hosts that the rolling refresh has yet to read.
-    unrefreshed: Vec<String>,
+    refresh_queue: Vec<String>,
+    /// When the rolling refresh last read a batch of hosts.
     refreshed_at: UtcTime,
     /// Pairs of agents whose names are so similar that they may refer to the same host.
     similar_names: Vec<(String, String)>,
@@ -135,7 +136,7 @@ impl Evidence {
             late: LateHosts::default(),
             is_standby: false,
             cooldown: None,
-            unrefreshed: Vec::new(),
+            refresh_queue: Vec::new(),
             refreshed_at: UtcTime::from_unix_micros(0),
             similar_names: Vec::new(),
         }
@@ -174,13 +175,13 @@ impl Evidence {
         // The cursor is put back only at the end, so that a failed or cancelled pass is followed by a full read.
         let cursor = self.cursor.take();
         let began_at = UtcTime::from_unix_micros(session.now().await?);
-        let (cursor, changed) = changes::read(session, cursor, began_at).await?;
-        // Without a list of changes, this pass reads every host.
-        let is_full_read = changed.is_none();
+        let (cursor, hints) = changes::read(session, cursor, began_at).await?;
+        // Without a list of hints, this pass reads every host.
+        let is_full_read = hints.is_none();
         self.end_cooldown_if_over(began_at);
 
         // Choose the hosts.
-        if let Some(hints) = changed {
+        if let Some(hints) = hints {
             let selected = self.select_hosts(session, hosts, hints, began_at).await?;
             wanted.extend(selected);
             self.search_late_hosts_if_due(session, began_at).await?;
@@ -201,10 +202,11 @@ impl Evidence {
             self.similar_names = find_similar_names(hosts);
         }
         self.mark_conflicts(hosts);
-        self.late.review(hosts, began_at);
+        self.late.drop_hosts_no_longer_late(hosts, began_at);
 
         let ended_at = UtcTime::from_unix_micros(session.now().await?);
         self.cursor = Some(cursor);
+        // A full read is slow even on a healthy database.
         if !is_full_read {
             self.start_cooldown_if_slow(began_at, ended_at);
         }
@@ -246,7 +248,7 @@ impl Evidence {
         }
         if self.late.is_search_due(now) {
             let late_hosts = self.overdue.late(session, now.unix_micros()).await?;
-            self.late.add(late_hosts, now);
+            self.late.record_search(late_hosts, now);
         }
         Ok(())
     }
@@ -262,7 +264,8 @@ impl Evidence {
     ) -> Result<Vec<String>, StoreError> {
         let is_cooling_down = self.cooldown.is_some();
         hints.extend(
-            changes::overdue_or_excused(session, &mut self.overdue, now, is_cooling_down).await?,
+            changes::list_unrecorded_changes(session, &mut self.overdue, now, is_cooling_down)
+                .await?,
         );
         add_hints_from_known_state(hosts, &mut hints);
 
@@ -289,21 +292,30 @@ impl Evidence {
         hosts: &BTreeMap<String, Host>,
         now: UtcTime,
     ) -> Result<Vec<String>, StoreError> {
-        let slowdown = if self.is_standby { STANDBY_FACTOR } else { 1.0 };
-        let elapsed = now.seconds_since(self.refreshed_at).abs() / slowdown;
-        // The number of hosts that are due. For example, with 1,000 hosts, 2 s of a 50 s cycle make 40 hosts due.
-        let share = hosts.len().max(1) as f64 * elapsed / REFRESH_SECONDS;
-        let is_worth_a_query = share >= REFRESH_HOSTS || elapsed >= REFRESH_PAUSE_SECONDS;
-        if share < 1.0 || !is_worth_a_query {
+        // The difference is absolute, so that a clock that jumps back cannot suspend the refresh.
+        let mut elapsed_seconds = now.seconds_since(self.refreshed_at).abs();
+        if self.is_standby {
+            elapsed_seconds /= STANDBY_SLOWDOWN;
+        }
+        // For example, with 1,000 hosts, 2 s of a 50 s cycle make 40 hosts due. An empty fleet counts as one host, so
+        // that the refresh still finds new agents.
+        let fleet_size = hosts.len().max(1) as f64;
+        let due_count = fleet_size * elapsed_seconds / REFRESH_SECONDS;
+        let is_batch_full = due_count >= REFRESH_BATCH_HOSTS;
+        let has_waited_enough = elapsed_seconds >= REFRESH_PAUSE_SECONDS;
+        let is_worth_a_query = is_batch_full || has_waited_enough;
+        if due_count < 1.0 || !is_worth_a_query {
             return Ok(Vec::new());
         }
+
         self.refreshed_at = now;
-        if self.unrefreshed.is_empty() {
-            self.unrefreshed = list_host_names(session, hosts).await?.into_iter().collect();
+        if self.refresh_queue.is_empty() {
+            // Start the next cycle through all hosts.
+            self.refresh_queue = list_host_names(session, hosts).await?.into_iter().collect();
         }
         let mut due = Vec::new();
-        while (due.len() as f64) < share.round()
-            && let Some(name) = self.unrefreshed.pop()
+        while (due.len() as f64) < due_count.round()
+            && let Some(name) = self.refresh_queue.pop()
         {
             due.push(name);
         }
@@ -342,12 +354,9 @@ impl Evidence {
     /// Agents whose system UUIDs differ are not marked.
     fn mark_conflicts(&self, hosts: &mut BTreeMap<String, Host>) {
         for (name, other) in &self.similar_names {
-            let uuid = |name: &str| hosts.get(name)?.system_uuid.as_ref();
-            let are_distinct = match (uuid(name), uuid(other)) {
-                (Some(own_uuid), Some(other_uuid)) => own_uuid != other_uuid,
-                _ => false,
-            };
-            if !are_distinct && let Some(host) = hosts.get_mut(name) {
+            if !have_different_uuids(hosts, name, other)
+                && let Some(host) = hosts.get_mut(name)
+            {
                 let reason = "identity_conflict".to_owned();
                 host.heartbeat = Heartbeat::Unusable { reason };
             }
@@ -355,10 +364,20 @@ impl Evidence {
     }
 }
 
+/// Whether both hosts have reported a system UUID and these differ, which shows that they are separate machines.
+fn have_different_uuids(hosts: &BTreeMap<String, Host>, name: &str, other: &str) -> bool {
+    let uuid = |name: &str| hosts.get(name)?.system_uuid.as_ref();
+    match (uuid(name), uuid(other)) {
+        (Some(own_uuid), Some(other_uuid)) => own_uuid != other_uuid,
+        _ => false,
+    }
+}
+
 /// Adds a hint for each host whose last known state is a reason to read it again.
 fn add_hints_from_known_state(hosts: &BTreeMap<String, Host>, hints: &mut Vec<Hint>) {
     for (name, host) in hosts {
         if !is_healthy(host) {
+            // An overloaded database makes every host lack readings, so those hosts wait in the backlog.
             hints.push(Hint {
                 host: name.clone(),
                 is_urgent: !lacks_readings(host),
@@ -377,9 +396,10 @@ fn add_hints_from_known_state(hosts: &BTreeMap<String, Host>, hints: &mut Vec<Hi
 
 /// Whether the host is healthy, so that it does not have to be reread until something changes.
 fn is_healthy(host: &Host) -> bool {
-    let has_storage = !host.is_compute || matches!(host.storage, Storage::Reachable { .. });
+    let lacks_storage = host.is_compute && !matches!(host.storage, Storage::Reachable { .. });
     let is_reporting = host.heartbeat == Heartbeat::Alive && !host.is_agent_stopped;
-    is_reporting && has_storage && host.excuse.is_none()
+    // An excuse is an expected absence, such as maintenance or an announced reboot.
+    is_reporting && !lacks_storage && host.excuse.is_none()
 }
 
 /// Whether one of the places where Nova keeps the host's disks is marked as unavailable.

@@ -21,20 +21,31 @@ const AGENTS: &str = "SELECT agent.observer, agent.epoch, agent.received_at, liv
      LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer \
      WHERE agent.observer IN (*) AND instr(agent.observer, '@') = 0";
 
+/// Selects the other names by which the hosts are known.
 const ALIASES: &str = "SELECT alias, observer FROM ha_host_alias WHERE observer IN (*)";
 
 /// The columns of a [`Reading`], without the metadata.
 const COLUMNS: &str =
     "observer, host, meter, value, since, rounds, age, reason, epoch, fit_for_fencing, cluster";
 
-/// The part of the SELECT statement that comes after [`COLUMNS`], with one constant per kind of reading. The probe
-/// queries filter through the meter index before the view evaluates the rows.
-const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
+// The next three constants each continue `SELECT {COLUMNS}, ` with the metadata column and the rest of the statement.
+// The probe queries filter through the meter index before the view evaluates the rows.
+
+/// The readings that the hosts report about themselves.
+const OWN_READINGS: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
      ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'instance.round', 'storage_connectivity', \
      'storage_gateway.status')";
-const PROBES: &str = "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
-const NETWORKS: &str =
+
+/// The overall result of each observer's pings of the hosts. An empty object replaces the unused metadata.
+const HOST_PROBES: &str =
+    "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
+
+/// The result of each observer's pings of the hosts on each single network.
+const NETWORK_PROBES: &str =
     "metadata FROM ha_present WHERE meter = 'host_network.connectivity' AND host IN (*)";
+
+/// The value of a connectivity reading whose target did not answer.
+const UNREACHABLE: f64 = 0.0;
 
 /// One snapshot of a host's rows.
 #[derive(Debug)]
@@ -54,6 +65,7 @@ pub(super) struct HostRows {
 #[derive(Debug)]
 pub(super) struct Agent {
     name: String,
+    /// Identifies the agent's current run, from its start until it stops.
     pub(super) epoch: i64,
     /// When the agent's latest reading arrived.
     pub(super) received_at: UtcTime,
@@ -61,6 +73,7 @@ pub(super) struct Agent {
     pub(super) silent_since: Option<UtcTime>,
     /// When that confirmation expires.
     pub(super) silent_until: Option<UtcTime>,
+    /// When the host first reported while failing all external probes; None once it answers.
     pub(super) ping_failed_at: Option<UtcTime>,
     pub(super) maintenance_until: Option<UtcTime>,
 }
@@ -68,7 +81,9 @@ pub(super) struct Agent {
 /// A row of `ha_present`.
 #[derive(Debug)]
 pub(super) struct Reading {
+    /// The host that sent the reading.
     pub(super) observer: String,
+    /// The host that the reading is about, as the observer spells it.
     host: String,
     pub(super) meter: String,
     pub(super) value: f64,
@@ -79,6 +94,7 @@ pub(super) struct Reading {
     /// Why the reading is unknown; None if it is valid.
     pub(super) reason: Option<String>,
     pub(super) epoch: i64,
+    /// Whether a fence may be based on the reading.
     pub(super) is_fit_for_fencing: bool,
     pub(super) cluster: Option<String>,
     pub(super) metadata: Metadata,
@@ -131,7 +147,7 @@ pub(super) async fn read(
     session: &mut DbSession,
     names: &[String],
 ) -> Result<BTreeMap<String, HostRows>, StoreError> {
-    read_with(session, names, |probe| probe.value == 0.0).await
+    read_with(session, names, is_failed_probe).await
 }
 
 /// Like [`read`], but reads the network probes of every host that has a probe matching `needs_networks`.
@@ -155,7 +171,7 @@ pub(super) async fn read_with(
         };
         hosts.insert(rows.agent.name.clone(), rows);
     }
-    for reading in fetch_readings(session, OWN, names).await? {
+    for reading in fetch_readings(session, OWN_READINGS, names).await? {
         if let Some(rows) = hosts.get_mut(&reading.observer) {
             rows.own.push(reading);
         }
@@ -179,17 +195,11 @@ async fn add_probes(
     // An observer may probe a host under the agent's name or under an alias.
     let mut agent_of: BTreeMap<String, String> = aliases.into_iter().collect();
     agent_of.extend(names.iter().map(|name| (name.clone(), name.clone())));
-    // A host's probe of itself is not external, so it is ignored.
-    let probed_agent = |probe: &Reading| {
-        agent_of
-            .get(&probe.host)
-            .filter(|agent| **agent != probe.observer)
-    };
 
     let spellings: Vec<String> = agent_of.keys().cloned().collect();
     let mut network_hosts = Vec::new();
-    for probe in fetch_readings(session, PROBES, &spellings).await? {
-        if let Some(rows) = probed_agent(&probe).and_then(|name| hosts.get_mut(name)) {
+    for probe in fetch_readings(session, HOST_PROBES, &spellings).await? {
+        if let Some(rows) = rows_of_probed_host(&probe, &agent_of, hosts) {
             if needs_networks(&probe) || rows.own.iter().any(is_storage_loss) {
                 network_hosts.push(probe.host.clone());
             }
@@ -199,19 +209,37 @@ async fn add_probes(
 
     network_hosts.sort_unstable();
     network_hosts.dedup();
-    for probe in fetch_readings(session, NETWORKS, &network_hosts).await? {
-        if let Some(rows) = probed_agent(&probe).and_then(|name| hosts.get_mut(name)) {
+    for probe in fetch_readings(session, NETWORK_PROBES, &network_hosts).await? {
+        if let Some(rows) = rows_of_probed_host(&probe, &agent_of, hosts) {
             rows.networks.push(probe);
         }
     }
     Ok(())
 }
 
-fn is_storage_loss(reading: &Reading) -> bool {
-    reading.meter == meters::STORAGE_CONNECTIVITY.name && reading.value == 0.0
+/// Returns the rows of the host that a probe is about. `agent_of` maps each spelling of a host's name to its agent's.
+fn rows_of_probed_host<'a>(
+    probe: &Reading,
+    agent_of: &BTreeMap<String, String>,
+    hosts: &'a mut BTreeMap<String, HostRows>,
+) -> Option<&'a mut HostRows> {
+    let probed_agent = agent_of.get(&probe.host)?;
+    // A host's probe of itself is not external, so it is ignored.
+    if *probed_agent == probe.observer {
+        return None;
+    }
+    hosts.get_mut(probed_agent)
 }
 
-/// Fetches the readings for these names. `query_tail` is [`OWN`], [`PROBES`] or [`NETWORKS`].
+fn is_failed_probe(probe: &Reading) -> bool {
+    probe.value == UNREACHABLE
+}
+
+fn is_storage_loss(reading: &Reading) -> bool {
+    reading.meter == meters::STORAGE_CONNECTIVITY.name && reading.value == UNREACHABLE
+}
+
+/// Fetches the readings for these names. `query_tail` is [`OWN_READINGS`], [`HOST_PROBES`] or [`NETWORK_PROBES`].
 async fn fetch_readings(
     session: &mut DbSession,
     query_tail: &str,
@@ -293,9 +321,9 @@ mod tests {
         let select = |rest| format!("SELECT {COLUMNS}, {rest}");
         for (text, first) in [
             (AGENTS.to_owned(), "(observer=?)"),
-            (select(OWN), "observer=?"),
-            (select(PROBES), "ix_ha_state_meter (meter=?)"),
-            (select(NETWORKS), "ix_ha_state_meter (meter=?)"),
+            (select(OWN_READINGS), "observer=?"),
+            (select(HOST_PROBES), "ix_ha_state_meter (meter=?)"),
+            (select(NETWORK_PROBES), "ix_ha_state_meter (meter=?)"),
         ] {
             let text = format!("EXPLAIN QUERY PLAN {}", text.replace("(*)", "('a', 'b')"));
             let rows = sqlx::query(AssertSqlSafe(text)).fetch_all(&mut connection);

@@ -1,11 +1,13 @@
 //! Decides which records a commit writes whole, and which it only amends. An amendment is a small row that overrides
 //! one guest's part of a stored record.
 //!
-//! An incident's record holds all of its host's guests, and the fleet record holds all recent evacuations. An
-//! evacuation changes one guest at a time, so with 100 guests, whole records would be written with 100 entries at least
-//! 100 times. While an incident is `evacuating`, a step that changes only guests therefore stores just those guests, as
-//! amendments. Any other change writes the whole record and deletes its amendments. No amendments remain once the last
-//! incident has left that phase.
+//! An incident is the record of one host's failure, and holds all of that host's guests. The fleet record holds all
+//! recent evacuations. An evacuation changes one guest at a time, so a record with 100 guests would be written whole at
+//! least 100 times. The rules that avoid this are:
+//!
+//! - While an incident is `evacuating`, a change that concerns only guests is stored as amendments.
+//! - Any other change writes the whole record, which deletes its amendments.
+//! - When the last incident leaves that phase, the fleet record is also written whole, so that no amendments remain.
 //!
 //! Pure: no I/O and no clock.
 
@@ -21,20 +23,24 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct GuestAmendment {
     instance: Option<Instance>,
+    /// Whether the guest should run.
     entry: Option<Entry>,
+    /// Set once the guest has been evacuated from the host.
     departure: Option<Departure>,
 }
 
-/// One guest's value in [`FleetRecord::evacuations`]; None if it has been removed.
+/// The times of one guest's recent evacuation requests, by incident ID; None if the guest has been removed from
+/// [`FleetRecord::evacuations`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct FleetAmendment(Option<BTreeMap<u64, UtcTime>>);
 
-/// The records that can be amended, as the database holds them. A record that is missing here is written whole.
+/// A copy of the records that can be amended, as the database holds them. New versions are compared with it to find
+/// what has changed. A record that is missing here is written whole.
 #[derive(Debug, Default)]
-pub(super) struct Committed {
+pub(super) struct RecordCache {
     fleet: Option<FleetRecord>,
     /// The open incidents in the phase `evacuating`, by ID.
-    incidents: BTreeMap<u64, Incident>,
+    evacuating: BTreeMap<u64, Incident>,
 }
 
 /// What one commit stores. The whole records come first, and replace all earlier amendments.
@@ -54,19 +60,19 @@ pub(super) fn is_amendable(incident: &Incident) -> bool {
     incident.phase == Phase::Evacuating && incident.closed.is_none()
 }
 
-impl Committed {
+impl RecordCache {
     pub(super) fn new(stored: &Stored) -> Self {
         let incidents = stored.incidents.values();
         let amendable = incidents.filter(|incident| is_amendable(incident));
-        Committed {
+        RecordCache {
             fleet: Some(stored.fleet.clone()),
-            incidents: amendable
+            evacuating: amendable
                 .map(|incident| (incident.id, incident.clone()))
                 .collect(),
         }
     }
 
-    /// Applies the writes, and returns the changes that do the same to the database.
+    /// Updates the cache with the new versions of records in `writes`, and returns what the database must store.
     pub(super) fn apply<'a>(&mut self, writes: &'a [Write]) -> Changes<'a> {
         let mut changes = Changes::default();
         for write in writes {
@@ -82,59 +88,73 @@ impl Committed {
     /// Records the change of one incident: as amendments if only its guests have changed, and otherwise as a whole
     /// record.
     fn apply_incident<'a>(&mut self, incident: &'a Incident, changes: &mut Changes<'a>) {
-        if let Some(committed_record) = self.incidents.get_mut(&incident.id) {
-            for guest in changed_guests(committed_record, incident) {
-                let amendment = GuestAmendment::from_incident(incident, &guest);
-                amendment.clone().apply(committed_record, &guest);
-                let key = (incident.id, guest);
-                changes.guest_amendments.insert(key, amendment);
-            }
-            // If nothing but guests has changed, the amendments suffice.
-            if committed_record == incident {
+        if let Some(cached) = self.evacuating.get_mut(&incident.id) {
+            amend_incident(cached, incident, changes);
+            // The guests are now equal, so any remaining difference lies elsewhere in the record.
+            let have_only_guests_changed = *cached == *incident;
+            if have_only_guests_changed {
                 return;
             }
         }
-        self.write_whole_incident(incident, changes);
-    }
+        changes.add_whole_incident(incident);
 
-    fn write_whole_incident<'a>(&mut self, incident: &'a Incident, changes: &mut Changes<'a>) {
-        // The whole record replaces its amendments, including those that this commit has just made.
-        changes.incidents.push(incident);
-        changes
-            .guest_amendments
-            .retain(|(id, _), _| *id != incident.id);
         if is_amendable(incident) {
-            self.incidents.insert(incident.id, incident.clone());
+            self.evacuating.insert(incident.id, incident.clone());
             return;
         }
-        let was_evacuating = self.incidents.remove(&incident.id).is_some();
+        let was_evacuating = self.evacuating.remove(&incident.id).is_some();
         // No amendments of the fleet record may remain after the last evacuation.
-        if was_evacuating && self.incidents.is_empty() {
-            self.write_whole_fleet(changes);
+        if was_evacuating && self.evacuating.is_empty() {
+            changes.set_whole_fleet(self.fleet.clone());
         }
     }
 
     /// Records the change of the fleet record: as amendments if an incident is evacuating and only the record's
     /// `evacuations` have changed, and otherwise as a whole record.
     fn apply_fleet(&mut self, fleet: &FleetRecord, changes: &mut Changes<'_>) {
-        let is_any_incident_evacuating = !self.incidents.is_empty();
-        if is_any_incident_evacuating && let Some(committed_record) = &mut self.fleet {
-            for guest in changed_keys(&committed_record.evacuations, &fleet.evacuations) {
-                let amendment = FleetAmendment(fleet.evacuations.get(&guest).cloned());
-                amendment.clone().apply(committed_record, &guest);
-                changes.fleet_amendments.insert(guest, amendment);
-            }
-            if committed_record == fleet {
+        let is_any_incident_evacuating = !self.evacuating.is_empty();
+        if is_any_incident_evacuating && let Some(cached) = &mut self.fleet {
+            amend_fleet(cached, fleet, changes);
+            let have_only_evacuations_changed = *cached == *fleet;
+            if have_only_evacuations_changed {
                 return;
             }
         }
         self.fleet = Some(fleet.clone());
-        self.write_whole_fleet(changes);
+        changes.set_whole_fleet(self.fleet.clone());
+    }
+}
+
+impl<'a> Changes<'a> {
+    /// Adds a whole incident, and drops the amendments of it that this commit has collected so far.
+    fn add_whole_incident(&mut self, incident: &'a Incident) {
+        self.incidents.push(incident);
+        self.guest_amendments
+            .retain(|(id, _), _| *id != incident.id);
     }
 
-    fn write_whole_fleet(&self, changes: &mut Changes<'_>) {
-        changes.fleet.clone_from(&self.fleet);
-        changes.fleet_amendments.clear();
+    /// Sets the whole fleet record, and drops the amendments of it that this commit has collected so far.
+    fn set_whole_fleet(&mut self, fleet: Option<FleetRecord>) {
+        self.fleet = fleet;
+        self.fleet_amendments.clear();
+    }
+}
+
+/// Copies each guest that differs from `new` to `cached`, and adds an amendment for it to `changes`.
+fn amend_incident(cached: &mut Incident, new: &Incident, changes: &mut Changes<'_>) {
+    for guest in changed_guests(cached, new) {
+        let amendment = GuestAmendment::from_incident(new, &guest);
+        amendment.clone().apply(cached, &guest);
+        changes.guest_amendments.insert((new.id, guest), amendment);
+    }
+}
+
+/// Copies each guest's evacuations that differ from `new` to `cached`, and adds an amendment for them to `changes`.
+fn amend_fleet(cached: &mut FleetRecord, new: &FleetRecord, changes: &mut Changes<'_>) {
+    for guest in changed_keys(&cached.evacuations, &new.evacuations) {
+        let amendment = FleetAmendment(new.evacuations.get(&guest).cloned());
+        amendment.clone().apply(cached, &guest);
+        changes.fleet_amendments.insert(guest, amendment);
     }
 }
 

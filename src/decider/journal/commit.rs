@@ -11,7 +11,7 @@ use ha_db::error::StoreError;
 use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
 use ha_decider_core::{Event, EventKind, HostRecord, Report, Stored};
 
-use super::amendments::Committed;
+use super::amendments::RecordCache;
 use super::columns::{encode, name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
@@ -39,7 +39,7 @@ impl Journal {
             add_open_incidents(session, &mut stored).await?;
             Ok(stored)
         })?;
-        *self.committed.lock() = Some((token, Committed::new(&stored)));
+        *self.record_cache.lock() = Some((token, RecordCache::new(&stored)));
         Ok(stored)
     }
 
@@ -53,15 +53,12 @@ impl Journal {
     ///
     /// After [`JournalError::Store`] the outcome is unknown, so the state must be loaded again.
     pub async fn commit(&self, token: u64, report: &Report) -> Result<(), JournalError> {
-        // `committed` is this handle's copy of the stored records, from which it computes what has changed. It is taken
-        // out here and put back only after a success. After a failure the database's contents are unknown, so the next
-        // commit starts without a copy and writes whole records.
-        let mut committed = match self.committed.lock().take() {
-            Some((known_token, committed)) if known_token == token => committed,
-            _ => Committed::default(),
-        };
-        let changes = committed.apply(&report.writes);
+        // The cache is put back only after a success. After a failure the database's contents are unknown, so the next
+        // commit starts with an empty cache and writes whole records.
+        let mut cache = self.take_record_cache(token);
+        let changes = cache.apply(&report.writes);
         transaction!(self, |session| {
+            // `hold` also renews the lease, so its renewal time is the database's current time.
             let now = self.hold(session, token).await?.renewed_at;
             for answer in &report.answers {
                 store_answer(session, answer, now).await?;
@@ -69,8 +66,17 @@ impl Journal {
             records::store(session, &changes).await?;
             store_events(session, token, &report.events).await
         })?;
-        *self.committed.lock() = Some((token, committed));
+        *self.record_cache.lock() = Some((token, cache));
         Ok(())
+    }
+
+    /// Takes this handle's copy of the stored records, from which a commit computes what has changed. A copy from an
+    /// earlier lease is discarded, because another leader may have written since.
+    fn take_record_cache(&self, token: u64) -> RecordCache {
+        match self.record_cache.lock().take() {
+            Some((cached_token, cache)) if cached_token == token => cache,
+            _ => RecordCache::default(),
+        }
     }
 }
 
@@ -105,17 +111,17 @@ async fn store_events(
     }
     let text = "SELECT coalesce((SELECT max(id) FROM ha_journal), 0), \
          coalesce((SELECT max(id) FROM ha_assessment), 0)";
-    let (last_entry, last_assessment): (i64, i64) =
+    let (last_entry_id, last_assessment_id): (i64, i64) =
         session.fetch_one(ENTRIES.operation, text, vec![]).await?;
 
     let mut assessments = NewAssessments {
-        last_id: last_assessment,
-        ids_by_address: HashMap::new(),
+        last_id: last_assessment_id,
+        ids_by_pointer: HashMap::new(),
         rows: Vec::new(),
     };
     let mut entries = Vec::new();
-    for (id, event) in (last_entry + 1..).zip(events) {
-        let assessment = assessments.add_basis_of(event)?;
+    for (id, event) in (last_entry_id + 1..).zip(events) {
+        let assessment_id = assessments.add_basis_of(event)?;
         entries.push(vec![
             ("id", id.into()),
             ("recorded_at", event.at.unix_micros().into()),
@@ -124,7 +130,7 @@ async fn store_events(
             ("incident", event.incident.map(number).into()),
             ("kind", event.kind.as_str().into()),
             ("message", (&event.message).into()),
-            ("assessment", assessment.into()),
+            ("assessment", assessment_id.into()),
         ]);
     }
     session.put(&ASSESSMENTS, assessments.rows).await?;
@@ -135,8 +141,8 @@ async fn store_events(
 struct NewAssessments {
     /// The highest ID in use.
     last_id: i64,
-    /// The row ID of each basis. Events share a basis through an `Arc`, so its address identifies it.
-    ids_by_address: HashMap<usize, i64>,
+    /// The row ID of each basis. Events share a basis through an `Arc`, so its pointer identifies it.
+    ids_by_pointer: HashMap<usize, i64>,
     rows: Vec<Vec<SqlColumn>>,
 }
 
@@ -151,13 +157,13 @@ impl NewAssessments {
         let Some(basis) = &event.basis else {
             return Ok(None);
         };
-        let address = Arc::as_ptr(basis).addr();
-        if let Some(id) = self.ids_by_address.get(&address) {
+        let pointer = Arc::as_ptr(basis).addr();
+        if let Some(id) = self.ids_by_pointer.get(&pointer) {
             return Ok(Some(*id));
         }
 
         self.last_id += 1;
-        self.ids_by_address.insert(address, self.last_id);
+        self.ids_by_pointer.insert(pointer, self.last_id);
         self.rows.push(vec![
             ("id", self.last_id.into()),
             ("recorded_at", event.at.unix_micros().into()),

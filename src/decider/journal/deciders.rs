@@ -1,8 +1,12 @@
 //! Keeps the list of running deciders.
+//!
+//! Each decider regularly rewrites its own row of `ha_decider`, whose key is its random name (`holder`). The decider
+//! that holds the lease is the leader, and the others are standbys.
 
 use std::collections::BTreeMap;
 
-use ha_db::session::{OnConflict, SqlTable, table, values};
+use ha_db::error::StoreError;
+use ha_db::session::{FromRow, OnConflict, SqlRow, SqlTable, table, values};
 use ha_decider_core::Mode;
 use ha_decider_core::coverage::Blocker;
 use ha_model::{UtcTime, as_text};
@@ -80,28 +84,18 @@ impl Journal {
 
     /// Lists the running deciders, including this decider. The leader comes first, and the others are ordered by host.
     pub async fn deciders(&self) -> Result<Vec<RunningDecider>, JournalError> {
-        // Also skip rows that are dated in the future. Such a row was written before the clock jumped back, by a
-        // decider that has since stopped.
+        // The filter skips old rows. Through `abs`, it also skips rows that are dated in the future. Such a row was
+        // written before the clock jumped back, by a decider that has since stopped.
         let text = "SELECT decider.holder, decider.host, version, seen_at, status, \
              CASE WHEN lease.expires_at > clock.now THEN 1 ELSE 0 END AS is_leader \
              FROM ha_decider AS decider CROSS JOIN ha_clock AS clock \
              LEFT JOIN ha_lease AS lease ON lease.holder = decider.holder \
              WHERE abs(clock.now - seen_at) < ? ORDER BY is_leader DESC, decider.host, decider.holder";
-        type Row = (String, String, String, i64, String, i64);
-        let rows: Vec<Row> = query!(self.reader, |session| {
+        query!(self.reader, |session| {
             let operation = "failed to list deciders";
             let values = values![micros(LEASE_DURATION)];
             Ok(session.fetch_all(operation, text, values).await?)
-        })?;
-        let decider = |(holder, host, version, seen_at, status, is_leader): Row| RunningDecider {
-            holder,
-            host,
-            version,
-            seen_at: UtcTime::from_unix_micros(seen_at),
-            is_leader: is_leader == 1,
-            status: serde_json::from_str(&status).ok(),
-        };
-        Ok(rows.into_iter().map(decider).collect())
+        })
     }
 
     /// The hosts of the other running deciders.
@@ -109,5 +103,18 @@ impl Journal {
         let mut deciders = self.deciders().await?;
         deciders.retain(|decider| decider.holder != self.holder);
         Ok(deciders.into_iter().map(|decider| decider.host).collect())
+    }
+}
+
+impl FromRow for RunningDecider {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(RunningDecider {
+            holder: row.read()?,
+            host: row.read()?,
+            version: row.read()?,
+            seen_at: UtcTime::from_unix_micros(row.read()?),
+            status: serde_json::from_str(&row.read::<String>()?).ok(),
+            is_leader: row.read::<i64>()? == 1,
+        })
     }
 }

@@ -14,7 +14,7 @@ use ha_db::session::{Access, DbSession, DbTarget};
 use ha_model::{Secret, UtcTime};
 use tokio::sync::Mutex;
 
-use super::amendments::Committed;
+use super::amendments::RecordCache;
 use super::error::JournalError;
 use super::takeover::Timers;
 
@@ -30,6 +30,7 @@ macro_rules! query {
         let mut connection = $connection.lock().await;
         let (mut session, _) = connection.take().await?;
         let $session = &mut session;
+        // The async block makes a `?` in the body end only that block, so that the session is always put back.
         let result = async { $body }.await;
         $crate::journal::handle::put_back(&mut connection, session, result).await
     }};
@@ -38,7 +39,7 @@ macro_rules! query {
 /// Runs a block in a write transaction. The transaction is committed if the block succeeds, and retried after a
 /// conflict, so the block may run several times.
 ///
-/// Example: `transaction!(self, |session| self.hold(session, token).await)`.
+/// Example: `transaction!(self, |session| Ok(session.put(&TABLE, rows()).await?))`.
 macro_rules! transaction {
     ($journal:ident, |$session:ident| $body:expr) => {{
         let mut attempt = 1;
@@ -73,8 +74,8 @@ pub struct Journal {
     pub(super) writer: Mutex<ManagedConnection>,
     /// Local measurements of the lease's age, which do not depend on the database's clock.
     pub(super) timers: Arc<parking_lot::Mutex<Timers>>,
-    /// What this handle has loaded or committed, and the lease token under which it did so.
-    pub(super) committed: parking_lot::Mutex<Option<(u64, Committed)>>,
+    /// A copy of the records that this handle has loaded or committed, and the lease token under which it did so.
+    pub(super) record_cache: parking_lot::Mutex<Option<(u64, RecordCache)>>,
 }
 
 impl Journal {
@@ -86,7 +87,7 @@ impl Journal {
             reader: Mutex::new(ManagedConnection::new(target.clone(), Access::Read)),
             writer: Mutex::new(ManagedConnection::new(target, Access::Write)),
             timers: Arc::default(),
-            committed: parking_lot::Mutex::default(),
+            record_cache: parking_lot::Mutex::default(),
         })
     }
 
@@ -131,14 +132,12 @@ pub(super) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
+/// Whether the server rolled the transaction back because of a concurrent one, so that a retry may succeed.
 pub(super) fn has_conflicted<T>(result: &Result<T, JournalError>) -> bool {
     matches!(result, Err(JournalError::Store(error)) if is_conflict(error))
 }
 
-/// Ends the use of a session, and passes `result` on.
-///
-/// After a success or a transient database error, the connection takes the session back. Any other database error
-/// closes the session. After one of the journal's own errors, the transaction is rolled back first.
+/// Returns the session to its connection if it can be used again, and passes `result` on.
 pub(super) async fn put_back<T>(
     connection: &mut ManagedConnection,
     mut session: DbSession,
@@ -146,16 +145,17 @@ pub(super) async fn put_back<T>(
 ) -> Result<T, JournalError> {
     match result {
         Ok(value) => Ok(connection.put_back(session, Ok(value)).await?),
+        // A transient error, after which the connection rolls the transaction back and keeps the session.
         Err(JournalError::Store(error)) if error.kind() == StoreErrorKind::Passing => {
             Ok(connection.put_back(session, Err(error)).await?)
         }
+        // After any other database error, the session may be unusable.
         Err(JournalError::Store(error)) => {
-            // The cause may be that the database has not been migrated yet. In that case `unless_outdated` returns
-            // `Ok(None)`, and otherwise the error.
-            let value = unless_outdated(&mut session, Err(error)).await;
+            let error = diagnose(&mut session, error).await;
             session.close().await;
-            value?.ok_or(JournalError::NotMigrated)
+            Err(error)
         }
+        // The journal's own errors, such as a lost lease, leave the session intact but its transaction open.
         Err(error) => {
             // Return the original error even if the rollback fails. In that case the session is dropped.
             let rolled_back = session.rollback("failed to roll back").await;
@@ -164,5 +164,14 @@ pub(super) async fn put_back<T>(
             }
             Err(error)
         }
+    }
+}
+
+/// Returns [`JournalError::NotMigrated`] if the database's schema is out of date, and otherwise the query's own error.
+async fn diagnose(session: &mut DbSession, error: StoreError) -> JournalError {
+    // `unless_outdated` swallows an error only if a migration is pending.
+    match unless_outdated::<()>(session, Err(error)).await {
+        Ok(_) => JournalError::NotMigrated,
+        Err(error) => error.into(),
     }
 }

@@ -1,4 +1,7 @@
 //! Reads incidents, journal entries and assessments for operators.
+//!
+//! An incident is the record of one host's failure or drain. A journal entry is one event, such as a power-off. An
+//! assessment, stored as a [`Basis`], records how the decider judged the host at the time of an entry.
 
 use std::cmp::Reverse;
 
@@ -57,6 +60,8 @@ impl Journal {
         &self,
         filter: IncidentFilter<'_>,
     ) -> Result<Vec<Incident>, JournalError> {
+        // The first SELECT returns all open incidents, and the second the newest closed ones. Without a host filter,
+        // the parameter is NULL, so `host = coalesce(?, host)` matches every row.
         let text = "SELECT id, record FROM ha_incident WHERE host = coalesce(?, host) AND closed_at IS NULL \
              UNION ALL SELECT id, record FROM ha_incident JOIN (SELECT id FROM ha_incident \
              WHERE host = coalesce(?, host) AND closed_at >= ? ORDER BY id DESC LIMIT ?) AS newest USING (id)";
@@ -77,8 +82,9 @@ impl Journal {
     pub async fn incident(&self, id: u64) -> Result<Option<Incident>, JournalError> {
         let text = "SELECT id, record FROM ha_incident WHERE id = ?";
         let operation = "failed to read the incident";
-        let found = self.read_incidents(operation, text, values![number(id)]);
-        Ok(found.await?.pop())
+        let values = values![number(id)];
+        let mut found = self.read_incidents(operation, text, values).await?;
+        Ok(found.pop())
     }
 
     /// Returns the ID of the host's incident that was open at the given time.
@@ -148,6 +154,8 @@ impl Journal {
         })
     }
 
+    /// Runs a query for incidents in a read transaction, because their records and later amendments are read by
+    /// separate statements.
     async fn read_incidents(
         &self,
         operation: &'static str,

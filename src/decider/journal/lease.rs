@@ -43,17 +43,16 @@ impl Journal {
         host: &str,
         longest_effect: Duration,
     ) -> Result<Option<Tenure>, JournalError> {
-        let started = clock::uptime();
+        let uptime_before = clock::uptime();
         let (row, now) = query!(self.writer, |session| Ok(read_lease_row(session).await?))?;
-        // `wait` is how long the requests of earlier holders may still be running.
-        let Some(wait) = self.timers.lock().wait_if_free(&row, now) else {
+        let Some(time_until_settled) = self.timers.lock().wait_if_free(&row, now) else {
             // Another decider still holds the lease.
             return Ok(None);
         };
         let token = row.token.saturating_add(1);
-        let settled_at = now.database.saturating_add(micros(wait));
+        let settled_at = now.database.saturating_add(micros(time_until_settled));
         // The update matches only if the row is unchanged since it was read, so at most one decider takes over.
-        let is_taken = transaction!(self, |session| {
+        let has_taken_over = transaction!(self, |session| {
             let text = "UPDATE ha_lease SET token = ?, revision = revision + 1, holder = ?, host = ?, \
                  renewed_at = ?, expires_at = ?, settled_at = ?, longest_effect = ? \
                  WHERE id = 1 AND token = ? AND revision = ?";
@@ -71,16 +70,18 @@ impl Journal {
             let done = session.run("failed to acquire the lease", text, values);
             Ok(done.await?.changed == 1)
         })?;
-        if !is_taken {
+        if !has_taken_over {
             return Ok(None);
         }
+
+        // Record the takeover by the monotonic clock too, so that `settled_at` survives a jump of the database's clock.
         let mut timers = self.timers.lock();
-        timers.record_takeover(now, wait);
+        timers.record_takeover(now, time_until_settled);
         timers.record_revision(row.revision.saturating_add(1), clock::now());
         Ok(Some(build_tenure(
             token.cast_unsigned(),
             settled_at,
-            started,
+            uptime_before,
         )))
     }
 
@@ -91,14 +92,15 @@ impl Journal {
         token: u64,
         longest_effect: Duration,
     ) -> Result<Tenure, JournalError> {
-        let started = clock::uptime();
+        let uptime_before = clock::uptime();
         transaction!(self, |session| {
+            // `hold` extends the lease, so only `longest_effect` remains to be updated.
             let settled_at = self.hold(session, token).await?.settled_at;
             let text = "UPDATE ha_lease SET longest_effect = ? WHERE id = 1 AND longest_effect < ?";
             let values = values![micros(longest_effect), micros(longest_effect)];
             let operation = "failed to renew the lease";
             session.run(operation, text, values).await?;
-            Ok(build_tenure(token, settled_at, started))
+            Ok(build_tenure(token, settled_at, uptime_before))
         })
     }
 
@@ -107,11 +109,13 @@ impl Journal {
     pub async fn release(&self, token: u64, is_idle: bool) -> Result<(), JournalError> {
         transaction!(self, |session| {
             self.hold(session, token).await?;
-            // The factor is 0 for an idle leader, which clears `longest_effect`, and otherwise 1.
+            // The database reads this flag as 1 or 0, so multiplying by it keeps or clears `longest_effect`.
+            let has_effects_in_flight = !is_idle;
             let text = "UPDATE ha_lease SET holder = NULL, host = NULL, expires_at = renewed_at, \
                  longest_effect = longest_effect * ? WHERE id = 1";
             let operation = "failed to release the lease";
-            session.run(operation, text, values![!is_idle]).await?;
+            let values = values![has_effects_in_flight];
+            session.run(operation, text, values).await?;
             Ok(())
         })
     }
@@ -133,6 +137,16 @@ impl Journal {
         session: &mut DbSession,
         token: u64,
     ) -> Result<LeaseRow, JournalError> {
+        self.lock_own_lease(session, token).await?;
+        self.extend_lease(session).await
+    }
+
+    /// Locks the lease row by updating it. Fails if the lease has expired or passed to another decider.
+    async fn lock_own_lease(
+        &self,
+        session: &mut DbSession,
+        token: u64,
+    ) -> Result<(), JournalError> {
         let operation = "failed to renew the lease";
         // Always increment the revision, because Galera does not check an update for conflicts if the row is unchanged.
         let text = format!(
@@ -145,11 +159,16 @@ impl Journal {
         if done.changed == 0 {
             return Err(JournalError::Deposed);
         }
+        Ok(())
+    }
 
-        // This decider holds the lease, so extend it.
+    /// Makes the locked lease last for another [`LEASE_DURATION`], and returns the updated row.
+    async fn extend_lease(&self, session: &mut DbSession) -> Result<LeaseRow, JournalError> {
+        let operation = "failed to renew the lease";
         let (mut row, now) = read_lease_row(session).await?;
         row.renewed_at = now.database;
         row.expires_at = now.database.saturating_add(micros(LEASE_DURATION));
+        // This value changes only if the database's clock has jumped since the takeover.
         row.settled_at = self.timers.lock().settled_at(now);
         let text =
             "UPDATE ha_lease SET renewed_at = ?, expires_at = ?, settled_at = ? WHERE id = 1";
@@ -162,13 +181,13 @@ impl Journal {
     }
 }
 
-/// Builds a tenure. `started` is taken before the statement that extends the lease. The holder therefore stops acting
-/// before other deciders see the lease expire.
-fn build_tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
+/// Builds a tenure. `uptime_before` is taken before the statement that extends the lease. The holder therefore stops
+/// acting before other deciders see the lease expire.
+fn build_tenure(token: u64, settled_at: i64, uptime_before: Duration) -> Tenure {
     let settled_at = UtcTime::from_unix_micros(settled_at);
     Tenure {
         lease: Lease { token, settled_at },
-        valid_until: started.saturating_add(LEASE_DURATION),
+        valid_until: uptime_before.saturating_add(LEASE_DURATION),
     }
 }
 

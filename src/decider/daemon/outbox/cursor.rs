@@ -1,7 +1,8 @@
 //! Selects the journal entries to send, and tracks each channel's position in the journal.
 //!
 //! A channel is one destination of notifications: a mail recipient or the webhook. An incident is the record of one
-//! host's failure or drain. Its grace period is the time that the host has to return before it is fenced.
+//! host's failure or drain. Its grace period is the time that the host has to return before it is fenced. In
+//! `observe` mode, the decider only journals what it would do.
 //!
 //! Pure: no I/O and no clock.
 
@@ -22,7 +23,8 @@ pub(super) struct Cursor {
     /// The ID of the last entry in the notification that is being sent. A retry reads up to the same entry, so the
     /// notification keeps its ID and its events.
     pub(super) sending_through: Option<u64>,
-    /// The incidents that opened in `observe` mode and are still within their grace period.
+    /// The incidents whose opening has not been reported yet, because they opened in `observe` mode and are still
+    /// within their grace period.
     pub(super) unannounced: BTreeSet<u64>,
 }
 
@@ -35,46 +37,56 @@ impl Cursor {
     /// that the grace period has ended.
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
-        let kind = kind_of(entry)?;
-        match (kind, entry.incident) {
+        let entry_kind = kind_of(entry)?;
+        match (entry_kind, entry.incident) {
+            // Crashed and duplicate guests are reported whether or not their host has an incident.
             (EventKind::Crash, _) => Some(Kind::Crash),
             (EventKind::Duplicate, _) => Some(Kind::Duplicate),
+            // These two report that a failover has become impossible, or possible again.
             (EventKind::Blocked, None) => Some(Kind::Blocked),
             (EventKind::Unblocked, None) => Some(Kind::Unblocked),
             (_, None) => None,
-            (_, Some(incident)) => self.follow_incident(incident, kind, entry, mode),
+            (_, Some(incident)) => self.advance_incident(incident, entry_kind, entry, mode),
         }
     }
 
     /// Updates `unannounced` for one entry of an incident, and returns the kind of event to send, if any.
-    fn follow_incident(
+    fn advance_incident(
         &mut self,
         incident: u64,
-        kind: EventKind,
+        entry_kind: EventKind,
         entry: &Entry,
         mode: Mode,
     ) -> Option<Kind> {
-        match kind {
+        match entry_kind {
             EventKind::Opened if mode == Mode::Observe => {
                 self.unannounced.insert(incident);
                 None
             }
             EventKind::Opened => Some(Kind::Opened),
             EventKind::Closed => {
-                let was_announced = !self.unannounced.remove(&incident);
-                was_announced.then_some(Kind::Closed)
+                // The end is reported only if the opening was.
+                let was_unannounced = self.unannounced.remove(&incident);
+                if was_unannounced {
+                    None
+                } else {
+                    Some(Kind::Closed)
+                }
             }
             EventKind::NeedsOperator => {
+                // This notification also announces the incident.
                 self.unannounced.remove(&incident);
                 Some(Kind::NeedsOperator)
             }
-            EventKind::Phase if code_of(entry) == Phase::Evacuated.as_str() => {
+            EventKind::Phase if message_code(entry) == Phase::Evacuated.as_str() => {
                 Some(Kind::Evacuated)
             }
-            EventKind::Phase if code_of(entry) == Phase::Drained.as_str() => Some(Kind::Drained),
+            EventKind::Phase if message_code(entry) == Phase::Drained.as_str() => {
+                Some(Kind::Drained)
+            }
             // These entries show that the grace period has ended, so an unannounced incident is now reported as opened.
-            // An unannounced incident can have `Action` and `Phase` entries after a change of mode or after
-            // `confirm-off`.
+            // `Action` and `Phase` are listed because the decider starts to act on such an incident if an operator
+            // changes the mode or runs `compute-ha confirm-off`.
             EventKind::WouldFence
             | EventKind::WouldDrain
             | EventKind::Held
@@ -96,7 +108,7 @@ pub(super) fn kind_of(entry: &Entry) -> Option<EventKind> {
 
 /// Returns the text before the first colon of an entry's message. It names the incident's new phase, or the reason why
 /// an operator is needed.
-pub(super) fn code_of(entry: &Entry) -> &str {
+pub(super) fn message_code(entry: &Entry) -> &str {
     entry.message.split(':').next().unwrap_or_default()
 }
 

@@ -5,9 +5,9 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_decider_core::{Incident, Mode, NeedCode, NextCommand, Phase, Policy};
+use ha_decider_core::{Incident, Mode, Need, NeedCode, NextCommand, Phase, Policy};
 
-use super::cursor::code_of;
+use super::cursor::message_code;
 use crate::journal::Entry;
 use crate::notify::{Event, Kind, Remedy};
 
@@ -23,17 +23,21 @@ pub(super) fn describe(
     incident: Option<&Incident>,
     policy: &Policy,
 ) -> Event {
-    let open = incident.filter(|incident| incident.closed.is_none());
+    let remedy = match incident {
+        Some(incident) if incident.closed.is_none() => choose_remedy(&entry, kind, incident),
+        _ => None,
+    };
     Event {
         id: entry.id,
         at: entry.at,
         kind,
+        // The ID 0 stands for no incident.
         incident: entry.incident.unwrap_or_default(),
         mode: mode_of(incident, policy),
         cluster: incident.map(|incident| incident.cluster.clone()),
         verdict: incident.map(|incident| incident.verdict),
         state: incident.map(Incident::state),
-        remedy: open.and_then(|incident| choose_remedy(&entry, kind, incident)),
+        remedy,
         host: entry.host,
         message: entry.message,
     }
@@ -41,19 +45,37 @@ pub(super) fn describe(
 
 /// Returns the command that the operator should run, and when.
 fn choose_remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
-    // The need that the entry reports, if the incident still has it.
+    // The incident may have moved on since the entry was written, and then no longer has the entry's need.
     let need = incident
         .needs
         .iter()
-        .find(|need| need.code.as_str() == code_of(entry));
-    let command = match (kind, incident.phase) {
+        .find(|need| need.code.as_str() == message_code(entry));
+    let command = choose_command(kind, incident, need)?;
+    let condition = describe_when_to_run(command, incident, need)?;
+    Some(Remedy {
+        condition,
+        // No command that gets this far takes a host name, so the placeholder is never shown.
+        command: command.line(incident.id, "HOST"),
+    })
+}
+
+/// Returns the command that answers a notification, or None if there is nothing for the operator to do.
+fn choose_command(kind: Kind, incident: &Incident, need: Option<&Need>) -> Option<NextCommand> {
+    match (kind, need) {
         // The host can return to service, provided that the incident is still in the phase that the entry reports.
-        (Kind::Evacuated, Phase::Evacuated) | (Kind::Drained, Phase::Drained) => {
-            incident.return_command()?
-        }
-        (Kind::NeedsOperator, _) => incident.command_for(need?)?,
-        _ => return None,
-    };
+        (Kind::Evacuated, _) if incident.phase == Phase::Evacuated => incident.return_command(),
+        (Kind::Drained, _) if incident.phase == Phase::Drained => incident.return_command(),
+        (Kind::NeedsOperator, Some(need)) => incident.command_for(need),
+        _ => None,
+    }
+}
+
+/// Returns the phrase that explains when or why to run the command, or None if the command must not be suggested.
+fn describe_when_to_run(
+    command: NextCommand,
+    incident: &Incident,
+    need: Option<&Need>,
+) -> Option<&'static str> {
     let condition = match command {
         NextCommand::ApproveFence => "to power the host off and evacuate it",
         NextCommand::ApproveDrain => "to drain the host",
@@ -72,16 +94,14 @@ fn choose_remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remed
             accepts_disks,
             is_queue_purged,
         } => recovery_condition(accepts_disks, is_queue_purged),
-        // A notification never suggests a command that contains a name chosen by a host's agent, nor one that gives up.
-        NextCommand::ConfirmIdentity
-        | NextCommand::RetryDrain
-        | NextCommand::EndDrain
-        | NextCommand::Abandon => return None,
+        // These commands contain the host's name. Its agent chooses that name, so a notification does not suggest them.
+        NextCommand::ConfirmIdentity | NextCommand::RetryDrain | NextCommand::EndDrain => {
+            return None;
+        }
+        // A notification never suggests giving up.
+        NextCommand::Abandon => return None,
     };
-    Some(Remedy {
-        condition,
-        command: command.line(incident.id, "HOST"),
-    })
+    Some(condition)
 }
 
 /// Returns when to run the command that returns a failed host to service. The arguments are that command's flags.

@@ -1,8 +1,8 @@
 //! Notifies operators of incidents, with the journal as the queue.
 //!
-//! The leader runs one task per channel. Each task reads the entries after its channel's cursor, sends them as one
-//! notification and stores the new cursor. This gives at-least-once delivery, even across restarts and changes of
-//! leader.
+//! A channel is a mail recipient or the webhook, and its cursor is its position in the journal. The leading decider
+//! runs one task per channel. Each task reads the entries after its channel's cursor, sends them as one notification
+//! and stores the new cursor. This gives at-least-once delivery, even across restarts and changes of leader.
 //!
 //! | module | job |
 //! |---|---|
@@ -43,10 +43,17 @@ pub(super) struct Notifier {
     host: String,
     /// A separate journal handle, so that a step never waits for a channel's reads.
     reader: Arc<Journal>,
-    /// The lease token and the settings with which the tasks were started.
-    started: Option<(u64, Arc<Setup>)>,
+    /// What the running tasks were started with; None while no task runs.
+    started: Option<StartedWith>,
     /// The channel tasks. Dropping the set cancels them.
     tasks: JoinSet<()>,
+}
+
+struct StartedWith {
+    /// The lease's token, which changes with each leadership term.
+    token: u64,
+    /// The configuration, which a reload replaces.
+    setup: Arc<Setup>,
 }
 
 impl Notifier {
@@ -63,19 +70,29 @@ impl Notifier {
     ///
     /// Call this before each step, so that a new channel misses none of that step's entries.
     pub(super) async fn start_or_stop(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
-        let token = leadership.term.as_ref().map(|term| term.token);
-        if let Some((started_token, started_setup)) = &self.started
-            && token == Some(*started_token)
-            && Arc::ptr_eq(started_setup, setup)
+        let Some(term) = &leadership.term else {
+            self.stop();
+            return;
+        };
+        if let Some(started) = &self.started
+            && started.token == term.token
+            && Arc::ptr_eq(&started.setup, setup)
         {
             return;
         }
+        self.stop();
+        self.start(&leadership.journal, term.token, setup).await;
+    }
 
+    fn stop(&mut self) {
         self.started = None;
         // Dropping the old set cancels its tasks.
         self.tasks = JoinSet::new();
-        let Some(token) = token else { return };
-        let newest = match leadership.journal.last_entry_id().await {
+    }
+
+    /// Starts the tasks. `journal` is the handle that holds the lease.
+    async fn start(&mut self, journal: &Arc<Journal>, token: u64, setup: &Arc<Setup>) {
+        let newest = match journal.last_entry_id().await {
             Ok(newest) => newest,
             Err(error) => {
                 log_start_failure(&error);
@@ -85,13 +102,16 @@ impl Notifier {
         };
         let queue = Queue {
             reader: Arc::clone(&self.reader),
-            writer: Arc::clone(&leadership.journal),
+            writer: Arc::clone(journal),
             token,
             setup: Arc::clone(setup),
         };
         self.tasks
             .spawn(run_channels(queue, self.host.clone(), newest));
-        self.started = Some((token, Arc::clone(setup)));
+        self.started = Some(StartedWith {
+            token,
+            setup: Arc::clone(setup),
+        });
     }
 }
 

@@ -44,29 +44,27 @@ impl Queue {
         newest: u64,
     ) -> Result<Vec<(Channel, Cursor)>, JournalError> {
         let documents = self.reader.published(CURSORS).await?.into_iter();
-        let mut unclaimed_cursors: BTreeMap<String, serde_json::Value> =
+        let mut stored: BTreeMap<String, serde_json::Value> =
             documents.map(|(name, _, json)| (name, json)).collect();
+
         let mut cursors = Vec::new();
         let mut added = Vec::new();
         for channel in &self.setup.files.channels {
-            let json = unclaimed_cursors.remove(&channel.name());
-            let saved = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
-            let cursor = match saved {
-                Some(cursor) if is_within_journal(&cursor, newest) => cursor,
-                _ => {
-                    let cursor = Cursor {
-                        after: newest,
-                        ..Cursor::default()
-                    };
-                    added.push((channel.name(), cursor.clone()));
-                    cursor
-                }
-            };
-            cursors.push((channel.clone(), cursor));
+            let json = stored.remove(&channel.name());
+            if let Some(cursor) = json.and_then(|json| parse_cursor(json, newest)) {
+                cursors.push((channel.clone(), cursor));
+            } else {
+                let cursor = Cursor {
+                    after: newest,
+                    ..Cursor::default()
+                };
+                added.push((channel.name(), cursor.clone()));
+                cursors.push((channel.clone(), cursor));
+            }
         }
 
         // The cursors that remain belong to channels that are no longer configured.
-        let removed: Vec<String> = unclaimed_cursors.into_keys().collect();
+        let removed: Vec<String> = stored.into_keys().collect();
         if !added.is_empty() || !removed.is_empty() {
             let published = self.writer.publish(self.token, CURSORS, &added, &removed);
             published.await?;
@@ -85,13 +83,15 @@ impl Queue {
     pub(super) async fn read(&self, cursor: &Cursor) -> Result<(Vec<Event>, Cursor), JournalError> {
         let mut events = Vec::new();
         let mut next = cursor.clone();
-        // A retry stops at the same entry as the first attempt.
-        let last_entry = next.sending_through.take().unwrap_or(u64::MAX);
+        // `sending_through` is set while a notification awaits a retry. The retry must have the same events, so it ends
+        // at the same entry as the first attempt.
+        let retry_end = next.sending_through.take();
         loop {
             let page = self.reader.entries_after(next.after, PAGE_ENTRIES).await?;
             let is_last_page = page.len() < PAGE_ENTRIES as usize;
             for entry in page {
-                if entry.id > last_entry || events.len() == EVENTS_MAX {
+                let is_beyond_retry = retry_end.is_some_and(|end| entry.id > end);
+                if is_beyond_retry || events.len() == EVENTS_MAX {
                     return Ok((events, next));
                 }
                 if let Some(event) = self.advance(&mut next, entry).await? {
@@ -111,13 +111,14 @@ impl Queue {
         entry: Entry,
     ) -> Result<Option<Event>, JournalError> {
         let policy = &self.setup.policy;
-        // The cursor needs the incident's mode only for an opening entry. Otherwise, the incident is loaded only if the
-        // entry is sent.
+        // Loading an incident costs a query, so it is put off until the entry is known to be sent. The exception is an
+        // opening entry, because the incident's mode decides whether that one is sent.
         let mut incident = None;
         if kind_of(&entry) == Some(EventKind::Opened) {
             incident = self.load_incident(&entry).await?;
         }
-        let Some(kind) = cursor.advance(&entry, mode_of(incident.as_ref(), policy)) else {
+        let mode = mode_of(incident.as_ref(), policy);
+        let Some(kind) = cursor.advance(&entry, mode) else {
             return Ok(None);
         };
         if incident.is_none() {
@@ -128,6 +129,7 @@ impl Queue {
 
     /// Loads the entry's incident. An unreadable record counts as missing, so that it cannot block the channel.
     async fn load_incident(&self, entry: &Entry) -> Result<Option<Incident>, JournalError> {
+        // An entry without an incident looks up the ID 0, which no incident has.
         let id = entry.incident.unwrap_or_default();
         match self.reader.incident(id).await {
             Err(error @ JournalError::Unreadable { .. }) => {
@@ -139,7 +141,10 @@ impl Queue {
     }
 }
 
-/// Whether the cursor refers to no entry after `newest`. It can be ahead only if the journal was emptied manually.
-fn is_within_journal(cursor: &Cursor, newest: u64) -> bool {
-    cursor.sending_through.unwrap_or(cursor.after) <= newest
+/// Parses a stored cursor. Returns None if it is unreadable, or if it refers to an entry after `newest`, which happens
+/// only if the journal was emptied manually.
+fn parse_cursor(json: serde_json::Value, newest: u64) -> Option<Cursor> {
+    let cursor: Cursor = serde_json::from_value(json).ok()?;
+    let furthest_entry = cursor.sending_through.unwrap_or(cursor.after);
+    (furthest_entry <= newest).then_some(cursor)
 }

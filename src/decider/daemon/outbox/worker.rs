@@ -1,5 +1,8 @@
 //! Runs one notification channel. It sends pending events, retries with backoff, and drops notifications that cannot be
 //! delivered.
+//!
+//! A channel is a mail recipient or the webhook. Its events come from the decider's journal, and its cursor is its
+//! position in that journal.
 
 use std::time::Duration;
 
@@ -59,7 +62,7 @@ pub(super) struct Worker {
     host: String,
     cursor: Cursor,
     /// The cursor as last stored in the database. It lags behind `cursor` while the database is unavailable.
-    saved: Cursor,
+    saved_cursor: Cursor,
     /// The current backoff; None unless the latest attempt failed.
     backoff: Option<Duration>,
 }
@@ -70,7 +73,7 @@ impl Worker {
             queue,
             channel,
             host,
-            saved: cursor.clone(),
+            saved_cursor: cursor.clone(),
             cursor,
             backoff: None,
         }
@@ -91,8 +94,10 @@ impl Worker {
                         let error = Chain(&error);
                         tracing::warn!(suppressed, "failed to notify {name}: {error}; retrying");
                     }
-                    let doubled = self.backoff.map(|pause| BACKOFF_MAX.min(pause * 2));
-                    let pause = doubled.unwrap_or(BACKOFF_MIN);
+                    let pause = match self.backoff {
+                        Some(previous) => (previous * 2).min(BACKOFF_MAX),
+                        None => BACKOFF_MIN,
+                    };
                     self.set_backoff(Some(pause));
                     pause
                 }
@@ -103,18 +108,18 @@ impl Worker {
 
     /// Sends at most one notification. Returns the pause before the next round.
     async fn send_next_notification(&mut self) -> Result<Duration, Failure> {
-        let (events, next) = self.queue.read(&self.cursor).await?;
+        let (events, next_cursor) = self.queue.read(&self.cursor).await?;
         let mut pause = POLL_PERIOD;
         if let Some(notification) = Notification::new(&self.host, events) {
-            // Store the notification's extent before sending, so that a retry has the same ID and events, even under
-            // another leader.
-            self.cursor.sending_through = Some(next.after);
-            self.save().await?;
+            // Store where the notification ends before sending it, so that a retry has the same ID and events, even if
+            // another decider has taken over.
+            self.cursor.sending_through = Some(next_cursor.after);
+            self.save_cursor().await?;
             self.send(&notification).await?;
             pause = self.queue.setup.notifications.notification_interval;
         }
-        self.cursor = next;
-        self.save().await?;
+        self.cursor = next_cursor;
+        self.save_cursor().await?;
         Ok(pause)
     }
 
@@ -145,6 +150,7 @@ impl Worker {
     /// Whether the notification's newest event is older than the retry period, by the database's clock.
     async fn has_expired(&self, notification: &Notification) -> bool {
         let period = self.queue.setup.notifications.notification_retry_period;
+        // While the database is unavailable, the age is unknown and the notification is kept.
         let Ok(now) = self.queue.reader.now().await else {
             return false;
         };
@@ -153,14 +159,15 @@ impl Worker {
     }
 
     /// Stores the cursor in the database if it has changed since it was last stored.
-    async fn save(&mut self) -> Result<(), JournalError> {
-        if self.cursor != self.saved {
+    async fn save_cursor(&mut self) -> Result<(), JournalError> {
+        if self.cursor != self.saved_cursor {
             self.queue.save(self.channel.name(), &self.cursor).await?;
-            self.saved.clone_from(&self.cursor);
+            self.saved_cursor.clone_from(&self.cursor);
         }
         Ok(())
     }
 
+    /// Sets the backoff, and updates the gauge of failing channels to match.
     fn set_backoff(&mut self, backoff: Option<Duration>) {
         // The gauge counts the failing channels of a medium, so each worker only adds or removes itself.
         let change = match (self.backoff, backoff) {
@@ -175,6 +182,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
+        // A cancelled worker must no longer count as failing.
         self.set_backoff(None);
     }
 }
