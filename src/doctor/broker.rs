@@ -1,4 +1,7 @@
 //! Checks login and publishing on each RabbitMQ node, and the state of the sample queues.
+//!
+//! Each check returns a [`Diagnosis`], one line of the report. It is built from a [`Code`], which supplies the severity
+//! and the remedy: `found` adds the observation, and `about` names the item that was examined.
 
 use std::sync::Arc;
 
@@ -13,7 +16,7 @@ use super::{Code, Diagnosis};
 
 /// Queue length above which history counts as delayed. The collector needs more than a few seconds to consume this many
 /// messages.
-const BACKLOG: u32 = 10_000;
+const QUEUED_MESSAGES_MAX: u32 = 10_000;
 
 /// A successful login to one member of the cluster.
 struct Login {
@@ -44,28 +47,19 @@ pub async fn check_members(
     settings: &BrokerSettings,
     name: &str,
 ) -> (Vec<Diagnosis>, Option<Link>) {
-    let mut checks = JoinSet::new();
-    for (index, member) in settings.members.iter().enumerate() {
-        let single_member = BrokerSettings {
-            members: vec![member.clone()],
-            ..settings.clone()
-        };
-        let broker = Broker::new(Arc::new(single_member), name);
-        checks.spawn(async move { (index, check_member(&broker).await) });
-    }
-    let mut answers = checks.join_all().await;
-    answers.sort_by_key(|(index, _)| *index);
+    let logins = log_in_to_all(settings, name).await;
     // An unavailable member causes only a warning as long as at least one member works.
-    let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
+    let is_any_available = logins.iter().any(Result::is_ok);
     let mut findings = Vec::new();
-    let mut open_link = None;
-    for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
-        let diagnosis = match answer {
+    let mut link_for_caller: Option<Link> = None;
+    for (login, member) in logins.into_iter().zip(&settings.members) {
+        let diagnosis = match login {
             Ok(Login { link, took_ms }) => {
-                // Keep one connection for the caller, and close the others.
-                if let Some(surplus) = open_link.replace(link) {
-                    surplus.close().await;
+                // The caller needs only one connection.
+                if let Some(previous) = link_for_caller {
+                    previous.close().await;
                 }
+                link_for_caller = Some(link);
                 let user = &member.user;
                 Code::broker_ok.found(format!(
                     "logged in as {user} in {took_ms:.0} ms; accepts messages"
@@ -78,11 +72,28 @@ pub async fn check_members(
         };
         findings.push(diagnosis.about(&member.to_string()));
     }
-    (findings, open_link)
+    (findings, link_for_caller)
+}
+
+/// Logs in to all cluster members in parallel. Returns the results in the order of `settings.members`.
+async fn log_in_to_all(settings: &BrokerSettings, name: &str) -> Vec<Result<Login, Fault>> {
+    let mut tasks = JoinSet::new();
+    for (index, member) in settings.members.iter().enumerate() {
+        // A client that knows only this member cannot connect to another one instead.
+        let single_member = BrokerSettings {
+            members: vec![member.clone()],
+            ..settings.clone()
+        };
+        let broker = Broker::new(Arc::new(single_member), name);
+        tasks.spawn(async move { (index, log_in(&broker).await) });
+    }
+    let mut results = tasks.join_all().await;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, login)| login).collect()
 }
 
 /// Connects to one member, and checks that it does not block publishers.
-async fn check_member(broker: &Broker) -> Result<Login, Fault> {
+async fn log_in(broker: &Broker) -> Result<Login, Fault> {
     let started = clock::now();
     let link = broker.connect().await?;
     let took_ms = (clock::now() - started).as_secs_f64() * 1000.0;
@@ -124,7 +135,7 @@ fn judge_topic_queue(queue: Option<QueueState>) -> Diagnosis {
     );
     if queue.consumers == 0 {
         Code::queue_unconsumed.found(found)
-    } else if queue.messages > BACKLOG {
+    } else if queue.messages > QUEUED_MESSAGES_MAX {
         Code::queue_backlog.found(format!(
             "{found}: history is delayed, but current state is not"
         ))
@@ -133,7 +144,8 @@ fn judge_topic_queue(queue: Option<QueueState>) -> Diagnosis {
     }
 }
 
-/// Reads a queue's state and judges it. The state is None if the queue does not exist.
+/// Reads the state of the queue `name`, and returns the finding that `judge` makes of it. `judge` receives `None` if
+/// the queue does not exist.
 pub async fn check_state(
     link: &Link,
     name: &str,

@@ -1,4 +1,7 @@
-//! Keeps the released Rust API of the diagnostics, whose findings have no codes.
+//! The Rust API of the diagnostics from earlier releases, kept for compatibility.
+//!
+//! A caller builds each finding by hand, as in `Check::Gateway.about("192.0.2.7").pass("answers")`, and collects the
+//! findings in a [`Report`]. The programs themselves use [`super::Diagnosis`], which adds a stable code to a finding.
 //!
 //! Pure: no I/O and no clock.
 
@@ -134,16 +137,18 @@ impl Report {
 
     /// Returns the names of the checks that have a finding with this verdict, without duplicates.
     pub fn names(&self, verdict: CheckResult) -> Vec<String> {
-        let names = self
+        let mut names: Vec<String> = self
             .findings_with_verdict(verdict)
-            .map(|finding| finding.check.to_string());
-        let mut names: Vec<String> = names.collect();
+            .map(|finding| finding.check.to_string())
+            .collect();
+        // The findings are sorted by check, so equal names are adjacent.
         names.dedup();
         names
     }
 
     /// Renders the report as newline-terminated lines, wrapped to the width in `options`.
     pub fn table(&self, options: &TableOptions) -> String {
+        // These findings have no code. With an empty area, the table labels each one with the name of its check.
         let mut lines: Vec<_> = self
             .findings
             .iter()
@@ -159,8 +164,9 @@ impl Report {
 
     /// Returns the findings with this verdict.
     fn findings_with_verdict(&self, verdict: CheckResult) -> impl Iterator<Item = &Finding> {
-        let findings = self.findings.iter();
-        findings.filter(move |finding| finding.verdict == verdict)
+        self.findings
+            .iter()
+            .filter(move |finding| finding.verdict == verdict)
     }
 }
 
@@ -169,6 +175,7 @@ pub fn check_fleet(
     view: &ha_status::FleetView,
     context: &super::fleet::FleetContext,
 ) -> Vec<Finding> {
+    // This API has no argument for the failover mode, so a host without a host key only causes a warning.
     let has_auto = false;
     let diagnoses = super::fleet::diagnose(view, &view.coded_problems(), context, has_auto);
     diagnoses

@@ -11,7 +11,14 @@
 //! ```
 //!
 //! The *severity* comes from the code. The *verdict* (pass, warn or fail) is what the report shows. It follows from the
-//! severity, and for some severities also from whether failover is enabled.
+//! severity:
+//!
+//! | Severity | Meaning | Verdict |
+//! |-|-|-|
+//! | `Pass`, `Warn`, `Fail` | the item works, is at risk, or is broken | the same |
+//! | `Blocks` | a fault that would stop a failover | fail if failover is enabled, otherwise warn |
+//! | `Unchecked` | the check could not run | warn |
+//! | `Unconfirmed` | a check that failover depends on could not run | fail if failover is enabled, otherwise warn |
 //!
 //! Pure: no I/O and no clock.
 
@@ -30,9 +37,10 @@ use super::finding::{CheckResult, Finding};
 pub struct Diagnosis {
     /// The name of a [`Code`], or a code that the decider reported.
     pub code: Cow<'static, str>,
+    /// How serious the outcome is. The verdict in `finding` is derived from it.
     #[serde(skip)]
     pub severity: Severity,
-    /// See [`Code::area`].
+    /// The label in the text report, such as `fencing`. If it is empty, the check's name is used.
     #[serde(skip)]
     pub area: &'static str,
     #[serde(flatten)]
@@ -42,13 +50,17 @@ pub struct Diagnosis {
 impl Code {
     /// Returns a diagnosis with this observation. For a check that could not run, `found` is the reason.
     pub fn found(self, found: impl AsRef<str>) -> Diagnosis {
-        let (verdict, prefix) = match self.severity {
-            Severity::Pass => (CheckResult::Pass, ""),
-            Severity::Warn | Severity::Blocks => (CheckResult::Warn, ""),
-            Severity::Fail => (CheckResult::Fail, ""),
-            Severity::Unchecked | Severity::Unconfirmed => {
-                (CheckResult::Warn, "could not be checked: ")
+        // The verdict while failover is disabled. `with_failover_enabled` may raise it later.
+        let verdict = match self.severity {
+            Severity::Pass => CheckResult::Pass,
+            Severity::Warn | Severity::Blocks | Severity::Unchecked | Severity::Unconfirmed => {
+                CheckResult::Warn
             }
+            Severity::Fail => CheckResult::Fail,
+        };
+        let prefix = match self.severity {
+            Severity::Unchecked | Severity::Unconfirmed => "could not be checked: ",
+            _ => "",
         };
         Diagnosis {
             code: self.name.into(),
@@ -94,9 +106,11 @@ impl Diagnosis {
         self
     }
 
-    /// Lowers a failure to a warning if `is_tolerable`. The code's meaning must state that condition.
+    /// Lowers a failure to a warning if `is_tolerable`, as for an unreachable RabbitMQ node while another one works.
+    /// The code's description in the manual must state that condition.
     pub fn tolerated_if(mut self, is_tolerable: bool) -> Self {
         if is_tolerable {
+            // Lower the severity too, so that `with_failover_enabled` cannot raise the verdict again.
             self.severity = match self.severity {
                 Severity::Pass => Severity::Pass,
                 Severity::Warn | Severity::Fail | Severity::Blocks => Severity::Warn,

@@ -4,6 +4,8 @@
 //! such as UDP and RabbitMQ, and each of those is one *path* of the host. A host is *reporting* if its readings
 //! currently arrive over at least one path. [`diagnose`] runs all checks.
 //!
+//! Each finding is built from a [`Code`], which supplies the severity and the remedy. `found` adds the observation.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,14 +23,14 @@ use super::{Check, Code, Diagnosis, some_of};
 const HOSTS_IN_TEXT_MAX: usize = 5;
 /// Maximum number of findings about publishers, and likewise about gateways. A fleet usually has two or three of each,
 /// but every host could configure different names.
-const LINES_MAX: usize = 16;
+const FINDINGS_MAX: usize = 16;
 
 /// A gateway is reported only if at least this many hosts see partial packet loss to it at the same time.
-const LOSING_HOSTS_MIN: usize = 10;
-/// A gateway is reported only if at least one in this many of the hosts that probe it sees partial packet loss.
-const LOSING_ONE_IN: usize = 10;
+const LOSSY_HOSTS_MIN: usize = 10;
+/// Those hosts must also be at least this percentage of the hosts that probe the gateway.
+const LOSSY_HOSTS_PERCENT_MIN: usize = 10;
 /// Host clocks count as agreeing with each other if they differ by at most this many seconds.
-const AGREE_SECONDS: f64 = 5.0;
+const CLOCK_SPREAD_SECONDS_MAX: f64 = 5.0;
 
 /// The inputs that the fleet checks need in addition to the fleet view.
 #[derive(Debug, Clone, Default)]
@@ -61,11 +63,11 @@ pub fn diagnose(
     let mut findings = check_known_problems(view, problems, reporting.len());
     findings.extend(check_rejected_messages(view));
     findings.extend(check_publishers(&reporting));
-    findings.extend(rate_limited_gateways(&reporting));
+    findings.extend(check_gateway_loss(&reporting));
     findings.extend(check_clocks(&reporting, context));
-    if let Some(usage) = host_key_usage(&reporting, context) {
+    if let Some(finding) = check_host_keys(&reporting, context) {
         // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
-        findings.push(usage.tolerated_if(!has_auto));
+        findings.push(finding.tolerated_if(!has_auto));
     }
     findings.extend(check_legacy_agents(&reporting));
     findings
@@ -79,31 +81,38 @@ fn check_known_problems(
 ) -> Vec<Diagnosis> {
     let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
     let mut findings: Vec<Diagnosis> = groups.iter().filter_map(diagnose_problem_group).collect();
-    let has_no_problem = |check| {
-        findings
-            .iter()
-            .all(|diagnosis| diagnosis.finding.check != check)
-    };
-    let are_hosts_healthy = has_no_problem(Check::Host);
-    let are_names_unique = has_no_problem(Check::Identity);
+    let has_host_problem = has_finding_of(&findings, Check::Host);
+    let has_duplicate_name = has_finding_of(&findings, Check::Identity);
 
-    if view.hosts.iter().all(|host| host.paths.is_empty()) {
+    let has_any_host_ever_reported = view.hosts.iter().any(|host| !host.paths.is_empty());
+    if !has_any_host_ever_reported {
         findings.push(Code::hosts_absent.found("no host has reported yet"));
-    } else if are_hosts_healthy && reporting_count > 0 {
+    } else if !has_host_problem && reporting_count > 0 {
         let hosts = counted(reporting_count, "host");
         findings.push(Code::hosts_ok.found(format!("{hosts} reporting")));
     }
-    if are_names_unique {
+    if !has_duplicate_name {
         findings.push(Code::names_unique.found("no duplicate host names"));
     }
     findings
+}
+
+fn has_finding_of(findings: &[Diagnosis], check: Check) -> bool {
+    findings
+        .iter()
+        .any(|diagnosis| diagnosis.finding.check == check)
+}
+
+/// How the host's latest reading was authenticated: `host_key`, `shared_secret` or `legacy`.
+fn authentication(host: &HostView) -> Option<&str> {
+    host.quality.as_deref()
 }
 
 /// Warns about hosts whose readings are accepted only under `accept_legacy_agents`.
 fn check_legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
     let legacy_hosts = hosts
         .iter()
-        .filter(|host| host.quality.as_deref() == Some("legacy"));
+        .filter(|host| authentication(host) == Some("legacy"));
     let legacy: Vec<String> = legacy_hosts.map(|host| host.host.clone()).collect();
     if legacy.is_empty() {
         return None;
@@ -153,50 +162,42 @@ fn diagnose_problem_group(group: &CodedGroup) -> Option<Diagnosis> {
     Some(diagnosis.of_hosts(&group.hosts))
 }
 
-/// The hosts that use one publisher or gateway.
+/// Counts the hosts that use one publisher or gateway.
 #[derive(Default)]
-struct Users {
-    count: usize,
+struct HostTally {
+    total: usize,
     /// The names of the hosts that have a problem with the publisher or gateway.
     affected: Vec<String>,
 }
 
-impl Users {
-    fn add(&mut self, host: &HostView, has_problem: bool) {
-        self.count += 1;
-        if has_problem {
-            self.affected.push(host.host.clone());
-        }
-    }
-}
-
 /// Returns one finding per publisher, the most widely used first.
 fn check_publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
-    let mut by_path: BTreeMap<&str, Users> = BTreeMap::new();
+    let mut by_publisher: BTreeMap<&str, HostTally> = BTreeMap::new();
     for host in reporting {
         for path in &host.paths {
-            by_path
-                .entry(&path.path)
-                .or_default()
-                .add(host, !path.fresh);
+            let tally = by_publisher.entry(&path.path).or_default();
+            tally.total += 1;
+            if !path.fresh {
+                tally.affected.push(host.host.clone());
+            }
         }
     }
-    let mut publishers: Vec<_> = by_path.into_iter().collect();
-    publishers.sort_by_key(|(_, users)| std::cmp::Reverse(users.count));
+    let mut publishers: Vec<_> = by_publisher.into_iter().collect();
+    publishers.sort_by_key(|(_, tally)| std::cmp::Reverse(tally.total));
     publishers
         .iter()
-        .take(LINES_MAX)
-        .map(|(path, users)| delivery_finding(users).about(path))
+        .take(FINDINGS_MAX)
+        .map(|(url, tally)| delivery_finding(tally).about(url))
         .collect()
 }
 
-fn delivery_finding(users: &Users) -> Diagnosis {
-    let all = counted(users.count, "host");
-    let undelivered = &users.affected;
+fn delivery_finding(tally: &HostTally) -> Diagnosis {
+    let all = counted(tally.total, "host");
+    let undelivered = &tally.affected;
     if undelivered.is_empty() {
         return Code::delivery_ok.found(format!("delivers readings from {all}"));
     }
-    let affected = if undelivered.len() == users.count {
+    let affected = if undelivered.len() == tally.total {
         format!("any of its {all}")
     } else {
         format!("{} of its {all}", undelivered.len())
@@ -210,30 +211,32 @@ fn delivery_finding(users: &Users) -> Diagnosis {
 /// Finds gateways to which many hosts see partial packet loss at the same time. This indicates ICMP rate limiting or a
 /// bad link near the gateway. A dead gateway would answer no host at all, and a host's bad cable would affect only that
 /// host.
-fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Diagnosis> {
-    let mut by_address: BTreeMap<&str, Users> = BTreeMap::new();
+fn check_gateway_loss(reporting: &[&HostView]) -> Vec<Diagnosis> {
+    let mut by_address: BTreeMap<&str, HostTally> = BTreeMap::new();
     for host in reporting {
         for gateway in host.gateways.iter().filter(|gateway| !gateway.stale) {
+            let tally = by_address.entry(&gateway.address).or_default();
+            tally.total += 1;
             let loss = gateway.loss_ratio.unwrap_or(0.0);
             let has_partial_loss = loss > 0.0 && loss < 1.0;
-            by_address
-                .entry(&gateway.address)
-                .or_default()
-                .add(host, has_partial_loss);
+            if has_partial_loss {
+                tally.affected.push(host.host.clone());
+            }
         }
     }
 
     let mut findings = Vec::new();
-    for (address, users) in by_address {
-        let losing = users.affected.len();
-        let is_widespread = losing >= LOSING_HOSTS_MIN && losing * LOSING_ONE_IN >= users.count;
-        if is_widespread && findings.len() < LINES_MAX {
+    for (address, tally) in by_address {
+        let lossy = tally.affected.len();
+        let lossy_percent = 100 * lossy / tally.total;
+        let is_widespread = lossy >= LOSSY_HOSTS_MIN && lossy_percent >= LOSSY_HOSTS_PERCENT_MIN;
+        if is_widespread && findings.len() < FINDINGS_MAX {
             let found = format!(
-                "{losing} of {} see partial packet loss at the same time: the gateway may be rate-limiting ICMP",
-                counted(users.count, "host")
+                "{lossy} of {} see partial packet loss at the same time: the gateway may be rate-limiting ICMP",
+                counted(tally.total, "host")
             );
             let finding = Code::gateway_rate_limited.found(found);
-            findings.push(finding.about(address).of_hosts(&users.affected));
+            findings.push(finding.about(address).of_hosts(&tally.affected));
         }
     }
     findings
@@ -250,6 +253,14 @@ impl HostSkew {
     /// The size of the skew, regardless of its direction.
     fn seconds(&self) -> f64 {
         self.behind_seconds.abs()
+    }
+
+    fn is_ahead(&self) -> bool {
+        self.behind_seconds < 0.0
+    }
+
+    fn is_within(&self, tolerance: Option<Duration>) -> bool {
+        tolerance.is_none_or(|limit| self.seconds() <= limit.as_secs_f64())
     }
 }
 
@@ -294,10 +305,9 @@ fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosi
     if let Some(finding) = check_database_clock(reporting, &skewed) {
         return vec![finding];
     }
-    let limit = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
-    let is_within_tolerance = |skew: &HostSkew| skew.seconds() <= limit;
-    let (tolerated, excessive): (Vec<_>, Vec<_>) =
-        skewed.into_iter().partition(is_within_tolerance);
+    let (tolerated, excessive): (Vec<_>, Vec<_>) = skewed
+        .into_iter()
+        .partition(|skew| skew.is_within(context.tolerance));
 
     let mut findings = Vec::new();
     if !excessive.is_empty() {
@@ -318,8 +328,7 @@ fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
     let mut hosts = Vec::new();
     let mut descriptions = Vec::new();
     for skew in skewed {
-        let is_ahead = skew.behind_seconds < 0.0;
-        let direction = if is_ahead { "ahead" } else { "behind" };
+        let direction = if skew.is_ahead() { "ahead" } else { "behind" };
         descriptions.push(format!("{} {} {direction}", skew.host, age(skew.seconds())));
         hosts.push(skew.host.clone());
     }
@@ -331,10 +340,18 @@ fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
 /// Reports the database's clock as wrong if the clocks of several hosts agree with each other and none agrees with the
 /// database.
 fn check_database_clock(reporting: &[&HostView], skewed: &[HostSkew]) -> Option<Diagnosis> {
-    let behind = skewed.iter().map(|skew| skew.behind_seconds);
-    let lowest = behind.clone().reduce(f64::min)?;
-    let highest = behind.reduce(f64::max)?;
-    if skewed.len() < 2 || highest - lowest > AGREE_SECONDS {
+    // With a single host, either of the two clocks could be the wrong one.
+    if skewed.len() < 2 {
+        return None;
+    }
+    let mut min_behind = f64::INFINITY;
+    let mut max_behind = f64::NEG_INFINITY;
+    for skew in skewed {
+        min_behind = min_behind.min(skew.behind_seconds);
+        max_behind = max_behind.max(skew.behind_seconds);
+    }
+    let do_hosts_agree = max_behind - min_behind <= CLOCK_SPREAD_SECONDS_MAX;
+    if !do_hosts_agree {
         return None;
     }
     let is_every_host_skewed = reporting
@@ -343,26 +360,29 @@ fn check_database_clock(reporting: &[&HostView], skewed: &[HostSkew]) -> Option<
     if !is_every_host_skewed {
         return None;
     }
-    // The values say how far the hosts are behind the database. If they are negative, the hosts are ahead, which means
-    // that the database's clock is behind theirs.
-    let direction = if highest < 0.0 { "behind" } else { "ahead of" };
+    let is_database_behind = skewed.iter().all(HostSkew::is_ahead);
+    let direction = if is_database_behind {
+        "behind"
+    } else {
+        "ahead of"
+    };
     let found = format!(
         "its clock is {} {direction} the clocks of all {}, which agree with each other",
-        age(highest.abs()),
+        age(max_behind.abs()),
         counted(skewed.len(), "host")
     );
     Some(Code::database_clock_wrong.found(found))
 }
 
-/// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured.
-fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Diagnosis> {
+/// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured or no host is reporting.
+fn check_host_keys(reporting: &[&HostView], context: &FleetContext) -> Option<Diagnosis> {
     if !context.has_keys || reporting.is_empty() {
         return None;
     }
 
     let without_key: Vec<String> = reporting
         .iter()
-        .filter(|host| host.quality.as_deref() != Some("host_key"))
+        .filter(|host| authentication(host) != Some("host_key"))
         .map(|host| host.host.clone())
         .collect();
     let all = reporting.len();

@@ -18,17 +18,21 @@ struct Output<'a> {
     host: &'a str,
     subject: Subject,
     version: &'static str,
+    /// How long the checks took.
     seconds: f64,
     /// The worst verdict of all findings.
     verdict: CheckResult,
-    /// All findings, in the order of their released checks.
+    /// All findings, sorted by check.
     findings: Vec<&'a Diagnosis>,
+    /// The steps that remain before automatic failover can be enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     before_auto: Option<&'a [String]>,
 }
 
-/// Prints the report of checks that began at `started`. `before_auto` lists what must still be done before `auto` mode,
-/// if that concerns the examined machine. Returns an error if a check failed.
+/// Prints the report of the checks that began at `started`. Returns an error if a check failed.
+///
+/// `before_auto` lists the steps that remain before automatic failover can be enabled. With `None`, the report has no
+/// such section.
 pub fn print(
     subject: Subject,
     host: &str,
@@ -56,12 +60,12 @@ pub fn print(
     print_result(format, &output, |options| {
         let mut text = table::render(&lines, host, output.seconds, options);
         if let Some(steps) = before_auto {
-            text += &table::steps(steps, options);
+            text += &table::render_steps_before_auto(steps, options);
         }
         text
     })?;
     if output.verdict == CheckResult::Fail {
-        let failed = table::names(&lines, CheckResult::Fail);
+        let failed = table::list_areas(&lines, CheckResult::Fail);
         return Err(DaemonError::failed(format!("the check of {host}"), failed));
     }
     Ok(())
@@ -73,14 +77,12 @@ pub fn print(
 fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
     let mut sorted: Vec<&Diagnosis> = diagnoses.iter().collect();
     sorted.sort_by_cached_key(|diagnosis| {
-        let first_of_code = diagnoses
+        let worst_verdict_first = Reverse(diagnosis.finding.verdict);
+        let unchecked_last = diagnosis.is_unchecked();
+        let first_index_of_code = diagnoses
             .iter()
             .position(|other| other.code == diagnosis.code);
-        (
-            Reverse(diagnosis.finding.verdict),
-            diagnosis.is_unchecked(),
-            first_of_code,
-        )
+        (worst_verdict_first, unchecked_last, first_index_of_code)
     });
     sorted
         .into_iter()
@@ -137,7 +139,7 @@ mod tests {
     fn a_finding_keeps_its_area_when_it_names_an_item() {
         let diagnoses = [Code::device_checks_ok.found("why").about("node-1")];
         assert_eq!(
-            table::names(&worst_first(&diagnoses), diagnoses[0].finding.verdict),
+            table::list_areas(&worst_first(&diagnoses), diagnoses[0].finding.verdict),
             "fencing"
         );
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use ha_app::workers::{begin, within};
+use ha_app::workers;
 use ha_app::{DaemonError, output};
 use ha_support::clock;
 
@@ -19,7 +19,7 @@ pub const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A group of checks that runs on one thread: the code to report if it does not finish in time, and the function that
-/// runs its checks.
+/// runs its checks. `C` is the context that all groups share.
 pub type Group<C> = (Code, fn(&C, &Findings));
 
 /// Receives a group's findings as they are made, so that a later check that hangs cannot hide them.
@@ -59,6 +59,7 @@ pub fn examine<C: Send + Sync + 'static>(
 
 /// A group of checks whose thread has been started.
 struct RunningGroup {
+    /// The code to report if the group misses the deadline.
     timeout_code: Code,
     /// Receives a message when the thread has run all its checks.
     finished: Receiver<()>,
@@ -73,7 +74,8 @@ impl RunningGroup {
         let (timeout_code, run_checks) = group;
         let check = timeout_code.check;
         let (sender, findings) = channel();
-        let finished = begin(&format!("check {check}"), move || {
+        let thread_name = format!("check {check}");
+        let finished = workers::begin(&thread_name, move || {
             run_checks(&context, &Findings(sender));
         })
         .map_err(|error| DaemonError::failed(format!("starting the {check} check"), error))?;
@@ -106,7 +108,8 @@ pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     let host = host.to_owned();
-    within("resolve", RESOLVE_TIMEOUT, move || {
+    // The resolver call cannot be cancelled, so it runs on a thread that is abandoned after the timeout.
+    workers::within("resolve", RESOLVE_TIMEOUT, move || {
         let addresses = (host.as_str(), port).to_socket_addrs()?;
         Ok(addresses.collect())
     })?

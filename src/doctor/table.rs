@@ -25,8 +25,9 @@ const LINES_MAX: usize = 20;
 /// A finding as the table shows it.
 pub(super) struct Line<'a> {
     pub(super) finding: &'a Finding,
+    /// `None` for a finding from the released Rust API, which has no codes.
     pub(super) code: Option<&'a str>,
-    /// See [`super::Code::area`].
+    /// The label in the second column. If it is empty, the check's name is shown instead.
     pub(super) area: &'static str,
 }
 
@@ -50,8 +51,7 @@ pub(super) fn render(
     let mut printer = Printer::new(options);
     let label_widths = lines.iter().map(|line| area_label(line).len());
     let area_width = label_widths.max().unwrap_or(0);
-    let kind = |line: &Line<'_>| (line.finding.check, line.finding.verdict);
-    for group in lines.chunk_by(|a, b| a.code == b.code && kind(a) == kind(b)) {
+    for group in lines.chunk_by(have_same_outcome) {
         render_group(&mut printer, group, area_width);
     }
     let summary = format!("{host}: {}, in {seconds:.1} s", summarize_verdicts(lines));
@@ -59,34 +59,35 @@ pub(super) fn render(
     printer.text
 }
 
+fn have_same_outcome(a: &Line<'_>, b: &Line<'_>) -> bool {
+    a.code == b.code && a.finding.check == b.finding.check && a.finding.verdict == b.finding.verdict
+}
+
 /// Renders lines that have the same check, code and verdict. `area_width` is the width of the areas' column.
 fn render_group(printer: &mut Printer, group: &[Line<'_>], area_width: usize) {
     let Some(first) = group.first() else { return };
     let area = area_label(first);
-    let code = first
-        .code
-        .map_or(String::new(), |code| format!(" [{code}]"));
-    let (word, tone) = match first.finding.verdict {
+    let code_suffix = match first.code {
+        Some(code) => format!(" [{code}]"),
+        None => String::new(),
+    };
+    let (verdict, tone) = match first.finding.verdict {
         CheckResult::Pass => ("pass", Tone::Good),
         CheckResult::Warn => ("warn", Tone::Doubtful),
         CheckResult::Fail => ("fail", Tone::Bad),
     };
-    let word = printer.paint(word, Some(tone));
-    let prefix = format!("{word}  {area:<area_width$}  ");
+    let coloured_verdict = printer.paint(verdict, Some(tone));
+    let prefix = format!("{coloured_verdict}  {area:<area_width$}  ");
+    // The advice is indented by the visible width of `prefix`, which excludes its colour codes.
+    let indent = " ".repeat(verdict.len() + 2 + area_width + 2);
+    let advice_prefix = format!("{indent}-> ");
 
     for Line { finding, .. } in group.iter().take(LINES_MAX) {
-        let subject_repeats_area =
-            finding.check == Check::Host && finding.subject.eq_ignore_ascii_case(&area);
-        let words = if finding.subject.is_empty() || subject_repeats_area {
-            format!("{}{code}", finding.found)
-        } else {
-            format!("{}: {}{code}", finding.subject, finding.found)
-        };
-        printer.paragraph(&prefix, &words, None);
+        let text = observation_with_subject(finding, &area) + &code_suffix;
+        printer.paragraph(&prefix, &text, None);
         if let Some(advice) = &finding.advice {
-            // Align the arrow with the finding's text. The prefix may include colour codes, so its length is no guide.
-            let arrow = format!("{}-> ", " ".repeat("pass    ".len() + area_width));
-            printer.paragraph(&arrow, &tie_code(advice), None);
+            // `tie_code` keeps a command in backticks from being wrapped.
+            printer.paragraph(&advice_prefix, &tie_code(advice), None);
         }
     }
     if group.len() > LINES_MAX {
@@ -96,21 +97,32 @@ fn render_group(printer: &mut Printer, group: &[Line<'_>], area_width: usize) {
     }
 }
 
-/// Lists the distinct areas of the lines with this verdict.
-pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
-    // The set orders the areas by check. An area may occur under several checks.
-    let areas: BTreeSet<(Check, String)> = lines
+/// Returns `SUBJECT: OBSERVATION`, or only the observation if the subject adds nothing to the line.
+fn observation_with_subject(finding: &Finding, area: &str) -> String {
+    let subject_repeats_area =
+        finding.check == Check::Host && finding.subject.eq_ignore_ascii_case(area);
+    if finding.subject.is_empty() || subject_repeats_area {
+        finding.found.clone()
+    } else {
+        format!("{}: {}", finding.subject, finding.found)
+    }
+}
+
+/// Lists the distinct areas of the lines with this verdict, such as `clock, fencing`.
+pub(super) fn list_areas(lines: &[Line<'_>], verdict: CheckResult) -> String {
+    let sorted_by_check: BTreeSet<(Check, String)> = lines
         .iter()
         .filter(|line| line.finding.verdict == verdict)
         .map(|line| (line.finding.check, area_label(line)))
         .collect();
-    let mut names = Vec::new();
-    for (_, name) in areas {
-        if !names.contains(&name) {
-            names.push(name);
+    // Several checks can share an area, which is listed only once.
+    let mut areas = Vec::new();
+    for (_, area) in sorted_by_check {
+        if !areas.contains(&area) {
+            areas.push(area);
         }
     }
-    names.join(", ")
+    areas.join(", ")
 }
 
 /// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
@@ -132,14 +144,14 @@ fn summarize_verdicts(lines: &[Line<'_>]) -> String {
         if verdict == CheckResult::Pass {
             parts.push(format!("{count} {label}"));
         } else {
-            parts.push(format!("{count} {label} ({})", names(lines, verdict)));
+            parts.push(format!("{count} {label} ({})", list_areas(lines, verdict)));
         }
     }
     parts.join(", ")
 }
 
 /// Renders the numbered steps that remain before `auto` mode.
-pub(super) fn steps(steps: &[String], options: &TableOptions) -> String {
+pub(super) fn render_steps_before_auto(steps: &[String], options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
     printer.line("");
     let heading = match steps {
