@@ -60,12 +60,15 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
         read_clusters(&nova, args).await
     })?;
     let listing = Listing { clusters };
-    print_result(args.format, &listing, |_| {
-        let line = |(host, cluster): (&String, &String)| {
-            format!("{}  {}\n", printable(host), printable(cluster))
-        };
-        listing.clusters.iter().map(line).collect()
-    })
+    print_result(args.format, &listing, |_| render_table(&listing))
+}
+
+fn render_table(listing: &Listing) -> String {
+    let mut text = String::new();
+    for (host, cluster) in &listing.clusters {
+        text += &format!("{}  {}\n", printable(host), printable(cluster));
+    }
+    text
 }
 
 /// Asks Nova for the cluster of each host.
@@ -79,10 +82,13 @@ async fn read_clusters(
                 .services()
                 .await
                 .map_err(|error| failed(error.message))?;
-            Ok(services
-                .into_iter()
-                .filter_map(|service| Some((service.host, service.zone?)))
-                .collect())
+            let mut clusters = BTreeMap::new();
+            for service in services {
+                if let Some(zone) = service.zone {
+                    clusters.insert(service.host, zone);
+                }
+            }
+            Ok(clusters)
         }
         Source::Aggregate => {
             let aggregates = nova

@@ -34,12 +34,15 @@ pub struct EventsArgs {
 
 /// Checks the syntax of a time argument.
 fn validate_time(text: &str) -> Result<String, TimeRangeError> {
-    parse_time_range(text, text, clock::utc()).map(|_| text.to_owned())
+    // The parser takes a range, so pass the argument as both of its bounds.
+    parse_time_range(text, text, clock::utc())?;
+    Ok(text.to_owned())
 }
 
 /// Prints the events, newest first.
 pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     let what = "reading events";
+    // Reject an invalid range before connecting to the database.
     parse_time_range(&args.since, &args.until, clock::utc())
         .map_err(|why| DaemonError::failed(what, why))?;
     super::run(config, async |settings| {
@@ -48,13 +51,15 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
             read_events(database, args).await
         })
         .await?;
-        output::write(&format::text(args.format, &events, |options| {
-            let events: Vec<_> = events
+        let text = format::text(args.format, &events, |options| {
+            // Only the JSON output has the details.
+            let without_details: Vec<_> = events
                 .iter()
                 .map(|detailed| detailed.event.clone())
                 .collect();
-            ha_status::render_events(&events, options)
-        })?)
+            ha_status::render_events(&without_details, options)
+        })?;
+        output::write(&text)
     })
 }
 
@@ -66,8 +71,10 @@ async fn read_events(
     let status = fleet_status::read(database).await?;
     // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
     // database's clock.
-    let range = parse_time_range(&args.since, &args.until, status.now);
-    let range = range.unwrap_or((status.now, status.now));
+    let empty_range = (status.now, status.now);
+    let range = parse_time_range(&args.since, &args.until, status.now).unwrap_or(empty_range);
+    let (_, until) = range;
+    // `host_name` returns the spelling under which the host is stored.
     let host = match args.host.as_deref() {
         Some(name) => Some(status.host_name(name).map_err(|why| why.to_string())?),
         None => None,
@@ -75,7 +82,7 @@ async fn read_events(
     let changes = database.changes(range, host).await?;
     let notifications = database.notifications(range).await?;
     let events = ha_status::events(&status, range, host, &changes, &notifications);
-    let events = ha_status::with_details(Language::English, &status, events, &changes, range.1);
+    let events = ha_status::with_details(Language::English, &status, events, &changes, until);
     // A host that is not in the current state may still have events, so its name alone is not an error.
     if let Some(host) = host
         && status.resolve(host) == Resolved::Unknown

@@ -34,8 +34,9 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
         let database = Database::open(&settings.database.connection);
         let outcome = with_database(&what, database, async |database| {
             database.forget(host, options).await
-        });
-        let forgotten = match outcome.await? {
+        })
+        .await?;
+        let forgotten = match outcome {
             Forgetting::Forgotten(forgotten) => forgotten,
             Forgetting::HeardLately {
                 observer,
@@ -65,6 +66,8 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
     })
 }
 
+/// Explains why a recently seen host is not removed. `observer` is the host that last reported on it: either the host
+/// itself, or another one that probes it.
 fn recently_seen_message(host: &str, observer: &str, age_seconds: f64) -> String {
     let age = age(age_seconds);
     if observer == host {

@@ -1,7 +1,8 @@
 //! `compute-ha samples`, `meters`, `resources` and `statistics`: history queries in the style of the Ceilometer client.
 //!
-//! Each command passes `Question::show` a function that reads the next page of rows, or returns `None` at the end.
-//! Pages are printed as they arrive, so a large result is never held in memory.
+//! The database returns the rows in pages, and a cursor holds the position of the next page. Each command defines
+//! `next_page`, which reads one page or returns `None` at the end, and passes it to `Question::print_rows`. Pages are
+//! printed as they arrive, so a large result is never held in memory.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -14,6 +15,9 @@ use ha_support::clock;
 
 /// The operation named in error messages.
 const OPERATION: &str = "reading history";
+
+/// One page of rows, or `None` after the last page.
+type PageResult = Result<Option<Vec<Row>>, StoreError>;
 
 /// The arguments common to all history queries.
 #[derive(Debug, clap::Args)]
@@ -82,47 +86,52 @@ pub struct StatisticsArgs {
 /// Shows samples.
 pub fn samples(config: &ConfigArgs, args: SamplesArgs) -> Result<(), DaemonError> {
     let question = args.question.for_meter(args.meter);
-    let mut page = Samples::newest(args.limit);
-    question.show(config, query::SAMPLES, Some(args.limit), async |database| {
-        let rows = database.samples(&question.query, &mut page).await?;
+    let mut cursor = Samples::newest(args.limit);
+    let next_page = async |database: &Database| -> PageResult {
+        let rows = database.samples(&question.query, &mut cursor).await?;
+        // Unlike the other queries, this one signals the end with an empty page.
         Ok(if rows.is_empty() { None } else { Some(rows) })
-    })
+    };
+    question.print_rows(config, query::SAMPLES, Some(args.limit), next_page)
 }
 
 /// Shows the meters of resources.
 pub fn meters(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
     let question = &args.question;
-    let mut page = Resources::default();
-    question.show(config, query::METERS, args.limit, async |database| {
-        database.meters(&question.query, &mut page).await
-    })
+    let mut cursor = Resources::default();
+    let next_page = async |database: &Database| database.meters(&question.query, &mut cursor).await;
+    question.print_rows(config, query::METERS, args.limit, next_page)
 }
 
 /// Shows resources.
 pub fn resources(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
     let question = &args.question;
-    let mut page = Resources::default();
-    question.show(config, query::RESOURCES, args.limit, async |database| {
-        database.resources(&question.query, &mut page).await
-    })
+    let mut cursor = Resources::default();
+    let next_page =
+        async |database: &Database| database.resources(&question.query, &mut cursor).await;
+    question.print_rows(config, query::RESOURCES, args.limit, next_page)
 }
 
 /// Shows statistics of a meter.
 pub fn statistics(config: &ConfigArgs, args: StatisticsArgs) -> Result<(), DaemonError> {
     let question = args.question.for_meter(Some(args.meter));
-    let period = (args.period > 0).then(|| Duration::from_secs(args.period.into()));
-    let mut is_done = false;
-    question.show(config, query::STATISTICS, None, async |database| {
-        // Statistics come in a single page.
-        if is_done {
+    let period = match args.period {
+        0 => None,
+        seconds => Some(Duration::from_secs(seconds.into())),
+    };
+    // Statistics come in a single page.
+    let mut is_page_read = false;
+    let next_page = async |database: &Database| -> PageResult {
+        if is_page_read {
             return Ok(None);
         }
-        is_done = true;
+        is_page_read = true;
         let rows = database
             .statistics(&question.query, period, &args.groupby)
             .await?;
         Ok(Some(rows))
-    })
+    };
+    question.print_rows(config, query::STATISTICS, None, next_page)
 }
 
 impl Question {
@@ -136,19 +145,19 @@ impl Question {
     }
 
     /// Prints result pages to stdout until they are exhausted or `limit` rows are printed.
-    fn show(
+    fn print_rows(
         &self,
         config: &ConfigArgs,
         columns: &'static [Column],
         limit: Option<u64>,
-        next_page: impl AsyncFnMut(&Database) -> Result<Option<Vec<Row>>, StoreError>,
+        next_page: impl AsyncFnMut(&Database) -> PageResult,
     ) -> Result<(), DaemonError> {
         super::run(config, async |settings| {
-            let answer = Answer::new(self.format, columns, io::stdout().is_terminal());
+            let formatter = Answer::new(self.format, columns, io::stdout().is_terminal());
             let database = Database::open_read_only(&settings.database.connection)
                 .await
                 .map_err(database_error)?;
-            let printed = print_pages(&database, answer, limit, next_page).await;
+            let printed = print_pages(&database, formatter, limit, next_page).await;
             database.close().await;
             printed
         })
@@ -157,20 +166,23 @@ impl Question {
 
 async fn print_pages(
     database: &Database,
-    mut answer: Answer,
+    mut formatter: Answer,
     limit: Option<u64>,
-    mut next_page: impl AsyncFnMut(&Database) -> Result<Option<Vec<Row>>, StoreError>,
+    mut next_page: impl AsyncFnMut(&Database) -> PageResult,
 ) -> Result<(), DaemonError> {
-    let mut rows_left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    let mut rows_left = match limit {
+        Some(limit) => usize::try_from(limit).unwrap_or(usize::MAX),
+        None => usize::MAX,
+    };
     while rows_left > 0 {
         let Some(mut rows) = next_page(database).await.map_err(database_error)? else {
             break;
         };
         rows.truncate(rows_left);
         rows_left -= rows.len();
-        output::write(&answer.rows(&rows))?;
+        output::write(&formatter.rows(&rows))?;
     }
-    output::write(&answer.end())
+    output::write(&formatter.end())
 }
 
 fn database_error(error: StoreError) -> DaemonError {

@@ -76,17 +76,15 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if args.validate {
         return validate(args);
     }
-    // With `--output` and a host name for every BMC, no configuration file is needed.
-    let (output, settings) = match &args.output {
-        Some(path) => (path.clone(), None),
+    // The configuration is loaded only when needed: with `--output` and a host name for every BMC, none has to exist.
+    let mut loaded_settings = None;
+    let output = match &args.output {
+        Some(path) => path.clone(),
         None => {
             let settings = super::all_settings(config)?;
-            let Some(path) = settings.decider.fence_devices_file.clone() else {
-                return Err(failed(
-                    "[decider] fence_devices_file is empty; set it or use --output",
-                ));
-            };
-            (path, Some(settings))
+            let path = configured_devices_file(&settings)?;
+            loaded_settings = Some(settings);
+            path
         }
     };
     let mut import = parse_input_file(args)?;
@@ -94,8 +92,9 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if has_ceph_level {
         import.add_ceph_level();
     }
-    if import.needs_matching() {
-        let settings = match settings {
+    let has_bmcs_without_host = import.needs_matching();
+    if has_bmcs_without_host {
+        let settings = match loaded_settings {
             Some(settings) => settings,
             None => super::all_settings(config)?,
         };
@@ -104,17 +103,32 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     let imported = import
         .finish()
         .map_err(|problems| invalid_input_error(args, problems))?;
+    print_and_save(args, &imported, &output, has_ceph_level)
+}
+
+fn configured_devices_file(settings: &AllSettings) -> Result<PathBuf, DaemonError> {
+    let path = settings.decider.fence_devices_file.clone();
+    path.ok_or_else(|| failed("[decider] fence_devices_file is empty; set it or use --output"))
+}
+
+/// Lists the imported and the skipped BMCs, and writes the devices file to `output`.
+fn print_and_save(
+    args: &ImportArgs,
+    imported: &Imported,
+    output: &Path,
+    has_ceph_level: bool,
+) -> Result<(), DaemonError> {
     for line in &imported.devices {
         print_line!("{}", printable(line))?;
     }
-    print_skipped(&imported)?;
+    print_skipped(imported)?;
     if imported.devices.is_empty() {
         return Err(failed(NOTHING_IMPORTED));
     }
     if has_ceph_level {
         print_line!("each host's last level is the Ceph blocklist")?;
     }
-    let outcome = save_devices_file(args, &output, &imported.text)?;
+    let outcome = save_devices_file(args, output, &imported.text)?;
     let count = counted(imported.devices.len(), "BMC");
     let skipped = imported.skipped.len();
     print_line!("{outcome} {}: {count}, {skipped} skipped", output.display())
@@ -136,7 +150,8 @@ fn validate(args: &ImportArgs) -> Result<(), DaemonError> {
 
 /// Reads the input file, and prints how it was interpreted.
 fn parse_input_file(args: &ImportArgs) -> Result<Import, DaemonError> {
-    let (source, _) = secret_file::read_bytes(&args.file).map_err(read_error_for(&args.file))?;
+    let (source, _metadata) =
+        secret_file::read_bytes(&args.file).map_err(read_error_for(&args.file))?;
     let import = Import::parse(source, &default_options(args)?, &args.column)
         .map_err(|problems| invalid_input_error(args, problems))?;
     // The account is a description of the file's format, and of what was used and ignored.
@@ -146,7 +161,8 @@ fn parse_input_file(args: &ImportArgs) -> Result<Import, DaemonError> {
     Ok(import)
 }
 
-/// Finds each BMC's host through the system UUIDs in the database.
+/// Finds the host of each BMC that has none. The BMC is asked for its machine's system UUID, which is then looked up
+/// among the hosts' UUIDs in the database.
 async fn match_hosts(import: &mut Import, settings: &AllSettings) -> Result<(), DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     let what = "reading the hosts' system UUIDs";
@@ -158,8 +174,8 @@ async fn match_hosts(import: &mut Import, settings: &AllSettings) -> Result<(), 
     Ok(())
 }
 
-/// Decides whether the hosts get the Ceph blocklist as their last fence level. That needs a Ceph login beside `output`.
-/// Without `--ceph-fence`, the level is added unless `output` is already a valid file without it.
+/// Decides whether the hosts get the Ceph blocklist as their last fence level. That level needs the file with the Ceph
+/// login, in the same directory as `output`.
 fn should_add_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError> {
     let login = output.with_file_name(ceph_login::FILE_NAME);
     let has_login = login.exists();
@@ -176,7 +192,9 @@ fn should_add_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, Daemo
         return Ok(false);
     }
     match DevicesFile::load(output) {
+        // Importing again keeps the operator's earlier choice.
         Ok(existing) => Ok(existing.has_ceph_level()),
+        // There is no valid earlier file, so use the login.
         Err(_) => Ok(true),
     }
 }
@@ -235,12 +253,15 @@ fn save_devices_file(
 ) -> Result<&'static str, DaemonError> {
     let shown = output.display();
     let exists = match secret_file::read(output) {
-        // `exposure` is set if other users have access to the file, in which case it does not count as unchanged.
-        Ok(existing) if existing.text == text && existing.exposure.is_none() => {
-            return Ok("unchanged");
+        Ok(existing) => {
+            // The file holds passwords, so it must be rewritten if other users have access to it.
+            let is_private = existing.exposure.is_none();
+            if existing.text == text && is_private {
+                return Ok("unchanged");
+            }
+            true
         }
-        Ok(_) => true,
-        // A file that cannot be read may still have contents.
+        // An unreadable file counts as existing, so that it is not overwritten without `--replace`.
         Err(error) => error.kind() != ErrorKind::NotFound,
     };
     if exists && !args.replace {

@@ -67,7 +67,7 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             Command::Rotate => add_master_key(settings, path),
             Command::Retire { number, host } => {
                 retire_key(settings, path, *number, host.as_deref())?;
-                warn_about_users(settings, *number, host.as_deref()).await
+                warn_about_hosts_using_key(settings, *number, host.as_deref()).await
             }
             Command::List { format } => {
                 let ring = keys::ring(path)?;
@@ -78,28 +78,28 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
     })
 }
 
-/// Names the hosts that still use a key that was just retired.
-async fn warn_about_users(
+/// Names the hosts that still use a key that was just retired, for `only_host` or else for all hosts.
+async fn warn_about_hosts_using_key(
     settings: &Settings,
     number: u32,
-    host: Option<&str>,
+    only_host: Option<&str>,
 ) -> Result<(), DaemonError> {
     // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any rejected
     // readings.
-    let users_by_key = read_key_uses(settings)
-        .await
-        .map(key_users)
-        .unwrap_or_default();
-    let mut users = users_by_key.get(&number).cloned().unwrap_or_default();
-    if let Some(host) = host {
-        users.retain(|user| user == host);
+    let Ok(uses) = read_key_uses(settings).await else {
+        return Ok(());
+    };
+    let hosts_by_key = key_users(uses);
+    let mut hosts = hosts_by_key.get(&number).cloned().unwrap_or_default();
+    if let Some(only_host) = only_host {
+        hosts.retain(|host| host == only_host);
     }
-    if users.is_empty() {
+    if hosts.is_empty() {
         return Ok(());
     }
-    let users = users.join(", ");
+    let hosts = hosts.join(", ");
     output::print_line!(
-        "issue new keys before reloading, or the collectors will reject readings from {users}"
+        "issue new keys before reloading, or the collectors will reject readings from {hosts}"
     )
 }
 
@@ -158,29 +158,13 @@ fn retire_key(
     number: u32,
     host: Option<&str>,
 ) -> Result<(), DaemonError> {
-    let of_host = host.map_or_else(String::new, |host| format!(" of {}", printable(host)));
-    let failed = |why| DaemonError::failed(format!("retiring key {number}{of_host}"), why);
+    let of_host = match host {
+        Some(host) => format!(" of {}", printable(host)),
+        None => String::new(),
+    };
     let ring = keys::ring(path)?;
-    let is_master = ring.masters().any(|(master, _)| master == number);
-    let is_individual = ring
-        .keys()
-        .any(|(owner, key)| key == number && host.is_none_or(|host| host == owner));
-    if !is_master && !is_individual {
-        return Err(failed("the keys file has no key with that number"));
-    }
-    if ring.is_retired(host.unwrap_or(ALL_HOSTS), number) {
-        return Err(failed("it is already retired"));
-    }
-    // New host keys are derived from an active master key, so one must remain.
-    let has_masters = ring.masters().next().is_some();
-    let has_other_active_master = ring
-        .masters()
-        .any(|(master, is_retired)| master != number && !is_retired);
-    if host.is_none() && has_masters && !has_other_active_master {
-        return Err(failed(
-            "it is the only active master key; first add another with `compute-ha key rotate`",
-        ));
-    }
+    check_can_retire(&ring, number, host)
+        .map_err(|why| DaemonError::failed(format!("retiring key {number}{of_host}"), why))?;
     key_files::append(path, &retired_line(number, host))
         .map_err(|error| write_error(path, error))?;
     log(settings, || {
@@ -189,6 +173,40 @@ fn retire_key(
     output::print_line!(
         "retired key {number}{of_host}; it stays valid until every collector has reloaded"
     )
+}
+
+/// Checks that a key number can be retired, for `host` or else for all hosts. The error is the reason why not.
+fn check_can_retire(ring: &KeyRing, number: u32, host: Option<&str>) -> Result<(), &'static str> {
+    let is_master = ring.masters().any(|(master, _is_retired)| master == number);
+    let is_individual = match host {
+        Some(host) => ring
+            .keys()
+            .any(|(owner, key)| key == number && owner == host),
+        None => ring.keys().any(|(_owner, key)| key == number),
+    };
+    if !is_master && !is_individual {
+        return Err("the keys file has no key with that number");
+    }
+    if ring.is_retired(host.unwrap_or(ALL_HOSTS), number) {
+        return Err("it is already retired");
+    }
+    let is_for_all_hosts = host.is_none();
+    if is_for_all_hosts && would_leave_no_active_master(ring, number) {
+        return Err(
+            "it is the only active master key; first add another with `compute-ha key rotate`",
+        );
+    }
+    Ok(())
+}
+
+/// Whether retiring `number` would leave no master key from which new host keys can be derived. A keys file that has
+/// only individual keys needs none.
+fn would_leave_no_active_master(ring: &KeyRing, number: u32) -> bool {
+    let uses_masters = ring.masters().next().is_some();
+    let has_other_active_master = ring
+        .masters()
+        .any(|(master, is_retired)| master != number && !is_retired);
+    uses_masters && !has_other_active_master
 }
 
 fn write_error(path: &Path, error: io::Error) -> DaemonError {

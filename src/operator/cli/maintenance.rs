@@ -23,6 +23,11 @@ const REASON_CHARS_MAX: usize = 255;
 /// Maximum maintenance period, in days, so that a mistyped year cannot mute a host indefinitely.
 const MAINTENANCE_DAYS_MAX: u32 = 366;
 
+/// Maximum length of the `user@host` name that is stored with a change, in characters.
+const OPERATOR_CHARS_MAX: usize = 255;
+
+const SECONDS_PER_DAY: f64 = 86_400.0;
+
 /// The arguments of `compute-ha maintenance`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("action").args(["until", "end"]).requires("host"))]
@@ -49,11 +54,12 @@ pub struct MaintenanceArgs {
     format: Format,
 }
 
+/// Checks the syntax of `--until`. The value is evaluated later, relative to the database's clock.
 fn validate_time(text: &str) -> Result<String, String> {
-    let parsed = parse_time(text, clock::utc(), Direction::Future);
-    parsed
-        .map(|_| text.to_owned())
-        .map_err(|error| error.to_string())
+    match parse_time(text, clock::utc(), Direction::Future) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// Parses a `--reason` argument: trims it, and checks that it is not empty and fits into the database.
@@ -118,11 +124,12 @@ fn requested_period(
     args: &MaintenanceArgs,
     now: UtcTime,
 ) -> Result<Option<Maintenance>, String> {
+    // clap accepts either both `--until` and `--reason`, or `--end` without them.
     let (Some(until), Some(reason)) = (&args.until, &args.reason) else {
         return Ok(None);
     };
     let until = parse_time(until, now, Direction::Future).map_err(|error| error.to_string())?;
-    let days = until.seconds_since(now) / 86_400.0;
+    let days = until.seconds_since(now) / SECONDS_PER_DAY;
     let shown = until.to_second_text();
     if days <= 0.0 {
         return Err(format!("--until {shown} UTC is not in the future"));
@@ -149,7 +156,7 @@ pub(super) fn operator(settings: &Settings) -> String {
         getuid().to_string()
     };
     let name = format!("{user}@{}", settings.host);
-    name.chars().take(REASON_CHARS_MAX).collect()
+    name.chars().take(OPERATOR_CHARS_MAX).collect()
 }
 
 async fn list_maintenance(settings: &Settings, format: Format) -> Result<(), DaemonError> {
@@ -161,15 +168,13 @@ async fn list_maintenance(settings: &Settings, format: Format) -> Result<(), Dae
     }
 
     let status = super::status::fleet(&settings.database.connection).await?;
-    let entries: Vec<_> = status
-        .host_details
-        .iter()
-        .filter_map(|(host, details)| {
-            let maintenance = details.maintenance.as_ref()?;
-            Some(Entry { host, maintenance })
-        })
-        .collect();
-    format::print_result(format, &entries, |_| {
+    let mut json_entries = Vec::new();
+    for (host, details) in &status.host_details {
+        if let Some(maintenance) = &details.maintenance {
+            json_entries.push(Entry { host, maintenance });
+        }
+    }
+    format::print_result(format, &json_entries, |_| {
         let mut text = String::new();
         for (host, details) in &status.host_details {
             if let Some(words) = details.maintenance_words(English) {

@@ -101,8 +101,12 @@ struct Roles {
 impl Roles {
     /// Infers the roles from the options and from the daemon that the upstart job starts, if that is known.
     fn infer(as_written: &Loaded, job_scope: Option<Scope>) -> Self {
-        let looks_like_agent = has_gateways(as_written) || job_scope == Some(Scope::Agent);
-        let is_agent = looks_like_agent && job_scope != Some(Scope::Collector);
+        let is_agent = match job_scope {
+            Some(Scope::Agent) => true,
+            Some(Scope::Collector) => false,
+            // Only an agent pings storage gateways.
+            _ => has_gateways(as_written),
+        };
         let has_database =
             find_option(as_written, "connection").is_some_and(|option| !option.is_default);
         Roles {
@@ -113,6 +117,7 @@ impl Roles {
         }
     }
 
+    /// Selects the daemon whose rules the configuration is validated against.
     fn scope(self) -> Scope {
         if self.is_agent {
             Scope::Agent
@@ -140,7 +145,7 @@ impl Original {
         // The first load only reads the option values. Configuration problems are reported by the second load, once it
         // is known whether the files belong to an agent or a collector.
         let no_defaults = "";
-        let as_written = load_original(texts, Scope::Agent, LENIENT, no_defaults)?;
+        let as_written = load_with_defaults(texts, Scope::Agent, LENIENT, no_defaults)?;
         let roles = Roles::infer(&as_written, job_scope);
 
         let mut defaults = String::new();
@@ -150,7 +155,7 @@ impl Original {
         if lacks_secret(&as_written) {
             defaults += ORIGINAL_SECRET_DEFAULT;
         }
-        let mut effective = load_original(texts, roles.scope(), is_strict, &defaults)?;
+        let mut effective = load_with_defaults(texts, roles.scope(), is_strict, &defaults)?;
         // oslo.db appends its option `connection_parameters` to the database URL. Replace the URL as it was written
         // with the complete one, so that the new file has those parameters too.
         for option in &mut effective.options {
@@ -175,6 +180,7 @@ struct Plan {
     daemons: Vec<&'static str>,
     /// What the operator must check by hand.
     to_review: Vec<String>,
+    /// Whether any of the daemons uses RabbitMQ.
     uses_broker: bool,
 }
 
@@ -306,8 +312,12 @@ fn secret_note(as_written: &Loaded) -> Option<&'static str> {
         return Some(NOTE_DEFAULT_SECRET);
     }
     // This project's default value of the secret is empty.
-    let is_empty = find_option(as_written, "telemetry_secret")?.is_default;
-    is_empty.then_some(NOTE_EMPTY_SECRET)
+    let is_empty =
+        find_option(as_written, "telemetry_secret").is_some_and(|option| option.is_default);
+    if is_empty {
+        return Some(NOTE_EMPTY_SECRET);
+    }
+    None
 }
 
 fn has_gateways(loaded: &Loaded) -> bool {
@@ -325,6 +335,7 @@ fn agent_notes(args: &MigrateArgs, original: &Original, pipeline: &Pipeline) -> 
     if !has_gateways(as_written) {
         notes.push(NOTE_NO_GATEWAYS.to_owned());
     }
+    // For a `udp://` URL without a port, the original used `udp_port`, whereas the new agent uses the default port.
     let has_other_port = find_option(as_written, "udp_port").is_some()
         && as_written.settings.collector.udp_port != DEFAULT_UDP_PORT;
     let sends_to_default_port = publishers(pipeline).any(|publisher| match publisher {
@@ -350,71 +361,58 @@ fn agent_notes(args: &MigrateArgs, original: &Original, pipeline: &Pipeline) -> 
 
 /// Prints which options are unchanged, added, and corrected or removed.
 fn print_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), DaemonError> {
-    let (added, same): (Vec<&SetOption>, Vec<&SetOption>) = kept
-        .iter()
-        .partition(|option| reason_added(option).is_some());
-    let shown = |option: &SetOption| format!("{} = {}", option.spec.title(), option.shown);
-    let explained = |option| {
-        format!(
-            "{}. {}",
-            shown(option),
-            reason_added(option).unwrap_or_default()
-        )
-    };
+    let mut unchanged = Vec::new();
+    let mut added = Vec::new();
+    for option in kept {
+        let assignment = format!("{} = {}", option.spec.title(), option.shown);
+        match reason_added(option) {
+            Some(why) => added.push(format!("{assignment}. {why}")),
+            None => unchanged.push(assignment),
+        }
+    }
     // A warning about the old files counts as corrected if the new file no longer causes it.
-    let is_resolved = |old: &&Problem| !new.warnings.iter().any(|new| new.message == old.message);
-    let corrected = old.warnings.iter().filter(is_resolved);
-    let title = "unchanged (defaults not shown)";
-    print_section(title, same.into_iter().map(shown))?;
-    print_section("added", added.into_iter().map(explained))?;
-    print_section("corrected or removed", corrected.map(Problem::to_string))
+    let mut corrected = Vec::new();
+    for warning in &old.warnings {
+        let remains = new
+            .warnings
+            .iter()
+            .any(|other| other.message == warning.message);
+        if !remains {
+            corrected.push(warning.to_string());
+        }
+    }
+    print_section("unchanged (defaults not shown)", unchanged)?;
+    print_section("added", added)?;
+    print_section("corrected or removed", corrected)
 }
 
-/// Reads the configuration files in the same order as the original daemon. The upstart job's command-line options come
-/// last.
+/// Reads the configuration files in the same order as the original daemon. A later file overrides an earlier one.
+///
+/// Adds a note to `job` if it is not certain which file the original daemon read.
 fn read_sources(
     config: &ConfigArgs,
     args: &MigrateArgs,
     job: &mut Job,
 ) -> Result<Vec<ConfigText>, DaemonError> {
-    let read = |config_file: &[PathBuf], config_dir: &[PathBuf]| {
-        files::texts(&ConfigArgs {
-            config_file: config_file.to_vec(),
-            config_dir: config_dir.to_vec(),
-            ..config.clone()
-        })
-    };
     let mut texts = Vec::new();
+
+    // This command's `--config-file`, unless the upstart job has its own.
     let job_names_file = job
         .sources
         .iter()
         .any(|source| matches!(source, Source::File(_)));
     if !job_names_file {
-        texts = read(&config.config_file, &[])?;
+        texts = read_paths(config, &config.config_file, &[])?;
         if args.upstart_job.is_some() {
-            let paths: Vec<_> = texts
-                .iter()
-                .map(|file| file.path.display().to_string())
-                .collect();
-            let paths = paths.join(", ");
-            job.notes.push(format!(
-                "the job has no --config-file, so {paths} was read; check that the original used it"
-            ));
+            job.notes.push(assumed_files_note(&texts));
         }
     }
+    // The job's files and directories, and then this command's `--config-dir`.
     for source in &job.sources {
-        let (Source::File(path) | Source::Directory(path)) = source;
-        if path.to_string_lossy().contains(['$', '`']) {
-            let why = "it depends on the shell; omit --upstart-job and pass --config-file and --config-dir";
-            let what = format!("resolving {} in the upstart job", path.display());
-            return Err(DaemonError::failed(what, why));
-        }
-        texts.extend(match source {
-            Source::File(path) => vec![files::read(path)?],
-            Source::Directory(path) => read(&[], std::slice::from_ref(path))?,
-        });
+        texts.extend(read_job_source(config, source)?);
     }
-    texts.extend(read(&[], &config.config_dir)?);
+    texts.extend(read_paths(config, &[], &config.config_dir)?);
+    // The job's other command-line options, in the form of a configuration file.
     if let Some(path) = &args.upstart_job {
         texts.push(ConfigText {
             path: path.clone(),
@@ -422,6 +420,44 @@ fn read_sources(
         });
     }
     Ok(texts)
+}
+
+fn assumed_files_note(texts: &[ConfigText]) -> String {
+    let paths: Vec<_> = texts
+        .iter()
+        .map(|file| file.path.display().to_string())
+        .collect();
+    let paths = paths.join(", ");
+    format!("the job has no --config-file, so {paths} was read; check that the original used it")
+}
+
+/// Reads a file or a directory that the upstart job names.
+fn read_job_source(config: &ConfigArgs, source: &Source) -> Result<Vec<ConfigText>, DaemonError> {
+    let (Source::File(path) | Source::Directory(path)) = source;
+    let needs_shell_expansion = path.to_string_lossy().contains(['$', '`']);
+    if needs_shell_expansion {
+        let why =
+            "it depends on the shell; omit --upstart-job and pass --config-file and --config-dir";
+        let what = format!("resolving {} in the upstart job", path.display());
+        return Err(DaemonError::failed(what, why));
+    }
+    match source {
+        Source::File(path) => Ok(vec![files::read(path)?]),
+        Source::Directory(path) => read_paths(config, &[], std::slice::from_ref(path)),
+    }
+}
+
+/// Reads the files that a daemon would read with these `--config-file` and `--config-dir` arguments.
+fn read_paths(
+    config: &ConfigArgs,
+    config_file: &[PathBuf],
+    config_dir: &[PathBuf],
+) -> Result<Vec<ConfigText>, DaemonError> {
+    files::texts(&ConfigArgs {
+        config_file: config_file.to_vec(),
+        config_dir: config_dir.to_vec(),
+        ..config.clone()
+    })
 }
 
 fn find_option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
@@ -433,60 +469,73 @@ fn find_option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
 
 /// Returns a warning for each option whose value changes when the new file is written and read back.
 fn altered_value_warnings(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
-    let is_same = |old: &SetOption, new: &SetOption| {
-        old.spec.title() == new.spec.title() && old.value.expose() == new.value.expose()
-    };
-    let lost = kept
-        .iter()
-        .filter(|old| !new.options.iter().any(|new| is_same(old, new)));
-    lost.map(|old| {
-        format!(
-            "{} has a different value in the new file; copy it by hand",
-            old.spec.title()
-        )
-    })
-    .collect()
+    let mut warnings = Vec::new();
+    for old in kept {
+        let title = old.spec.title();
+        let is_preserved = new.options.iter().any(|reloaded| {
+            reloaded.spec.title() == title && reloaded.value.expose() == old.value.expose()
+        });
+        if !is_preserved {
+            warnings.push(format!(
+                "{title} has a different value in the new file; copy it by hand"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Loads the original's configuration files on top of `defaults`. `defaults` contains those default values of the
 /// original that differ from this project's defaults.
-fn load_original(
+fn load_with_defaults(
     texts: &[ConfigText],
     scope: Scope,
     strict: bool,
     defaults: &str,
 ) -> Result<Loaded, DaemonError> {
-    let load_over = |text: String| {
-        // Relative paths are resolved against the first file's directory.
-        let path = texts.first().map(|first| first.path.clone());
-        let path = path.unwrap_or_default();
-        let files = [&[ConfigText { path, text }], texts].concat();
-        ha_config::load(scope, &files, &[], NO_HOST_NAME, strict)
-    };
     let defaults = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
-    // A weak secret makes the first attempt fail, and the second attempt then allows it. `allow_weak_secret` is not set
-    // from the start, because it would then end up in the new file even where the secret is strong.
-    load_over(defaults.clone())
-        .or_else(|_| load_over(defaults + ALLOW_WEAK_SECRET))
-        .map_err(DaemonError::Config)
+    if let Ok(loaded) = load_once(texts, scope, strict, &defaults) {
+        return Ok(loaded);
+    }
+    // The cause may be a weak secret, so try again with that allowed. `allow_weak_secret` is not set from the start,
+    // because it would then end up in the new file even where the secret is strong.
+    let defaults = defaults + ALLOW_WEAK_SECRET;
+    load_once(texts, scope, strict, &defaults)
+}
+
+/// Loads `defaults` as if it were the first configuration file, so that `texts` override it.
+fn load_once(
+    texts: &[ConfigText],
+    scope: Scope,
+    strict: bool,
+    defaults: &str,
+) -> Result<Loaded, DaemonError> {
+    // Relative paths are resolved against the first file's directory, so the defaults take that file's path.
+    let first_path = texts.first().map(|first| first.path.clone());
+    let mut files = vec![ConfigText {
+        path: first_path.unwrap_or_default(),
+        text: defaults.to_owned(),
+    }];
+    files.extend_from_slice(texts);
+    ha_config::load(scope, &files, &[], NO_HOST_NAME, strict).map_err(DaemonError::Config)
 }
 
 /// Selects the options to write to the new file.
 fn options_to_keep(options: &[SetOption]) -> Vec<&SetOption> {
-    let has_ratio = options
+    let has_custom_loss_ratio = options
         .iter()
         .any(|option| option.spec.name == "ping_loss_ratio" && !option.is_default);
     let is_kept = |option: &&SetOption| match option.spec.name {
         // The new pipeline is written next to the new configuration file, under its default name.
         "pipeline_cfg_file" => false,
         // With the default `ping_loss_ratio`, both values of this option behave the same, so it can be omitted.
-        "ping_ratio_meaning" => has_ratio,
+        "ping_ratio_meaning" => has_custom_loss_ratio,
         // Setting any broker option enables the broker, even with the default value.
         _ => !option.is_default || option.spec.group == "oslo_messaging_rabbit",
     };
     options.iter().filter(is_kept).collect()
 }
 
+/// Returns why the migration adds this option, or `None` if it is not one of those that it adds.
 fn reason_added(option: &SetOption) -> Option<&'static str> {
     let added = ADDED_OPTIONS
         .iter()
@@ -573,8 +622,8 @@ fn print_next_steps(
     args: &MigrateArgs,
 ) -> Result<(), DaemonError> {
     for daemon in daemons {
-        let job = PathBuf::from(format!("/etc/init/{daemon}.conf"));
-        let job = args.upstart_job.as_ref().unwrap_or(&job);
+        let default_job = PathBuf::from(format!("/etc/init/{daemon}.conf"));
+        let job = args.upstart_job.as_ref().unwrap_or(&default_job);
         let mut lines = vec![
             format!(
                 "stop the original service and disable it: echo manual > {}",

@@ -2,8 +2,7 @@
 //!
 //! The leading decider computes the report and stores it in the database. This command asks for a new one, waits for
 //! it, and prints what is stored. The report consists of *findings* on hosts and instances. Each has a *reason*, which
-//! is a stable code such as `local_disk`, and an *effect* on the protection. Findings are printed grouped by reason, as
-//! *gaps*.
+//! is a stable code such as `local_disk`, and an *effect* on the protection. Findings are printed grouped by reason.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,15 +18,15 @@ use ha_decider_core::coverage::{
     LATEST_NAME, Latest, Protection, Reason, Summary, add_incidents, outcomes,
 };
 use ha_decider_core::{Access, Order, Response};
+use ha_doctor::some_of;
 use ha_model::UtcTime;
-use ha_status::i18n::some_of;
 use ha_support::clock;
 use ha_support::text::{columns, counted, pad_right, printable, sanitize};
 use serde::Serialize;
 
 use super::leader::{self, NO_REASON, NoAnswer, Reply};
-use super::page::{Page, between, utc};
-use super::{Failure, resolve_among, run};
+use super::page::{Page, format_interval, format_utc};
+use super::{Failure, resolve_among, run_with_journal};
 use crate::cli::maintenance::operator;
 use crate::coverage_text::{UNCHECKED, describe_headroom, describe_outcome, failure_name};
 
@@ -40,6 +39,12 @@ const SHOWN_MAX: usize = 5;
 
 /// The column in which the outcome of a failure starts.
 const OUTCOME_INDENT: usize = 26;
+/// The column in which an instance's name starts, after its protection and its UUID.
+const INSTANCE_NAME_INDENT: usize = 56;
+/// The column in which the messages below a reason start.
+const MESSAGE_INDENT: usize = 2;
+/// The column in which the remedy for a reason starts.
+const REMEDY_INDENT: usize = 10;
 
 /// The arguments of `compute-ha coverage`.
 #[derive(Debug, clap::Args)]
@@ -71,6 +76,7 @@ struct Report {
     summary: Summary,
     /// What a crash, a storage loss and a total power loss of the listed hosts would lead to.
     failures: [FailureOutcome; 3],
+    /// The conditions that the report does not examine.
     unchecked: &'static [&'static str],
     /// Sorted with the least protected host first.
     hosts: Vec<HostRow>,
@@ -84,81 +90,95 @@ pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonEr
         let warning = if args.cached {
             None
         } else {
-            request_new_report(settings, journal).await?
+            match request_new_report(settings, journal).await? {
+                Refresh::Attempted => None,
+                Refresh::Unavailable(why) => Some(why),
+            }
         };
         read_report(journal, args.host.as_deref(), warning).await
     };
-    let is_full = args.all || args.host.is_some();
-    run(config, "reporting coverage", command, |_, report| {
+    let shows_all = args.all || args.host.is_some();
+    run_with_journal(config, "reporting coverage", command, |_, report| {
         format::print_result(args.format, &report, |options| {
-            report.render(is_full, options.width)
+            report.render(shows_all, options.width)
         })
     })
 }
 
-/// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
-async fn request_new_report(
-    settings: &Settings,
-    journal: &Journal,
-) -> Result<Option<String>, Failure> {
+/// What came of asking the leader for a new report.
+enum Refresh {
+    /// The leader has tried to compute a report, and has stored either the report or its error.
+    Attempted,
+    /// The leader refused, or did not respond in time. Holds the reason.
+    Unavailable(String),
+}
+
+/// Asks the leader for a new report and waits for it. An unavailable leader is not an error, because the stored report
+/// can still be shown.
+async fn request_new_report(settings: &Settings, journal: &Journal) -> Result<Refresh, Failure> {
     let asked_at = journal.now().await?;
     let shutdown = ShutdownSignals::here()?;
-    // If the leader refuses or does not answer, the stored report is shown with a warning. Only an interruption ends
-    // the command.
     let order = Order::RefreshCoverage;
     match leader::send(journal, &operator(settings), NO_REASON, order).await? {
-        Reply::Answered(Response::Refused(why)) => return Ok(Some(why)),
+        Reply::Answered(Response::Refused(why)) => return Ok(Refresh::Unavailable(why)),
         Reply::Answered(_) => {}
         Reply::Unanswered(NoAnswer::Interrupted) => return Err(NoAnswer::Interrupted.into()),
-        Reply::Unanswered(why) => return Ok(Some(why.to_string())),
+        Reply::Unanswered(why) => return Ok(Refresh::Unavailable(why.to_string())),
     }
     tokio::select! {
-        warning = await_attempt(journal, asked_at) => warning,
+        refresh = await_attempt(journal, asked_at) => refresh,
         () = shutdown.wait() => Err(NoAnswer::Interrupted.into()),
     }
 }
 
-/// Waits until the decider has attempted a report since `asked_at`. Returns a warning if it has not.
-async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Option<String>, Failure> {
+/// Waits until the leader has attempted a report since `asked_at`.
+async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Refresh, Failure> {
     let deadline = clock::now() + REFRESH_TIMEOUT;
     while clock::now() < deadline {
         if let Some(latest) = read_latest_attempt(journal).await?
             && latest.attempted_at >= asked_at
         {
-            return Ok(None);
+            return Ok(Refresh::Attempted);
         }
         if journal.deciders().await?.is_empty() {
-            return Ok(Some(NoAnswer::NoDecider.to_string()));
+            return Ok(Refresh::Unavailable(NoAnswer::NoDecider.to_string()));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let seconds = REFRESH_TIMEOUT.as_secs();
-    Ok(Some(format!("no new report arrived within {seconds} s")))
+    let why = format!("no new report arrived within {seconds} s");
+    Ok(Refresh::Unavailable(why))
 }
 
 /// Reads the leader's latest attempt to make a report. Returns `None` if there has been none.
 async fn read_latest_attempt(journal: &Journal) -> Result<Option<Latest>, Failure> {
     let published = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
-    Ok(published.map(|(_, latest)| latest))
+    Ok(published.map(|(_updated_at, latest)| latest))
 }
 
 /// Reads the stored report, for all hosts or only for `host`. `warning` explains why no new report was made.
 async fn read_report(
     journal: &Journal,
     host: Option<&str>,
-    warning: Option<String>,
+    mut warning: Option<String>,
 ) -> Result<Report, Failure> {
-    let (error, summary) = match read_latest_attempt(journal).await? {
-        Some(latest) => (latest.error, latest.summary),
-        None => (None, None),
-    };
-    let warning = warning.or(error.map(|error| format!("the latest attempt failed: {error}")));
+    let mut summary = None;
+    if let Some(latest) = read_latest_attempt(journal).await? {
+        // After a failed attempt, this is the summary of the last successful one.
+        summary = latest.summary;
+        if warning.is_none()
+            && let Some(error) = latest.error
+        {
+            warning = Some(format!("the latest attempt failed: {error}"));
+        }
+    }
     let Some(mut summary) = summary else {
         let why = warning.as_deref().unwrap_or("run it without --cached");
         return Err(format!("there is no report yet; {}", sanitize(why)).into());
     };
     let rows = journal.published(HOST_KIND).await?.into_iter();
-    let mut hosts: Vec<HostRow> = rows.map(|(_, _, row)| row).collect();
+    let mut hosts: Vec<HostRow> = rows.map(|(_name, _updated_at, row)| row).collect();
+    // The leader computes no new report during a failover, so the stored one may lack the open incidents.
     add_incidents(&mut summary, &mut hosts, &journal.open_incidents().await?);
     if let Some(name) = host {
         let name = resolve_in_report(&hosts, name)?;
@@ -185,18 +205,18 @@ fn resolve_in_report(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
 }
 
 impl Report {
-    /// Renders the report as text. Unless `is_full`, lists only the hosts with findings, and shortens long lists.
-    fn render(&self, is_full: bool, width: usize) -> String {
+    /// Renders the report as text. Unless `shows_all`, lists only the hosts with findings, and shortens long lists.
+    fn render(&self, shows_all: bool, width: usize) -> String {
         let mut page = Page::new(width);
         let shown: Vec<_> = self
             .hosts
             .iter()
-            .filter(|row| is_full || !row.reasons().is_empty())
+            .filter(|row| shows_all || !row.reasons().is_empty())
             .collect();
         render_host_table(&mut page, &shown);
-        let limit = if is_full { usize::MAX } else { SHOWN_MAX };
-        render_gaps(&mut page, &shown, limit);
-        if is_full {
+        let limit = if shows_all { usize::MAX } else { SHOWN_MAX };
+        render_reasons(&mut page, &shown, limit);
+        if shows_all {
             render_instance_lists(&mut page, &shown);
         }
         self.render_summary(&mut page, limit);
@@ -208,8 +228,8 @@ impl Report {
         let Summary { at, findings, .. } = &self.summary;
         page.heading(&format!(
             "Assessed {}, {} ago",
-            utc(*at),
-            between(*at, self.now)
+            format_utc(*at),
+            format_interval(*at, self.now)
         ));
         if let Some(why) = &self.warning {
             page.field("Warning", &format!("{why}; this may be out of date"));
@@ -218,6 +238,7 @@ impl Report {
             page.field("Note", &finding.message);
             page.field("", &format!("To fix: {}", finding.remedy));
         }
+        // The decider tests each permission that some instance needs.
         let granted: Vec<_> = self
             .summary
             .rights
@@ -257,8 +278,7 @@ fn render_instance_lists(page: &mut Page, rows: &[&HostRow]) {
         page.heading(&format!("Instances on {}", printable(&row.host)));
         for instance in &row.instances {
             let label = format!("  {:<16}{}", instance.protection, instance.id);
-            // The name starts in column 56, after the protection and the UUID.
-            page.item(&label, 56, &printable(&instance.name));
+            page.item(&label, INSTANCE_NAME_INDENT, &printable(&instance.name));
         }
     }
 }
@@ -286,10 +306,13 @@ fn render_domains(page: &mut Page, domains: &[DomainOutcome], limit: usize) {
 }
 
 fn render_host_table(page: &mut Page, rows: &[&HostRow]) {
-    let names = rows.iter().map(|row| columns(&printable(&row.host)));
-    let Some(width) = names.max().map(|width| width.max("HOST".len())) else {
+    if rows.is_empty() {
         return;
-    };
+    }
+    let mut width = "HOST".len();
+    for row in rows {
+        width = width.max(columns(&printable(&row.host)));
+    }
     let mut line = |host: &str, protected: &str, reasons: &str| {
         let label = format!("{}  {protected:<12}", pad_right(host, width));
         page.item(&label, 0, reasons);
@@ -303,7 +326,7 @@ fn render_host_table(page: &mut Page, rows: &[&HostRow]) {
 }
 
 /// All findings with the same reason.
-struct Gap<'a> {
+struct FindingGroup<'a> {
     /// The first of the findings, which supplies the effect and the remedy.
     first: &'a Finding,
     /// For each message, the hosts and instances that it applies to.
@@ -311,14 +334,15 @@ struct Gap<'a> {
 }
 
 /// Groups the findings of the hosts and their instances by reason.
-fn collect_gaps<'a>(rows: &[&'a HostRow]) -> BTreeMap<Reason, Gap<'a>> {
-    let mut gaps: BTreeMap<Reason, Gap<'a>> = BTreeMap::new();
+fn group_by_reason<'a>(rows: &[&'a HostRow]) -> BTreeMap<Reason, FindingGroup<'a>> {
+    let mut groups: BTreeMap<Reason, FindingGroup<'a>> = BTreeMap::new();
     let mut add = |finding: &'a Finding, subject: String| {
-        let gap = gaps.entry(finding.reason).or_insert(Gap {
+        let group = groups.entry(finding.reason).or_insert(FindingGroup {
             first: finding,
             subjects: BTreeMap::new(),
         });
-        gap.subjects
+        group
+            .subjects
             .entry(&finding.message)
             .or_default()
             .insert(subject);
@@ -333,12 +357,12 @@ fn collect_gaps<'a>(rows: &[&'a HostRow]) -> BTreeMap<Reason, Gap<'a>> {
             }
         }
     }
-    gaps
+    groups
 }
 
 /// Describes each reason once, with the hosts and instances that it affects.
-fn render_gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
-    for (reason, Gap { first, subjects }) in collect_gaps(rows) {
+fn render_reasons(page: &mut Page, rows: &[&HostRow], limit: usize) {
+    for (reason, FindingGroup { first, subjects }) in group_by_reason(rows) {
         let effect = match first.effect {
             Protection::Protected => "warning",
             Protection::Unverified => "unverified",
@@ -347,18 +371,19 @@ fn render_gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
         };
         page.heading(&format!("{reason} ({effect})"));
         for (message, names) in subjects.iter().take(limit) {
-            // Lists the first `limit` names and counts the rest. The 1 means that each name stands for one item.
-            let names = some_of(names.iter().map(|name| (name.clone(), 1)), limit);
-            page.item("", 2, &format!("{names}: {message}"));
+            let names: Vec<String> = names.iter().cloned().collect();
+            // `some_of` lists the first `limit` names and counts the rest.
+            let names = some_of(&names, limit);
+            page.item("", MESSAGE_INDENT, &format!("{names}: {message}"));
         }
         if subjects.len() > limit {
             page.item(
                 "",
-                2,
+                MESSAGE_INDENT,
                 &format!("and {} more; see --all", subjects.len() - limit),
             );
         }
-        page.item("  To fix:", 10, &first.remedy);
+        page.item("  To fix:", REMEDY_INDENT, &first.remedy);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The decider is the daemon that handles failed hosts. It answers the request with a *plan*, which says for each
 //! instance whether it moves. Unless this is a dry run or the plan has a problem, it then migrates the instances and
-//! records that *run* as an *incident*, whose timeline this command prints.
+//! records the drain as an *incident*, whose timeline this command prints.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
@@ -13,9 +13,12 @@ use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::{Page, with_detail};
-use super::progress::{Run, Sender};
-use super::{Failure, incident, orders, progress, resolve, run};
+use super::progress::{Operation, Progress, Requester};
+use super::{Failure, incident, orders, progress, resolve_host, run_with_journal};
 use crate::cli::maintenance::{operator, reason};
+
+/// The column in which the plan shows an instance's name.
+const INSTANCE_NAME_COLUMN: usize = 15;
 
 /// The arguments of `compute-ha drain`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +50,7 @@ pub struct DrainArgs {
 /// The plan and, if the drain started, its incident and timeline.
 struct Outcome {
     plan: DrainReport,
-    run: Option<Run>,
+    progress: Option<Progress>,
 }
 
 /// Runs `compute-ha drain`.
@@ -58,52 +61,59 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
     }
     let what = format!("drain of {}", printable(&args.host));
     let command = async |settings: &Settings, journal: &Journal| {
-        let by = operator(settings);
-        run_drain(journal, &Sender { by, reason }, args).await
+        let user = operator(settings);
+        run_drain(journal, &Requester { user, reason }, args).await
     };
-    run(config, &what, command, |_, outcome| {
-        let problem = outcome.problem();
-        format::print_result(args.format, &outcome.to_json(), |_| {
-            // A problem is printed as the command's error below. Without a run, this was a dry run.
-            match (&problem, &outcome.run) {
-                (Some(_), _) => String::new(),
-                (None, None) => "\nNothing was changed.\n".to_owned(),
-                (None, Some(_)) => "\nThe host is drained.\n".to_owned(),
-            }
-        })?;
-        match problem {
-            Some(problem) => Err(DaemonError::failed(&what, problem)),
-            None => Ok(()),
-        }
+    run_with_journal(config, &what, command, |_, outcome| {
+        print_outcome(&outcome, &what, args.format)
     })
+}
+
+/// Prints the final result. A problem becomes the command's error.
+fn print_outcome(outcome: &Outcome, what: &str, format: Format) -> Result<(), DaemonError> {
+    let problem = outcome.problem();
+    let closing_line = if problem.is_some() {
+        ""
+    } else if outcome.progress.is_some() {
+        "\nThe host is drained.\n"
+    } else {
+        // Only a dry run succeeds without starting the drain.
+        "\nNothing was changed.\n"
+    };
+    format::print_result(format, &outcome.to_json(), |_| closing_line.to_owned())?;
+    match problem {
+        Some(problem) => Err(DaemonError::failed(what, problem)),
+        None => Ok(()),
+    }
 }
 
 /// Sends the drain order and prints the plan. If the drain starts, follows it until it ends or needs an operator.
 async fn run_drain(
     journal: &Journal,
-    sender: &Sender<'_>,
+    requester: &Requester<'_>,
     args: &DrainArgs,
 ) -> Result<Outcome, Failure> {
     let order = Order::Drain(DrainOrder {
-        host: resolve(journal, &args.host).await?,
+        host: resolve_host(journal, &args.host).await?,
         moves_stopped: args.stopped,
         is_dry_run: args.dry_run,
     });
-    let Response::Drain(plan) = progress::await_checks(journal, sender, order).await? else {
+    let Response::Drain(plan) = progress::await_checks(journal, requester, order).await? else {
         return Err("the decider sent an unexpected answer".into());
     };
     let shows_progress = args.format == Format::Table;
     if shows_progress {
         output::write(&render_plan(&plan))?;
     }
-    // A drained host's incident stays open until the drain is ended, so do not wait for it to close.
-    let is_over =
-        |incident: &Incident| incident.phase != Phase::Draining || !incident.needs.is_empty();
-    let run = match plan.incident {
-        Some(id) => Some(progress::follow(journal, id, "drain", shows_progress, is_over).await?),
+    // The plan names an incident only if the drain has started.
+    let progress = match plan.incident {
+        Some(id) => Some(progress::follow(journal, id, Operation::Drain, shows_progress).await?),
         None => None,
     };
-    Ok(Outcome { plan: *plan, run })
+    Ok(Outcome {
+        plan: *plan,
+        progress,
+    })
 }
 
 fn render_plan(plan: &DrainReport) -> String {
@@ -124,7 +134,11 @@ fn render_plan(plan: &DrainReport) -> String {
             printable(&instance.name),
             printable(&instance.id)
         );
-        page.item(label, 15, &with_detail(&name, &instance.detail));
+        page.item(
+            label,
+            INSTANCE_NAME_COLUMN,
+            &with_detail(&name, &instance.detail),
+        );
     }
     if let Some(why) = &plan.unknown_capacity {
         page.field(
@@ -142,55 +156,60 @@ fn render_plan(plan: &DrainReport) -> String {
 impl Outcome {
     /// Returns why the host is not drained, or in a dry run why it would not be.
     fn problem(&self) -> Option<String> {
-        let Some(Run { incident, .. }) = &self.run else {
-            let why = self.plan_problem()?;
-            return Some(format!("{why}; nothing was changed"));
-        };
-        if incident.phase == Phase::Drained && incident.closed.is_none() {
-            return None;
+        match &self.progress {
+            Some(progress) => incident_problem(&progress.incident),
+            None => plan_problem(&self.plan).map(|why| format!("{why}; nothing was changed")),
         }
-        let why = if !incident.is_drain() {
-            "the host has failed".to_owned()
-        } else if let Some(need) = incident.needs.first() {
-            sanitize(&need.message)
-        } else {
-            "it was interrupted or ended".to_owned()
-        };
-        Some(format!("{why}; see compute-ha incidents {}", incident.id))
-    }
-
-    /// Returns why the plan cannot be carried out.
-    fn plan_problem(&self) -> Option<String> {
-        if let Some(problem) = &self.plan.problem {
-            return Some(sanitize(problem));
-        }
-        let stuck = self
-            .plan
-            .instances
-            .iter()
-            .filter(|instance| {
-                !matches!(
-                    instance.state,
-                    InstanceState::Planned | InstanceState::OptedOut
-                )
-            })
-            .count();
-        if stuck == 0 {
-            return None;
-        }
-        Some(format!("instances that cannot move: {stuck}"))
     }
 
     fn to_json(&self) -> Value {
-        let run = self.run.as_ref();
+        let progress = self.progress.as_ref();
         json!({
             "host": self.plan.host,
             "problem": self.problem(),
             "unknown_capacity": self.plan.unknown_capacity,
             "warning": self.plan.warning,
             "plan": self.plan.instances,
-            "incident": run.map(|run| incident::to_json(&run.incident)),
-            "timeline": run.map(|run| &run.timeline),
+            "incident": progress.map(|progress| incident::to_json(&progress.incident)),
+            "timeline": progress.map(|progress| &progress.timeline),
         })
     }
+}
+
+/// Returns why a drain that has started did not empty the host, or `None` if it did.
+fn incident_problem(incident: &Incident) -> Option<String> {
+    // The incident stays open for as long as the host is kept empty.
+    let is_drained = incident.phase == Phase::Drained && incident.closed.is_none();
+    if is_drained {
+        return None;
+    }
+    let why = if !incident.is_drain() {
+        // The incident has turned into a failover.
+        "the host has failed".to_owned()
+    } else if let Some(request_to_operator) = incident.needs.first() {
+        sanitize(&request_to_operator.message)
+    } else {
+        "it was interrupted or ended".to_owned()
+    };
+    Some(format!("{why}; see compute-ha incidents {}", incident.id))
+}
+
+/// Returns why the plan cannot be carried out, or `None` if it can.
+fn plan_problem(plan: &DrainReport) -> Option<String> {
+    if let Some(problem) = &plan.problem {
+        return Some(sanitize(problem));
+    }
+    let stuck = plan
+        .instances
+        .iter()
+        .filter(|instance| !moves_or_may_stay(instance.state))
+        .count();
+    if stuck == 0 {
+        return None;
+    }
+    Some(format!("instances that cannot move: {stuck}"))
+}
+
+fn moves_or_may_stay(state: InstanceState) -> bool {
+    matches!(state, InstanceState::Planned | InstanceState::OptedOut)
 }

@@ -17,9 +17,12 @@ use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::Page;
-use super::progress::{Run, Sender};
-use super::{Failure, incident, progress, resolve, run};
+use super::progress::{Operation, Progress, Requester};
+use super::{Failure, incident, progress, resolve_host, run_with_journal};
 use crate::cli::maintenance::{operator, reason};
+
+/// The column in which the result of a check is explained.
+const CHECK_DETAIL_COLUMN: usize = 25;
 
 /// The arguments of `compute-ha drill`.
 #[derive(Debug, clap::Args)]
@@ -55,7 +58,7 @@ pub struct DrillArgs {
 /// The result of the checks and, if the drill started, its incident and timeline.
 struct Outcome {
     report: DrillReport,
-    run: Option<Run>,
+    progress: Option<Progress>,
 }
 
 /// Runs `compute-ha drill`.
@@ -63,21 +66,27 @@ pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
     let what = format!("drill of {}", printable(&args.host));
     let command =
         async |settings: &Settings, journal: &Journal| run_drill(settings, journal, args).await;
-    run(config, &what, command, |_, outcome| {
-        let problem = outcome.problem();
-        format::print_result(args.format, &outcome.to_json(), |_| {
-            // A problem is printed as the command's error below. Without a run, this was a dry run.
-            match (&problem, &outcome.run) {
-                (Some(_), _) => String::new(),
-                (None, None) => "\nAll checks passed. Nothing was changed.\n".to_owned(),
-                (None, Some(_)) => "\nThe drill passed.\n".to_owned(),
-            }
-        })?;
-        match problem {
-            Some(problem) => Err(DaemonError::failed(&what, problem)),
-            None => Ok(()),
-        }
+    run_with_journal(config, &what, command, |_, outcome| {
+        print_outcome(&outcome, &what, args.format)
     })
+}
+
+/// Prints the final result. A problem becomes the command's error.
+fn print_outcome(outcome: &Outcome, what: &str, format: Format) -> Result<(), DaemonError> {
+    let problem = outcome.problem();
+    let closing_line = if problem.is_some() {
+        ""
+    } else if outcome.progress.is_some() {
+        "\nThe drill passed.\n"
+    } else {
+        // Only a dry run succeeds without starting the drill.
+        "\nAll checks passed. Nothing was changed.\n"
+    };
+    format::print_result(format, &outcome.to_json(), |_| closing_line.to_owned())?;
+    match problem {
+        Some(problem) => Err(DaemonError::failed(what, problem)),
+        None => Ok(()),
+    }
 }
 
 /// Runs the checks, asks for confirmation, starts the drill, and follows it until its incident is closed.
@@ -92,59 +101,61 @@ async fn run_drill(
     if needs_confirmation && !can_ask {
         return Err("cannot ask for confirmation here; give --yes or --dry-run".into());
     }
+
     // Begin with a dry run, so that the operator sees the checks and the instances before anything changes.
-    let mut order = DrillOrder {
-        host: resolve(journal, &args.host).await?,
+    let dry_order = DrillOrder {
+        host: resolve_host(journal, &args.host).await?,
         instances: args.instances.clone(),
         level: args.level.into(),
         is_dry_run: true,
     };
-    let sender = Sender {
-        by: operator(settings),
+    let requester = Requester {
+        user: operator(settings),
         reason: args.reason.as_deref().unwrap_or_default(),
     };
-    let show = |report: &DrillReport| {
-        if shows_progress {
-            output::write(&render_checks(report))
-        } else {
-            Ok(())
-        }
-    };
-    let report = send_drill_order(journal, &sender, &order).await?;
-    show(&report)?;
-    if args.dry_run || !report.has_passed() {
-        return Ok(Outcome { report, run: None });
+    let preview = send_drill_order(journal, &requester, &dry_order).await?;
+    if shows_progress {
+        output::write(&render_checks(&preview))?;
     }
-    if !args.yes {
-        ask_for_confirmation(&report).await?;
+    if args.dry_run || !preview.has_passed() {
+        return Ok(Outcome::not_started(preview));
     }
+    if needs_confirmation {
+        ask_for_confirmation(&preview).await?;
+    }
+
     // The leader repeats all checks, this time for exactly the instances that were shown to the operator.
-    order.instances = report
-        .instances
-        .iter()
-        .map(|instance| instance.id.clone())
-        .collect();
-    order.is_dry_run = false;
-    let report = send_drill_order(journal, &sender, &order).await?;
-    let Some(id) = report.incident else {
-        show(&report)?;
-        return Ok(Outcome { report, run: None });
+    let real_order = DrillOrder {
+        instances: preview
+            .instances
+            .iter()
+            .map(|instance| instance.id.clone())
+            .collect(),
+        is_dry_run: false,
+        ..dry_order
     };
-    let is_over = |incident: &Incident| incident.closed.is_some();
-    let run = progress::follow(journal, id, "drill", shows_progress, is_over).await?;
+    let report = send_drill_order(journal, &requester, &real_order).await?;
+    let Some(incident_id) = report.incident else {
+        // The drill did not start. Show the repeated checks, which give the reason.
+        if shows_progress {
+            output::write(&render_checks(&report))?;
+        }
+        return Ok(Outcome::not_started(report));
+    };
+    let progress = progress::follow(journal, incident_id, Operation::Drill, shows_progress).await?;
     Ok(Outcome {
         report,
-        run: Some(run),
+        progress: Some(progress),
     })
 }
 
 /// Sends the order, and waits for the results of the leader's checks.
 async fn send_drill_order(
     journal: &Journal,
-    sender: &Sender<'_>,
+    requester: &Requester<'_>,
     order: &DrillOrder,
 ) -> Result<DrillReport, Failure> {
-    match progress::await_checks(journal, sender, Order::Drill(order.clone())).await? {
+    match progress::await_checks(journal, requester, Order::Drill(order.clone())).await? {
         Response::Drill(report) => Ok(*report),
         _ => Err("the decider sent an unexpected answer".into()),
     }
@@ -158,7 +169,11 @@ fn render_checks(report: &DrillReport) -> String {
     ));
     for check in &report.checks {
         let mark = if check.is_ok { "ok" } else { "FAILED" };
-        page.item(&format!("  {mark:<7}{}", check.name), 25, &check.detail);
+        page.item(
+            &format!("  {mark:<7}{}", check.name),
+            CHECK_DETAIL_COLUMN,
+            &check.detail,
+        );
     }
     page.finish()
 }
@@ -197,24 +212,38 @@ async fn ask_for_confirmation(report: &DrillReport) -> Result<(), Failure> {
 /// Reads one line from stdin. Returns `None` at the end of the input, on a read error, or if the user interrupts.
 async fn read_typed_line() -> Result<Option<String>, Failure> {
     // Read on a plain thread: a Tokio blocking task would delay process exit until a line is entered.
-    let (sender, line) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
     let typed = tokio::select! {
-        line = line => line.ok().flatten().and_then(Result::ok),
+        received = receiver => match received {
+            Ok(Some(Ok(line))) => Some(line),
+            _ => None,
+        },
         () = ShutdownSignals::here()?.wait() => None,
     };
     Ok(typed)
 }
 
 impl Outcome {
+    fn not_started(report: DrillReport) -> Self {
+        Outcome {
+            report,
+            progress: None,
+        }
+    }
+
     /// Returns why the drill failed, or `None` if it passed.
     fn problem(&self) -> Option<String> {
-        let Some(Run { incident, .. }) = &self.run else {
-            if self.report.has_passed() {
-                return None;
-            }
-            return Some("a check failed; nothing was changed".to_owned());
-        };
+        match &self.progress {
+            Some(progress) => self.incident_problem(&progress.incident),
+            None if self.report.has_passed() => None,
+            None => Some("a check failed; nothing was changed".to_owned()),
+        }
+    }
+
+    /// Returns why a drill that has run failed, or `None` if it passed.
+    fn incident_problem(&self, incident: &Incident) -> Option<String> {
+        // Always present, because `run_drill` waits until the incident is closed.
         let closure = incident.closed.as_ref()?;
         if closure.ending != Ending::Recovered {
             return Some(format!(
@@ -240,14 +269,14 @@ impl Outcome {
     }
 
     fn to_json(&self) -> Value {
-        let run = self.run.as_ref();
+        let progress = self.progress.as_ref();
         json!({
             "host": self.report.host,
             "level": self.report.level,
             "passed": self.problem().is_none(),
             "checks": self.report.checks,
-            "incident": run.map(|run| incident::to_json(&run.incident)),
-            "timeline": run.map(|run| &run.timeline),
+            "incident": progress.map(|progress| incident::to_json(&progress.incident)),
+            "timeline": progress.map(|progress| &progress.timeline),
         })
     }
 }

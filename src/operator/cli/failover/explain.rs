@@ -14,8 +14,8 @@ use ha_support::text::{age, printable, sanitize};
 use serde_json::{Value, json};
 
 use super::leader::{self, NO_REASON, NoAnswer, Reply};
-use super::page::{Page, between, utc, with_detail};
-use super::{Failure, incident, resolve, run, time};
+use super::page::{Page, format_interval, format_utc, with_detail};
+use super::{Failure, incident, resolve_host, run_with_journal, validate_time};
 use crate::cli::maintenance::operator;
 
 /// The arguments of `compute-ha explain`.
@@ -26,7 +26,7 @@ pub struct ExplainArgs {
 
     /// Show the journal's latest assessment at or before this time, such as "2026-03-01 02:00" (UTC unless it has an
     /// offset) or "2h ago", instead of asking the decider
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = validate_time)]
     at: Option<String>,
 
     /// Output format
@@ -34,6 +34,7 @@ pub struct ExplainArgs {
     format: Format,
 }
 
+/// The command's output.
 struct Explanation {
     now: UtcTime,
     report: HostReport,
@@ -42,18 +43,19 @@ struct Explanation {
 
 /// Where an assessment comes from.
 enum Source {
+    /// The leader's answer.
     Leader,
-    /// The journal, used because the leader is unavailable. The string explains why it is unavailable.
-    Fallback(String),
-    /// The journal at a past time. Holds the ID of the incident that the host had at that time. The incident itself is
-    /// not shown, because its record holds only the current state.
-    Past(Option<u64>),
+    /// The journal's latest entry, because the leader did not answer.
+    Fallback { why_unanswered: String },
+    /// The journal at the time given with `--at`. Of the host's incident at that time, only the ID is shown, because
+    /// an incident's record holds only its current state.
+    Past { incident_id: Option<u64> },
 }
 
 /// Runs `compute-ha explain`.
 pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonError> {
     let read = async |settings: &Settings, journal: &Journal| {
-        let host = resolve(journal, &args.host).await?;
+        let host = resolve_host(journal, &args.host).await?;
         let (report, source) = match &args.at {
             Some(at) => past_assessment(journal, host, at).await?,
             None => current_assessment(settings, journal, host).await?,
@@ -66,7 +68,7 @@ pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonErro
         })
     };
     let what = format!("explaining {}", printable(&args.host));
-    run(config, &what, read, |_, explanation| {
+    run_with_journal(config, &what, read, |_, explanation| {
         format::print_result(args.format, &explanation.to_json(), |options| {
             explanation.render(options.width)
         })
@@ -96,13 +98,18 @@ async fn fallback_assessment(
     why: String,
 ) -> Result<(HostReport, Source), Failure> {
     let now = journal.now().await?;
-    let report = read_journalled_assessment(journal, host, now).await?;
-    let mut report =
-        report.ok_or_else(|| format!("{why}, and the journal has no assessment of this host"))?;
+    let Some(mut report) = read_journalled_assessment(journal, host, now).await? else {
+        return Err(format!("{why}, and the journal has no assessment of this host").into());
+    };
     if let Some(id) = journal.incident_at(&report.host, now).await? {
         report.incident = journal.incident(id).await?;
     }
-    Ok((report, Source::Fallback(why)))
+    Ok((
+        report,
+        Source::Fallback {
+            why_unanswered: why,
+        },
+    ))
 }
 
 /// Reads the assessment that applied at the time given with `--at`.
@@ -114,25 +121,28 @@ async fn past_assessment(
     let now = journal.now().await?;
     let at = parse_time(at, now, Direction::Past)?;
     if at > now {
-        return Err(format!("--at {} is in the future", utc(at)).into());
+        return Err(format!("--at {} is in the future", format_utc(at)).into());
     }
     let end = end_of_second(at);
-    let incident = journal.incident_at(&host, end).await?;
-    let report = read_journalled_assessment(journal, host, end).await?.ok_or_else(|| {
-        format!(
+    let incident_id = journal.incident_at(&host, end).await?;
+    let Some(report) = read_journalled_assessment(journal, host, end).await? else {
+        let why = format!(
             "the journal has no assessment of this host at or before {}; it records only changes",
-            utc(at)
-        )
-    })?;
-    Ok((report, Source::Past(incident)))
+            format_utc(at)
+        );
+        return Err(why.into());
+    };
+    Ok((report, Source::Past { incident_id }))
 }
 
 /// Moves a time without a fractional part to the last microsecond of that second. Timelines show whole seconds, so a
 /// query for a time copied from a timeline must include all entries of that second.
 fn end_of_second(time: UtcTime) -> UtcTime {
+    const MICROS_PER_SECOND: i64 = 1_000_000;
     let micros = time.unix_micros();
-    if micros % 1_000_000 == 0 {
-        UtcTime::from_unix_micros(micros + 999_999)
+    let is_whole_second = micros % MICROS_PER_SECOND == 0;
+    if is_whole_second {
+        UtcTime::from_unix_micros(micros + (MICROS_PER_SECOND - 1))
     } else {
         time
     }
@@ -144,11 +154,11 @@ async fn read_journalled_assessment(
     host: String,
     at: UtcTime,
 ) -> Result<Option<HostReport>, Failure> {
-    let basis = journal.basis_at(&host, at).await?;
-    Ok(basis.map(|basis| HostReport {
+    let entry = journal.basis_at(&host, at).await?;
+    Ok(entry.map(|entry| HostReport {
         host,
-        at: basis.case.at,
-        assessment: basis.assessment,
+        at: entry.case.at,
+        assessment: entry.assessment,
         incident: None,
     }))
 }
@@ -156,11 +166,19 @@ async fn read_journalled_assessment(
 impl Explanation {
     fn to_json(&self) -> Value {
         let report = &self.report;
-        let open_incident_id = report.incident.as_ref().map(|incident| incident.id);
-        let (source, warning, incident_id) = match &self.source {
-            Source::Leader => ("leader", None, open_incident_id),
-            Source::Fallback(why) => ("journal", Some(why), open_incident_id),
-            Source::Past(incident) => ("journal", None, *incident),
+        let source = match self.source {
+            Source::Leader => "leader",
+            Source::Fallback { .. } | Source::Past { .. } => "journal",
+        };
+        let warning = match &self.source {
+            Source::Fallback { why_unanswered } => Some(why_unanswered),
+            Source::Leader | Source::Past { .. } => None,
+        };
+        let incident_id = match self.source {
+            Source::Past { incident_id } => incident_id,
+            Source::Leader | Source::Fallback { .. } => {
+                report.incident.as_ref().map(|incident| incident.id)
+            }
         };
         json!({
             "host": report.host,
@@ -176,22 +194,31 @@ impl Explanation {
     fn render(&self, width: usize) -> String {
         let report = &self.report;
         let mut page = Page::new(width);
-        if let Source::Fallback(why) = &self.source {
+        if let Source::Fallback {
+            why_unanswered: why,
+        } = &self.source
+        {
             page.field("Warning", &format!("{why}; this may be out of date"));
         }
         page.field("Host", &printable(&report.host));
-        let mut assessed = utc(report.at);
+        let mut assessed = format_utc(report.at);
         if !matches!(self.source, Source::Leader) {
-            assessed += &format!(", {} ago, from the journal", between(report.at, self.now));
+            assessed += &format!(
+                ", {} ago, from the journal",
+                format_interval(report.at, self.now)
+            );
         }
         page.field("Assessed", &assessed);
-        if let Source::Past(Some(id)) = self.source {
+        if let Source::Past {
+            incident_id: Some(id),
+        } = self.source
+        {
             page.field("Incident", &format!("{id}; see compute-ha incidents {id}"));
         }
         render_assessment(&mut page, &report.assessment);
         if let Some(open) = &report.incident {
-            incident::summary(&mut page, open, self.now);
-            incident::instances(&mut page, open);
+            incident::render_summary(&mut page, open, self.now);
+            incident::render_instances(&mut page, open);
         }
         page.finish()
     }
@@ -221,11 +248,16 @@ fn render_assessment(page: &mut Page, assessment: &Assessment) {
     if let Some(grace) = grace {
         page.field("Grace", &grace_text(grace));
     }
+    // `missing` lists the kinds of evidence for which the decider has no source.
     if !missing.is_empty() {
         page.field("Missing", &missing.join("; "));
     }
+    render_gates(page, gates, verdict.is_failure());
+}
+
+fn render_gates(page: &mut Page, gates: &[GateReport], has_host_failed: bool) {
     let closed = gates.iter().filter(|gate| !gate.is_open).count();
-    let title = if verdict.is_failure() {
+    let title = if has_host_failed {
         "Gates"
     } else {
         "Gates (they matter only after a failure)"
@@ -243,10 +275,12 @@ fn render_assessment(page: &mut Page, assessment: &Assessment) {
 fn grace_text(grace: &Grace) -> String {
     let period = age(grace.seconds as f64);
     let left = age(grace.remaining_seconds as f64);
-    let text = match (grace.seconds, grace.remaining_seconds) {
-        (0, _) => "none".to_owned(),
-        (_, 0) => format!("{period}, ended"),
-        _ => format!("{period}, {left} left"),
+    let text = if grace.seconds == 0 {
+        "none".to_owned()
+    } else if grace.remaining_seconds == 0 {
+        format!("{period}, ended")
+    } else {
+        format!("{period}, {left} left")
     };
     with_detail(&text, &grace.detail)
 }

@@ -13,7 +13,7 @@ use ha_model::UtcTime;
 use ha_support::text::printable;
 use serde_json::{Value, json};
 
-use super::page::{Page, between, utc, with_detail};
+use super::page::{Page, format_interval, format_utc, with_detail};
 
 /// Converts an incident to the JSON that the commands print. Unlike the stored record, this JSON has stable field names
 /// and readable times.
@@ -96,21 +96,17 @@ fn instance_json(incident: &Incident, id: &str, instance: &Instance) -> Value {
 }
 
 /// Adds a short summary of the incident's progress and of the operator actions that it needs.
-pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
-    let Incident { id, failed_at, .. } = *incident;
-    let mut state = incident.state().to_owned();
-    if incident.closed.is_none() && !incident.needs.is_empty() {
-        state += &format!(" ({})", incident.phase);
-    }
-    let host = printable(&incident.host);
-    page.heading(&format!("Incident {id} on {host}: {state}"));
+pub(super) fn render_summary(page: &mut Page, incident: &Incident, now: UtcTime) {
+    let failed_at = incident.failed_at;
+    page.heading(&title(incident));
+    // A drain does not begin with a failure.
     let label = if incident.is_drain() {
         "  Opened"
     } else {
         "  Failed"
     };
-    let time = utc(failed_at);
-    let ago = between(failed_at, now);
+    let time = format_utc(failed_at);
+    let ago = format_interval(failed_at, now);
     page.field(label, &format!("{time}, {ago} ago: {}", incident.verdict));
     if let Some(approval) = &incident.approval {
         let verb = if approval.until > now {
@@ -118,7 +114,7 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
         } else {
             "expired"
         };
-        let text = format!("by {}, {verb} {}", approval.by, utc(approval.until));
+        let text = format!("by {}, {verb} {}", approval.by, format_utc(approval.until));
         page.field("  Approved", &with_detail(&text, &approval.reason));
     }
     if let Some(text) = fence_text(incident) {
@@ -130,7 +126,7 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     if let Some(at) = incident.returned_at {
         page.field(
             "  Returned",
-            &format!("by itself after {}", between(failed_at, at)),
+            &format!("by itself after {}", format_interval(failed_at, at)),
         );
     }
     if !incident.instances.is_empty() {
@@ -138,7 +134,10 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     }
     match &incident.closed {
         Some(closure) => {
-            page.field("  Closed", &with_detail(&utc(closure.at), &closure.message));
+            page.field(
+                "  Closed",
+                &with_detail(&format_utc(closure.at), &closure.message),
+            );
         }
         None => {
             for need in &incident.needs {
@@ -148,49 +147,74 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     }
 }
 
-/// Describes whether the host was fenced or, in `observe` mode, would have been. A fence is confirmed by a level of
-/// fence devices that cut the power, by a Ceph blocklist (`Storage`), which leaves the host running, or by an operator.
-/// Returns `None` if there is nothing to report yet.
-fn fence_text(incident: &Incident) -> Option<String> {
-    let after = |at| between(incident.failed_at, at);
-    if let Some(at) = incident.fenced_at {
-        let how = fence_method_text(incident);
-        return Some(format!("after {}{how}", after(at)));
+/// Returns the heading, such as `Incident 7 on n1: needs_operator (fencing)`.
+fn title(incident: &Incident) -> String {
+    let host = printable(&incident.host);
+    let mut title = format!("Incident {} on {host}: {}", incident.id, incident.state());
+    // While an incident waits for an operator, its state is `needs_operator`, which does not show how far it has got.
+    let needs_operator = incident.closed.is_none() && !incident.needs.is_empty();
+    if needs_operator {
+        title += &format!(" ({})", incident.phase);
     }
-    // `levels_off` lists the fence levels to which a power-off may have been sent.
-    if !incident.levels_off.is_empty() {
+    title
+}
+
+/// Describes whether the host was fenced, or why it was not. Returns `None` if there is nothing to report yet.
+fn fence_text(incident: &Incident) -> Option<String> {
+    if let Some(at) = incident.fenced_at {
+        let delay = format_interval(incident.failed_at, at);
+        let how = fence_method_text(incident);
+        return Some(format!("after {delay}{how}"));
+    }
+    let may_have_sent_power_off = !incident.levels_off.is_empty();
+    if may_have_sent_power_off {
         return Some("not confirmed; power-off may have been sent".to_owned());
     }
-    match (incident.would_fence_at, incident.returned_at) {
-        (Some(at), _) => Some(format!(
-            "no, but auto mode would have fenced it after {}",
-            after(at)
-        )),
-        (None, Some(_)) => Some("no; the grace period or a gate held it back".to_owned()),
-        (None, None) => None,
+    // In `observe` mode, the decider only records when it would have fenced the host.
+    if let Some(at) = incident.would_fence_at {
+        let delay = format_interval(incident.failed_at, at);
+        return Some(format!(
+            "no, but auto mode would have fenced it after {delay}"
+        ));
     }
+    let has_recovered_by_itself = incident.returned_at.is_some();
+    if has_recovered_by_itself {
+        return Some("no; the grace period or a gate held it back".to_owned());
+    }
+    None
 }
 
 /// Describes how a fence was confirmed, as the end of a sentence.
+///
+/// `incident.fence` is the fence that is in force now, and is cleared when a powered-off host runs again.
+/// `incident.fenced_by` keeps the method of the last fence even then.
 fn fence_method_text(incident: &Incident) -> String {
     if let Some(fence) = &incident.fence {
-        return match &fence.by {
-            FencedBy::Level(level) => format!(", through {level}"),
-            FencedBy::Storage(level) => format!(", through {level}; it may be running"),
-            FencedBy::Operator(user) => format!(", confirmed by {user}"),
-        };
+        let method = confirmed_by_text(&fence.by);
+        // A Ceph blocklist cuts the host off from its disks, but not from its power.
+        if matches!(fence.by, FencedBy::Storage(_)) {
+            return format!("{method}; it may be running");
+        }
+        return method;
     }
-    // The fence is no longer in force: `fence` is cleared when the host runs again, but `fenced_by` remains.
-    if incident.phase == Phase::Fencing {
+    let is_being_fenced_again = incident.phase == Phase::Fencing;
+    if is_being_fenced_again {
         return ", but seen running since".to_owned();
     }
     match &incident.fenced_by {
-        Some(FencedBy::Level(level) | FencedBy::Storage(level)) => format!(", through {level}"),
-        Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
+        Some(fenced_by) => confirmed_by_text(fenced_by),
         None => String::new(),
     }
 }
 
+fn confirmed_by_text(fenced_by: &FencedBy) -> String {
+    match fenced_by {
+        FencedBy::Level(level) | FencedBy::Storage(level) => format!(", through {level}"),
+        FencedBy::Operator(user) => format!(", confirmed by {user}"),
+    }
+}
+
+/// Counts the instances in each state, as a comma-separated list.
 fn instance_counts(incident: &Incident) -> String {
     let mut counts: BTreeMap<InstanceState, usize> = BTreeMap::new();
     for instance in incident.instances.values() {
@@ -204,7 +228,7 @@ fn instance_counts(incident: &Incident) -> String {
 }
 
 /// Adds every instance, grouped by state.
-pub(super) fn instances(page: &mut Page, incident: &Incident) {
+pub(super) fn render_instances(page: &mut Page, incident: &Incident) {
     const INDENT: usize = 15;
     if incident.instances.is_empty() {
         return;
@@ -249,7 +273,7 @@ mod tests {
             let mut incident = Incident::default();
             let mut page = Page::new(100);
             incident.instances.insert("vm1".to_owned(), instance);
-            instances(&mut page, &incident);
+            render_instances(&mut page, &incident);
             assert_eq!(page.finish().contains("will be retried"), awaits_retry);
         }
     }

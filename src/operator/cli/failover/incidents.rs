@@ -1,15 +1,19 @@
 //! `compute-ha incidents`: lists incidents, or shows one with its timeline.
+//!
+//! An *incident* is the record of one failover or drain of a host. The *deciders* are the daemons that handle failed
+//! hosts; one of them leads, and the others stand by. The *journal* is their set of tables in the database.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};
+use ha_config::Settings;
 use ha_decider::journal::{DeciderStatus, Entry, IncidentFilter, Journal, RunningDecider};
 use ha_decider_core::Incident;
 use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::printable;
 use serde_json::{Value, json};
 
-use super::page::{Page, utc};
-use super::{Failure, incident, incident_id, resolve, run, time};
+use super::page::{Page, format_utc};
+use super::{Failure, incident, parse_incident_id, resolve_host, run_with_journal, validate_time};
 
 /// Maximum number of closed incidents listed. The output notes when older ones are omitted.
 const CLOSED_MAX: u16 = 1000;
@@ -18,12 +22,12 @@ const CLOSED_MAX: u16 = 1000;
 #[derive(Debug, clap::Args)]
 pub struct IncidentsArgs {
     /// Show this incident with its timeline and instances
-    #[arg(value_parser = incident_id, conflicts_with_all = ["since", "host"])]
+    #[arg(value_parser = parse_incident_id, conflicts_with_all = ["since", "host"])]
     id: Option<u64>,
 
     /// Also list the incidents closed since this time, such as "2026-03-01 02:00" (UTC unless it has an offset), or
     /// within this age
-    #[arg(long, value_name = "TIME", default_value = "7d", allow_hyphen_values = true, value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "7d", allow_hyphen_values = true, value_parser = validate_time)]
     since: String,
 
     /// List only this host's incidents
@@ -55,27 +59,28 @@ struct Details {
 /// Runs `compute-ha incidents`.
 pub fn incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), DaemonError> {
     match args.id {
-        None => run(
-            config,
-            "listing incidents",
-            async |_, journal| List::read(journal, args).await,
-            |_, list| {
-                format::print_result(args.format, &list.to_json(), |options| {
-                    list.render(options.width)
-                })
-            },
-        ),
-        Some(id) => run(
-            config,
-            &format!("reading incident {id}"),
-            async |_, journal| Details::read(journal, id).await,
-            |_, details| {
-                format::print_result(args.format, &details.to_json(), |options| {
-                    details.render(options.width)
-                })
-            },
-        ),
+        None => list_incidents(config, args),
+        Some(id) => show_incident(config, id, args.format),
     }
+}
+
+fn list_incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), DaemonError> {
+    let read = async |_: &Settings, journal: &Journal| List::read(journal, args).await;
+    run_with_journal(config, "listing incidents", read, |_, list| {
+        format::print_result(args.format, &list.to_json(), |options| {
+            list.render(options.width)
+        })
+    })
+}
+
+fn show_incident(config: &ConfigArgs, id: u64, format: Format) -> Result<(), DaemonError> {
+    let what = format!("reading incident {id}");
+    let read = async |_: &Settings, journal: &Journal| Details::read(journal, id).await;
+    run_with_journal(config, &what, read, |_, details| {
+        format::print_result(format, &details.to_json(), |options| {
+            details.render(options.width)
+        })
+    })
 }
 
 impl List {
@@ -83,10 +88,10 @@ impl List {
         let now = journal.now().await?;
         let since = parse_time(&args.since, now, Direction::Past)?;
         if since > now {
-            return Err(format!("--since {} is in the future", utc(since)).into());
+            return Err(format!("--since {} is in the future", format_utc(since)).into());
         }
         let host = match &args.host {
-            Some(name) => Some(resolve(journal, name).await?),
+            Some(name) => Some(resolve_host(journal, name).await?),
             None => None,
         };
         // Read one more than the limit to detect truncation. The extra one is the oldest, and comes last.
@@ -127,10 +132,10 @@ impl List {
         let mut page = Page::new(width);
         render_deciders(&mut page, &self.deciders);
         for incident in &self.incidents {
-            incident::summary(&mut page, incident, self.now);
+            incident::render_summary(&mut page, incident, self.now);
         }
         if self.incidents.is_empty() {
-            let since = utc(self.since);
+            let since = format_utc(self.since);
             page.heading(&format!(
                 "No incident is open, and none was closed since {since}."
             ));
@@ -162,6 +167,7 @@ fn render_deciders(page: &mut Page, deciders: &[RunningDecider]) {
             continue;
         };
         page.field(label, &format!("{host}, {}", status_text(status)));
+        // `missing` lists what the decider is not configured with, such as OpenStack credentials or fence devices.
         if decider.is_leader && !status.missing.is_empty() {
             page.field("Missing", &status.missing.join("; "));
         }
@@ -199,18 +205,24 @@ impl Details {
 
     fn render(&self, width: usize) -> String {
         let mut page = Page::new(width);
-        incident::summary(&mut page, &self.incident, self.now);
-        incident::instances(&mut page, &self.incident);
-        let mut day = String::new();
-        for entry in &self.timeline {
-            let at = entry.at.to_second_text();
-            let (date, time) = at.split_once(' ').unwrap_or((&at, ""));
-            if date != day {
-                page.heading(&format!("Timeline on {date} (UTC)"));
-                date.clone_into(&mut day);
-            }
-            page.field(&format!("  {time}"), &entry.message);
-        }
+        incident::render_summary(&mut page, &self.incident, self.now);
+        incident::render_instances(&mut page, &self.incident);
+        render_timeline(&mut page, &self.timeline);
         page.finish()
+    }
+}
+
+/// Adds each entry with its time of day, below a heading for its date.
+fn render_timeline(page: &mut Page, timeline: &[Entry]) {
+    let mut date_of_heading = String::new();
+    for entry in timeline {
+        // For example, `2026-03-01 02:00:00`.
+        let timestamp = entry.at.to_second_text();
+        let (date, time) = timestamp.split_once(' ').unwrap_or((&timestamp, ""));
+        if date != date_of_heading {
+            page.heading(&format!("Timeline on {date} (UTC)"));
+            date.clone_into(&mut date_of_heading);
+        }
+        page.field(&format!("  {time}"), &entry.message);
     }
 }

@@ -17,6 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long to retry withdrawing an unanswered command while the database is unavailable.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause between two attempts to withdraw a command.
+const WITHDRAW_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The operator's reason for an order that changes nothing, and so needs none.
 pub(super) const NO_REASON: &str = "";
@@ -36,21 +38,21 @@ pub(super) enum NoAnswer {
     Timeout,
     #[error("interrupted")]
     Interrupted,
-    /// The command was not queued.
+    /// A database error kept the command from being queued.
     #[error("{}", Chain(.0))]
     Database(JournalError),
-    /// The command was queued, or may have been.
+    /// The command may be queued and could not be withdrawn, so it may take effect.
     #[error("failed to read the answer or withdraw the command: {}", Chain(.0))]
     OutcomeUnknown(JournalError),
 }
 
-/// Sends an order to the leader on behalf of the operator `by`, and waits for the response. If none arrives, the order
-/// is withdrawn so that it cannot take effect later.
+/// Sends an order to the leader on behalf of the operator `user`, and waits for the response. If none arrives, the
+/// order is withdrawn so that it cannot take effect later.
 ///
-/// Returns an error only if it fails before it tries to queue the order.
+/// `Err` means that the order was never submitted. Later failures are returned as [`Reply::Unanswered`].
 pub(super) async fn send(
     journal: &Journal,
-    by: &str,
+    user: &str,
     reason: &str,
     order: Order,
 ) -> Result<Reply, Failure> {
@@ -59,12 +61,12 @@ pub(super) async fn send(
     }
     let ticket = Ticket::random();
     let shutdown = ShutdownSignals::here()?;
-    if let Err(error) = journal.submit(ticket, by, reason, order).await {
+    if let Err(error) = journal.submit(ticket, user, reason, order).await {
         // A connection can fail after the server has committed, so the order may be queued despite the error.
         let may_be_queued = error.is_transient();
         let why = NoAnswer::Database(error);
         if may_be_queued {
-            return Ok(give_up(journal, ticket, why).await);
+            return Ok(withdraw_order(journal, ticket, why).await);
         }
         return Ok(Reply::Unanswered(why));
     }
@@ -75,13 +77,13 @@ pub(super) async fn send(
     };
     match outcome {
         Ok(response) => Ok(Reply::Answered(response)),
-        Err(why) => Ok(give_up(journal, ticket, why).await),
+        Err(why) => Ok(withdraw_order(journal, ticket, why).await),
     }
 }
 
 /// Withdraws an order that got no answer for the reason `why`.
-async fn give_up(journal: &Journal, ticket: Ticket, why: NoAnswer) -> Reply {
-    match withdraw(journal, ticket).await {
+async fn withdraw_order(journal: &Journal, ticket: Ticket, why: NoAnswer) -> Reply {
+    match withdraw_with_retries(journal, ticket).await {
         Ok(None) => Reply::Unanswered(why),
         // The leader has answered in the meantime.
         Ok(Some(response)) => Reply::Answered(response),
@@ -89,8 +91,8 @@ async fn give_up(journal: &Journal, ticket: Ticket, why: NoAnswer) -> Reply {
     }
 }
 
-/// Polls until a response arrives. Database errors are ignored here. If an error persists, `withdraw` reports it after
-/// the timeout.
+/// Polls until a response arrives. Database errors are ignored here. If an error persists, it is reported after the
+/// timeout, when withdrawing the order fails too.
 async fn await_response(journal: &Journal, ticket: Ticket) -> Response {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -101,12 +103,15 @@ async fn await_response(journal: &Journal, ticket: Ticket) -> Response {
 }
 
 /// Withdraws an order, and retries transient errors. Returns the leader's response if it has answered after all.
-async fn withdraw(journal: &Journal, ticket: Ticket) -> Result<Option<Response>, JournalError> {
+async fn withdraw_with_retries(
+    journal: &Journal,
+    ticket: Ticket,
+) -> Result<Option<Response>, JournalError> {
     let deadline = ha_support::clock::now() + WITHDRAW_TIMEOUT;
     loop {
         match journal.withdraw(ticket).await {
             Err(error) if error.is_transient() && ha_support::clock::now() < deadline => {
-                tokio::time::sleep(10 * POLL_INTERVAL).await;
+                tokio::time::sleep(WITHDRAW_RETRY_INTERVAL).await;
             }
             result => return result,
         }

@@ -36,7 +36,7 @@ pub use self::orders::{
 use super::Failure;
 
 /// Runs a command on the journal, and then prints its result. `what` names the command in errors.
-fn run<T>(
+fn run_with_journal<T>(
     config: &ConfigArgs,
     what: &str,
     command: impl AsyncFnOnce(&Settings, &Journal) -> Result<T, Failure>,
@@ -53,23 +53,23 @@ fn run<T>(
 }
 
 /// Resolves any spelling of a host name to the name that its agent reports.
-async fn resolve(journal: &Journal, name: &str) -> Result<String, Failure> {
+async fn resolve_host(journal: &Journal, name: &str) -> Result<String, Failure> {
     let hosts = journal.hosts().await?;
     resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
 }
 
-/// Resolves `name` among `hosts`. If nothing matches, the `unknown` argument is the prefix of the error message.
+/// Resolves `name` among `hosts`. If nothing matches, the error starts with `error_prefix` and suggests similar names.
 fn resolve_among<'h>(
     hosts: impl Iterator<Item = &'h str> + Clone,
     name: &str,
-    unknown: &str,
+    error_prefix: &str,
 ) -> Result<String, Failure> {
     let names: HostNames<'_> = hosts.clone().collect();
     match names.resolve(name) {
         Resolved::Host(host) => Ok(host.to_owned()),
         Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts).into()),
         Resolved::Unknown => {
-            let mut why = format!("{unknown} {}", printable(name));
+            let mut why = format!("{error_prefix} {}", printable(name));
             let nearest: Vec<_> = all_nearest(name, hosts)
                 .into_iter()
                 .map(printable)
@@ -83,7 +83,7 @@ fn resolve_among<'h>(
 }
 
 /// Checks the syntax of a time argument. The value is evaluated later, relative to the database's clock.
-fn time(text: &str) -> Result<String, String> {
+fn validate_time(text: &str) -> Result<String, String> {
     match parse_time(text, clock::utc(), Direction::Past) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
@@ -91,7 +91,7 @@ fn time(text: &str) -> Result<String, String> {
 }
 
 /// Parses an incident ID argument, which must be a positive number.
-fn incident_id(text: &str) -> Result<u64, &'static str> {
+fn parse_incident_id(text: &str) -> Result<u64, &'static str> {
     match text.parse() {
         Ok(id) if id > 0 => Ok(id),
         _ => Err("expected an incident ID, as listed by compute-ha incidents"),

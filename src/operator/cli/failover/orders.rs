@@ -1,20 +1,20 @@
 //! The commands that change something: `approve`, `confirm-off`, `recover`, `abandon` and `confirm-identity`.
 //!
 //! Each of them queues an *order* in the database. The leading decider executes it and responds, and the command prints
-//! that response.
+//! that response. The decider is the daemon that handles failed hosts, and an *incident* is its record of one failover.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};
 use ha_config::Settings;
-use ha_decider::journal::{IncidentFilter, Journal};
+use ha_decider::journal::Journal;
 use ha_decider_core::{NeedCode, Order, Response};
 use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::leader::{self, NoAnswer, Reply};
-use super::page::{Page, utc};
-use super::{Failure, incident_id, resolve, run, time};
+use super::page::{Page, format_utc};
+use super::{Failure, parse_incident_id, resolve_host, run_with_journal, validate_time};
 use crate::cli::log;
 use crate::cli::maintenance::{operator, reason};
 
@@ -24,7 +24,7 @@ const APPROVAL_HOURS_MAX: u32 = 24;
 
 /// The options of a command whose reason is optional.
 #[derive(Debug, clap::Args)]
-struct Options {
+struct ReasonAndFormat {
     /// Why; recorded in the journal with your user name
     #[arg(long, value_parser = reason)]
     reason: Option<String>,
@@ -39,7 +39,7 @@ struct Options {
 #[command(group = clap::ArgGroup::new("which").args(["incidents", "all"]).required(true))]
 pub struct ApproveArgs {
     /// Incident IDs, as listed by `compute-ha incidents`
-    #[arg(value_name = "ID", value_parser = incident_id)]
+    #[arg(value_name = "ID", value_parser = parse_incident_id)]
     incidents: Vec<u64>,
 
     /// Approve the incidents that need approval now, but no later ones
@@ -48,18 +48,18 @@ pub struct ApproveArgs {
 
     /// When the approval expires, within 24 hours: a duration such as 30min, or a time such as "2026-03-01 06:00" (UTC
     /// unless it has an offset)
-    #[arg(long, value_name = "TIME", default_value = "1h", allow_hyphen_values = true, value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "1h", allow_hyphen_values = true, value_parser = validate_time)]
     until: String,
 
     #[command(flatten)]
-    options: Options,
+    options: ReasonAndFormat,
 }
 
 /// The arguments of `compute-ha confirm-off` and `compute-ha abandon`.
 #[derive(Debug, clap::Args)]
 pub struct JustifiedArgs {
     /// Incident ID, as listed by `compute-ha incidents`
-    #[arg(value_name = "ID", value_parser = incident_id)]
+    #[arg(value_name = "ID", value_parser = parse_incident_id)]
     incident: u64,
 
     /// Why; recorded in the journal with your user name
@@ -75,7 +75,7 @@ pub struct JustifiedArgs {
 #[derive(Debug, clap::Args)]
 pub struct RecoverArgs {
     /// Incident ID, as listed by `compute-ha incidents`
-    #[arg(value_name = "ID", value_parser = incident_id)]
+    #[arg(value_name = "ID", value_parser = parse_incident_id)]
     incident: u64,
 
     /// Also if an evacuation has replaced a disk, or may have. The host then deletes the original
@@ -87,7 +87,7 @@ pub struct RecoverArgs {
     queue_purged: bool,
 
     #[command(flatten)]
-    options: Options,
+    options: ReasonAndFormat,
 }
 
 /// The arguments of `compute-ha confirm-identity`.
@@ -97,7 +97,7 @@ pub struct ConfirmIdentityArgs {
     host: String,
 
     #[command(flatten)]
-    options: Options,
+    options: ReasonAndFormat,
 }
 
 /// The result of a command.
@@ -108,7 +108,7 @@ struct Outcome {
     message: String,
 }
 
-/// Runs `compute-ha approve`.
+/// Runs `compute-ha approve`, which permits the decider to fence the hosts of some incidents.
 pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
         let until = parse_expiry(&args.until, journal.now().await?)?;
@@ -129,20 +129,17 @@ pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonErro
         let order = Order::Approve { incidents, until };
         execute_order(settings, journal, args.options.reason(), order).await
     };
-    run(
-        config,
-        "approval",
-        command,
-        outcome_printer(args.options.format),
-    )
+    run_with_journal(config, "approval", command, |settings, outcome| {
+        report_outcome(settings, &outcome, args.options.format)
+    })
 }
 
-/// Runs `compute-ha confirm-off`.
+/// Runs `compute-ha confirm-off`, with which the operator states that an incident's host is powered off.
 pub fn confirm_off(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonError> {
     let incident = args.incident;
     let what = format!("confirming the power-off in incident {incident}");
     let order = Order::ConfirmOff { incident };
-    run_order(config, &what, order, &args.reason, args.format)
+    run_single_order(config, &what, order, &args.reason, args.format)
 }
 
 /// Runs `compute-ha abandon`.
@@ -150,7 +147,7 @@ pub fn abandon(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonEr
     let incident = args.incident;
     let what = format!("abandoning incident {incident}");
     let order = Order::Abandon { incident };
-    run_order(config, &what, order, &args.reason, args.format)
+    run_single_order(config, &what, order, &args.reason, args.format)
 }
 
 /// Runs `compute-ha recover`.
@@ -163,7 +160,7 @@ pub fn recover(config: &ConfigArgs, args: &RecoverArgs) -> Result<(), DaemonErro
         accepts_disks: args.accept_disks,
         is_queue_purged: args.queue_purged,
     };
-    run_order(config, &what, order, options.reason(), options.format)
+    run_single_order(config, &what, order, options.reason(), options.format)
 }
 
 /// Runs `compute-ha confirm-identity`.
@@ -173,11 +170,13 @@ pub fn confirm_identity(
 ) -> Result<(), DaemonError> {
     let what = format!("confirming the identity of {}", printable(&args.host));
     let command = async |settings: &Settings, journal: &Journal| {
-        let host = resolve(journal, &args.host).await?;
+        let host = resolve_host(journal, &args.host).await?;
         let order = Order::ConfirmIdentity { host };
         execute_order(settings, journal, args.options.reason(), order).await
     };
-    run(config, &what, command, outcome_printer(args.options.format))
+    run_with_journal(config, &what, command, |settings, outcome| {
+        report_outcome(settings, &outcome, args.options.format)
+    })
 }
 
 /// Runs `compute-ha drain HOST --end`.
@@ -189,20 +188,22 @@ pub(super) fn end_drain(
 ) -> Result<(), DaemonError> {
     let what = format!("ending the drain of {}", printable(host));
     let command = async |settings: &Settings, journal: &Journal| {
-        let host = resolve(journal, host).await?;
+        let host = resolve_host(journal, host).await?;
         execute_order(settings, journal, reason, Order::EndDrain { host }).await
     };
-    run(config, &what, command, outcome_printer(format))
+    run_with_journal(config, &what, command, |settings, outcome| {
+        report_outcome(settings, &outcome, format)
+    })
 }
 
-impl Options {
+impl ReasonAndFormat {
     fn reason(&self) -> &str {
         self.reason.as_deref().unwrap_or_default()
     }
 }
 
 /// Runs a command that consists of sending one order and printing the answer.
-fn run_order(
+fn run_single_order(
     config: &ConfigArgs,
     what: &str,
     order: Order,
@@ -212,7 +213,9 @@ fn run_order(
     let command = async |settings: &Settings, journal: &Journal| {
         execute_order(settings, journal, reason, order).await
     };
-    run(config, what, command, outcome_printer(format))
+    run_with_journal(config, what, command, |settings, outcome| {
+        report_outcome(settings, &outcome, format)
+    })
 }
 
 /// Sends an order to the leader. Any answer other than `Done` is an error.
@@ -240,7 +243,7 @@ async fn execute_order(
 fn parse_expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
     let until = parse_time(text, now, Direction::Future)?;
     let hours = until.seconds_since(now) / 3600.0;
-    let shown = utc(until);
+    let shown = format_utc(until);
     if hours <= 0.0 {
         return Err(format!("--until {shown} is not in the future").into());
     }
@@ -251,13 +254,7 @@ fn parse_expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
 }
 
 async fn incidents_awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
-    // Select only open incidents: no incident was closed after the end of time, and no closed ones are requested.
-    let open = IncidentFilter {
-        host: None,
-        closed_since: UtcTime::from_unix_micros(i64::MAX),
-        closed_max: 0,
-    };
-    let mut incidents = journal.incidents(open).await?;
+    let mut incidents = journal.open_incidents().await?;
     incidents.retain(|incident| {
         incident
             .needs
@@ -267,26 +264,28 @@ async fn incidents_awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Fail
     Ok(incidents.iter().map(|incident| incident.id).collect())
 }
 
-/// Returns a function that logs and prints an outcome.
-fn outcome_printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), DaemonError> {
-    move |settings, outcome| {
-        if outcome.order.is_some() {
-            // Ignore logging errors, because the journal already records the command. A command that took effect must
-            // not appear to fail because the log is unwritable.
-            let _ = log(settings, || {
-                for line in outcome.message.lines() {
-                    tracing::warn!(user = operator(settings), "{}", sanitize(line));
-                }
-            });
-        }
-        format::print_result(format, &to_json(&outcome), |options| {
-            let mut page = Page::new(options.width);
+/// Logs an executed order, and prints the outcome.
+fn report_outcome(
+    settings: &Settings,
+    outcome: &Outcome,
+    format: Format,
+) -> Result<(), DaemonError> {
+    if outcome.order.is_some() {
+        // Ignore logging errors, because the journal already records the command. A command that took effect must not
+        // appear to fail because the log is unwritable.
+        let _ = log(settings, || {
             for line in outcome.message.lines() {
-                page.line(line);
+                tracing::warn!(user = operator(settings), "{}", sanitize(line));
             }
-            page.finish()
-        })
+        });
     }
+    format::print_result(format, &to_json(outcome), |options| {
+        let mut page = Page::new(options.width);
+        for line in outcome.message.lines() {
+            page.line(line);
+        }
+        page.finish()
+    })
 }
 
 fn to_json(outcome: &Outcome) -> Value {

@@ -9,6 +9,9 @@ use ha_support::text::{age, columns, pad_right, sanitize, wrap};
 /// Minimum width of the text beside a label, however narrow the terminal is.
 const TEXT_COLUMNS_MIN: usize = 20;
 
+/// The column in which the value of a field starts.
+const FIELD_INDENT: usize = 12;
+
 /// A no-break space, which prevents wrapping inside a command.
 const NO_BREAK_SPACE: char = '\u{a0}';
 
@@ -24,11 +27,12 @@ impl Page {
         Page { text, width }
     }
 
+    /// Adds wrapped text without a label.
     pub(super) fn line(&mut self, text: &str) {
         self.item("", 0, text);
     }
 
-    /// Starts a paragraph.
+    /// Adds a line that starts a paragraph, after an empty line unless the page is empty.
     pub(super) fn heading(&mut self, text: &str) {
         if !self.text.is_empty() {
             self.text.push('\n');
@@ -38,20 +42,23 @@ impl Page {
 
     /// Adds a labelled value in the standard column.
     pub(super) fn field(&mut self, label: &str, text: &str) {
-        self.item(label, 12, text);
+        self.item(label, FIELD_INDENT, text);
     }
 
     /// Adds a label followed by wrapped text. Every line of the text starts in column `indent`.
     pub(super) fn item(&mut self, label: &str, indent: usize, text: &str) {
-        let mut margin = pad_right(&sanitize(label), indent);
+        let label = pad_right(&sanitize(label), indent);
         // A label that is wider than `indent` moves the text to the right.
-        let indent = columns(&margin);
-        let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
-        for line in wrap(&make_commands_unbreakable(&sanitize(text)), width) {
-            let line = margin + &line.replace(NO_BREAK_SPACE, " ");
+        let label_width = columns(&label);
+        let blank_label = " ".repeat(label_width);
+        let text_width = self.width.saturating_sub(label_width).max(TEXT_COLUMNS_MIN);
+        let text = make_commands_unbreakable(&sanitize(text));
+        for (index, wrapped) in wrap(&text, text_width).into_iter().enumerate() {
+            let margin = if index == 0 { &label } else { &blank_label };
+            // The no-break spaces were needed only for wrapping. A copied command must have ordinary ones.
+            let line = format!("{margin}{}", wrapped.replace(NO_BREAK_SPACE, " "));
             self.text += line.trim_end();
             self.text.push('\n');
-            margin = " ".repeat(indent);
         }
     }
 
@@ -61,12 +68,12 @@ impl Page {
 }
 
 /// Formats a time as `2026-03-01 02:00:00 UTC`.
-pub(super) fn utc(time: UtcTime) -> String {
+pub(super) fn format_utc(time: UtcTime) -> String {
     format!("{} UTC", time.to_second_text())
 }
 
 /// Formats the interval between two times, such as `45 s`.
-pub(super) fn between(start: UtcTime, end: UtcTime) -> String {
+pub(super) fn format_interval(start: UtcTime, end: UtcTime) -> String {
     age(end.seconds_since(start).max(0.0))
 }
 
@@ -81,6 +88,7 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
 /// Replaces the spaces inside commands with no-break spaces, so that each command stays on one line and can be copied.
 /// A command without backticks is assumed to have one argument, as in `compute-ha approve 7`.
 fn make_commands_unbreakable(text: &str) -> String {
+    // `tie_code` handles the commands in backticks. The loop handles those that start with a bare `compute-ha`.
     let text = tie_code(text);
     let mut parts = text.split("compute-ha ");
     let mut result = parts.next().unwrap_or_default().to_owned();

@@ -31,15 +31,18 @@ pub(super) async fn listen(
     let link = connect(&broker, settings).await.map_err(failed)?;
     let queue = temporary_queue(settings, topic);
     let queue_name = queue.name.clone();
-    let declared = link.declare(&settings.broker.declared, &[queue]).await;
-    declared.map_err(failed)?;
+    link.declare(&settings.broker.declared, &[queue])
+        .await
+        .map_err(failed)?;
     let options = BasicConsumeOptions {
         no_ack: true,
         exclusive: true,
         ..BasicConsumeOptions::default()
     };
-    let consuming = link.consume(&queue_name, NO_PREFETCH_LIMIT, options).await;
-    let (_channel, mut consumer) = consuming.map_err(failed)?;
+    let (_channel, mut consumer) = link
+        .consume(&queue_name, NO_PREFETCH_LIMIT, options)
+        .await
+        .map_err(failed)?;
     listener.report_ready(&format!("{topic}.sample at {}", link.member()));
     while !listener.is_done() {
         // The timeout lets the loop notice a stop request while no message arrives.
@@ -77,6 +80,7 @@ fn print_messages(
             }
             Ok(())
         }
+        // An undecodable delivery counts as one rejected message. It has no field names, so their type is arbitrary.
         Err(refusal) => listener.handle_message::<String>(Err(refusal), via, member),
     }
 }
@@ -84,14 +88,13 @@ fn print_messages(
 /// Connects to the first cluster member that accepts the connection. If none does, returns the last error.
 async fn connect(broker: &Broker, settings: &Settings) -> Result<Link, BrokerError> {
     // After a failure, the broker client tries the next member.
-    let mut last_attempt = broker.connect().await;
-    for _ in settings.broker.members.iter().skip(1) {
-        if last_attempt.is_ok() {
-            break;
+    let mut attempts_left = settings.broker.members.len();
+    loop {
+        match broker.connect().await {
+            Err(_) if attempts_left > 1 => attempts_left -= 1,
+            result => return result,
         }
-        last_attempt = broker.connect().await;
     }
-    last_attempt
 }
 
 /// Defines an exclusive, auto-deleted queue with a unique name.
@@ -108,6 +111,7 @@ fn temporary_queue(settings: &Settings, topic: &str) -> Queue {
     Queue {
         name: format!("{topic}.listen.{host}.{pid}.{}", clock::wall().as_micros()),
         routing_key: Some(format!("{topic}.sample")),
+        // Use these instead of the queue options from the configuration.
         own: Some((options, arguments)),
     }
 }

@@ -62,7 +62,7 @@ pub(super) struct Tally(BTreeMap<&'static str, u64>);
 const OK: &str = "ok";
 
 impl InspectedMessage {
-    /// Verifies one message as the collector would.
+    /// Verifies one message as the collector would. `message` is its fields, or why it could not be decoded.
     pub(super) fn verify<K: AsRef<str> + Clone>(
         message: Result<Vec<(K, Value)>, Refusal>,
         verifier: &Verifier,
@@ -91,23 +91,42 @@ impl InspectedMessage {
             Ok(frame) => frame,
             Err(refusal) => return undecodable(refusal),
         };
-        // `proof` is the kind of key that authenticated the frame, or the reason for its rejection. After a rejection,
-        // the readings are decoded with a placeholder, only so that they can be shown.
-        let proof = frame.authenticate(verifier);
-        let readings = match frame.readings(proof.unwrap_or_default()) {
+        let proof = match frame.authenticate(verifier) {
+            Ok(proof) => proof,
+            Err(refusal) => return Self::unauthenticated_frame(&frame, refusal, from, now),
+        };
+        let readings = match frame.readings(proof) {
             Ok(readings) => readings,
-            // If authentication failed too, report that failure.
-            Err(refusal) => return undecodable(proof.err().unwrap_or(refusal)),
+            Err(refusal) => return undecodable(refusal),
         };
-        let inspect = |reading: &Received| {
-            let outcome = match proof {
-                Ok(_) => verifier.check_origin(reading, via),
-                Err(refusal) => Err(refusal),
-            };
+        let mut messages = Vec::new();
+        for reading in &readings {
             let claims = Claims::from_reading(reading, now);
-            Self::new(Some(claims), outcome.map(|()| reading.evidence), from, now)
+            let outcome = verifier
+                .check_origin(reading, via)
+                .map(|()| reading.evidence);
+            messages.push(Self::new(Some(claims), outcome, from, now));
+        }
+        messages
+    }
+
+    /// Lists the readings of a frame that failed authentication, each as rejected with `refusal`.
+    fn unauthenticated_frame(
+        frame: &Frame<'_>,
+        refusal: Refusal,
+        from: &str,
+        now: UtcTime,
+    ) -> Vec<Self> {
+        // Decoding needs an authentication method. The placeholder is never shown.
+        let Ok(readings) = frame.readings(Proof::default()) else {
+            return vec![Self::new(None, Err(refusal), from, now)];
         };
-        readings.iter().map(inspect).collect()
+        let mut messages = Vec::new();
+        for reading in &readings {
+            let claims = Claims::from_reading(reading, now);
+            messages.push(Self::new(Some(claims), Err(refusal), from, now));
+        }
+        messages
     }
 
     fn new(
@@ -151,7 +170,10 @@ impl Claims {
         let text = |name| value(name).and_then(Value::as_str).map(str::to_owned);
         let number = |name| value(name).and_then(Value::as_u64);
         let timestamp = text("timestamp");
-        let time = timestamp.as_deref().map(UtcTime::parse);
+        let age_seconds = match timestamp.as_deref().map(UtcTime::parse) {
+            Some(Ok(time)) => Some(now.seconds_since(time)),
+            Some(Err(_)) | None => None,
+        };
         Claims {
             observer: text("ha_observer"),
             epoch: number("ha_epoch"),
@@ -161,10 +183,8 @@ impl Claims {
             volume: value("counter_volume").and_then(Value::as_f64),
             unit: text("counter_unit"),
             resource_id: text("resource_id"),
-            age_seconds: time
-                .and_then(Result::ok)
-                .map(|time| now.seconds_since(time)),
             timestamp,
+            age_seconds,
             message_id: text("message_id"),
         }
     }
@@ -172,6 +192,10 @@ impl Claims {
 
 impl fmt::Display for InspectedMessage {
     /// Formats one human-readable line. Control characters from the network are replaced to protect the terminal.
+    ///
+    /// ```text
+    /// TIME VERDICT OBSERVER EPOCH/SEQ METER=VOLUME UNIT of RESOURCE, AGE s old, via PATH from SENDER, AUTHENTICATION
+    /// ```
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.at, self.verdict)?;
         if let Some(why) = &self.why {
@@ -224,13 +248,13 @@ impl Tally {
     }
 
     /// Returns the number of received messages.
-    pub(super) fn all(&self) -> u64 {
+    pub(super) fn total(&self) -> u64 {
         self.0.values().sum()
     }
 
     /// Returns the number of rejected messages.
-    pub(super) fn refused(&self) -> u64 {
-        self.all() - self.0.get(OK).copied().unwrap_or(0)
+    pub(super) fn rejected(&self) -> u64 {
+        self.total() - self.0.get(OK).copied().unwrap_or(0)
     }
 }
 
@@ -243,7 +267,7 @@ impl fmt::Display for Tally {
             .collect();
         let verdicts = verdicts.join(", ");
         let colon = if verdicts.is_empty() { "" } else { ": " };
-        write!(f, "{} messages{colon}{verdicts}", self.all())
+        write!(f, "{} messages{colon}{verdicts}", self.total())
     }
 }
 
@@ -310,7 +334,7 @@ mod tests {
         for message in [&good, &good, &forged, &noise] {
             tally.add(message);
         }
-        assert_eq!((tally.all(), tally.refused()), (4, 2));
+        assert_eq!((tally.total(), tally.rejected()), (4, 2));
         assert_eq!(
             tally.to_string(),
             "4 messages: 1 bad_signature, 1 not_msgpack, 2 ok"

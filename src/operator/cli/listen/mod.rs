@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use ha_app::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
-use ha_config::AllSettings;
-use ha_config::{Loaded, Scope, Settings};
+use ha_config::{AllSettings, Loaded, Scope};
 use ha_model::Value;
 use ha_support::clock;
 use ha_wire::{KeyOwners, Refusal, Verifier, VerifierRules, Via};
@@ -84,11 +83,9 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
             timer_stop.stop();
         });
     }
-    // Like a collector, also accept the secondary secret. The callback on its use does nothing here.
-    let secondary = settings.secondary_secret.clone();
     let mut listener = Listener {
         args: listen,
-        verifier: build_verifier(&settings)?.with_secondary(secondary, |_| {}),
+        verifier: build_verifier(&settings)?,
         tally: Tally::default(),
         stop,
     };
@@ -104,18 +101,18 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
 
 /// Builds a verifier that accepts the same messages as a collector with these settings. The collector's host keys are
 /// loaded, because they are needed to verify a MAC made with a host key.
-fn build_verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
-    let mut policy = VerifierRules::default();
+fn build_verifier(settings: &AllSettings) -> Result<Verifier, DaemonError> {
+    let mut rules = VerifierRules::default();
     if let Some(path) = &settings.collector.trust.host_keys_file {
-        policy.keys = keys::ring(path)?;
+        rules.keys = keys::ring(path)?;
     }
     let owners = KeyOwners::default();
+    // This command does not read the database, so it knows no host that must use a host key. Load an empty list,
+    // because until one is loaded, a verifier with keys requires a host key from every host.
     owners.load([]);
-    Ok(Verifier::with(
-        secret::known_secret(settings)?,
-        policy,
-        &owners,
-    ))
+    let verifier = Verifier::with(secret::known_secret(settings)?, rules, &owners);
+    // Like a collector, also accept the secondary secret. The callback on its use does nothing here.
+    Ok(verifier.with_secondary(settings.secondary_secret.clone(), |_| {}))
 }
 
 impl Listener<'_> {
@@ -124,7 +121,8 @@ impl Listener<'_> {
         output::print_to_stderr(format_args!("listening on {place}"));
     }
 
-    /// Verifies a message and prints it.
+    /// Verifies a message and prints it. `message` is its fields, or the reason why it could not be decoded. `via` is
+    /// the transport that delivered it, and `from` is the sender's address or the broker member.
     fn handle_message<K: AsRef<str> + Clone>(
         &mut self,
         message: Result<Vec<(K, Value)>, Refusal>,
@@ -135,7 +133,7 @@ impl Listener<'_> {
         self.print(&inspected)
     }
 
-    /// Prints each reading of a compact frame.
+    /// Verifies a compact frame, a datagram with several readings, and prints each reading.
     fn handle_frame(
         &mut self,
         datagram: &[u8],
@@ -164,18 +162,25 @@ impl Listener<'_> {
 
     /// Whether `--count` or `--seconds` is reached, or a signal has arrived.
     fn is_done(&self) -> bool {
-        let is_reached = |count| self.tally.all() >= count;
-        self.stop.is_set() || self.args.count.is_some_and(is_reached)
+        let is_count_reached = self
+            .args
+            .count
+            .is_some_and(|count| self.tally.total() >= count);
+        self.stop.is_set() || is_count_reached
     }
 
     /// Prints the message counts. Fails if no message arrived, or if a collector would reject any of them.
     fn print_summary(self) -> Result<(), DaemonError> {
         output::print_to_stderr(format_args!("{}", self.tally));
-        let why = match (self.tally.all(), self.tally.refused()) {
-            (0, _) => "no messages received".to_owned(),
-            (_, 0) => return Ok(()),
-            (all, refused) => format!("{refused} of {all} messages would be rejected"),
-        };
-        Err(DaemonError::failed("listening", why))
+        let total = self.tally.total();
+        if total == 0 {
+            return Err(DaemonError::failed("listening", "no messages received"));
+        }
+        let rejected = self.tally.rejected();
+        if rejected > 0 {
+            let why = format!("{rejected} of {total} messages would be rejected");
+            return Err(DaemonError::failed("listening", why));
+        }
+        Ok(())
     }
 }
