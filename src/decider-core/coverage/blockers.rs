@@ -1,8 +1,8 @@
-//! Selects the findings that block a failover. Findings about single instances or an operator's deliberate choices are
-//! not blockers.
+//! Summarizes what would stop a failover now.
 //!
 //! The coverage report has a row for each host, with *findings* about what would hinder the recovery of its instances.
-//! A [`Blocker`] sums up one such reason over all hosts.
+//! A [`Blocker`] sums up the findings with one reason over all hosts. Only the reasons listed below count. The others
+//! concern single instances or an operator's deliberate choices.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl Blocker {
 
 /// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
 pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
-    let mut by_reason: BTreeMap<Reason, Affected<'_>> = BTreeMap::new();
+    let mut by_reason: BTreeMap<Reason, AffectedHosts<'_>> = BTreeMap::new();
     for row in rows {
         if row.mode == Mode::Observe || row.instances.is_empty() {
             continue;
@@ -61,27 +61,28 @@ pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
             if !is_blocker {
                 continue;
             }
-            let affected = by_reason.entry(finding.reason).or_insert(Affected {
+            let affected = by_reason.entry(finding.reason).or_insert(AffectedHosts {
                 first_finding: finding,
                 hosts: Vec::new(),
             });
-            // Several instances of one host can have the same reason.
-            if affected.hosts.last() != Some(&row.host.as_str()) {
+            // Several instances of one host can have the same reason, but the host is listed once.
+            let is_listed = affected.hosts.last() == Some(&row.host.as_str());
+            if !is_listed {
                 affected.hosts.push(&row.host);
             }
         }
     }
-    by_reason.values().map(Affected::to_blocker).collect()
+    by_reason.values().map(AffectedHosts::to_blocker).collect()
 }
 
 /// The hosts that have findings with one reason.
-struct Affected<'a> {
-    /// Its message and remedy stand for all.
+struct AffectedHosts<'a> {
+    /// The blocker quotes the message and remedy of this finding only, although those of other hosts may differ.
     first_finding: &'a Finding,
     hosts: Vec<&'a str>,
 }
 
-impl Affected<'_> {
+impl AffectedHosts<'_> {
     fn to_blocker(&self) -> Blocker {
         let finding = self.first_finding;
         let names = name_list(&self.hosts);

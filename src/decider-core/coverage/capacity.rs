@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{HostNames, Resolved};
 
-use super::headroom::Member;
+use super::headroom::HostCapacity;
 use super::input::Cloud;
-use super::instance::Resident;
-use super::reasons::{Finding, Protection, Reason, worst};
+use super::instance::CheckedInstance;
+use super::reasons::{Finding, Reason};
 use crate::memory::targets::matching_reserves;
 use crate::survey::host_instances::ranks;
 use crate::{Host, Policy, Resources, Service, name_list};
@@ -21,83 +21,115 @@ use crate::{Host, Policy, Resources, Service, name_list};
 const TARGETS_MAX: usize = 256;
 
 /// The free capacity of the cloud.
-pub(super) struct Spare<'a> {
-    /// The emptiest enabled hosts, emptiest first.
-    emptiest: Vec<(&'a str, Resources)>,
-    /// All enabled and reserved hosts.
-    free: BTreeMap<&'a str, Resources>,
+pub(super) struct FreeCapacity<'a> {
+    /// The free resources of every enabled or reserved host.
+    by_host: BTreeMap<&'a str, Resources>,
+    /// The enabled hosts on which instances are placed, emptiest first.
+    targets: Vec<(&'a str, Resources)>,
     reserved: Vec<(&'a String, &'a Service)>,
     services: &'a BTreeMap<String, Service>,
     agents: &'a BTreeMap<String, Host>,
+    /// A warning for the report if the estimate omits hosts.
+    pub(super) caveat: Option<Finding>,
 }
 
-impl<'a> Spare<'a> {
-    /// Collects the free capacity. Also returns a finding if the estimate is unavailable or omits hosts.
+impl<'a> FreeCapacity<'a> {
+    /// Collects the free capacity, or returns a finding that explains why it is unknown.
     pub(super) fn new(
         cloud: &Cloud,
         services: &'a BTreeMap<String, Service>,
         agents: &'a BTreeMap<String, Host>,
-    ) -> (Option<Self>, Option<Finding>) {
-        let caveat = |message: String| Some(Reason::CapacityUnknown.because(message));
-        let free = match &cloud.free {
-            Ok(free) => free,
-            Err(why) => return (None, caveat(format!("capacity is not estimated: {why}"))),
+    ) -> Result<Self, Finding> {
+        let not_estimated = |why: &str| {
+            Reason::CapacityUnknown.because(format!("capacity is not estimated: {why}"))
         };
-        let Matched {
-            mut targets,
-            unmatched,
-        } = match_providers(free, services, agents);
-        let names = name_list(&unmatched);
-        let cause = format!("no resource provider is named after {names}");
-        if targets.is_empty() && !unmatched.is_empty() {
-            return (None, caveat(format!("capacity is not estimated: {cause}")));
+        let free_by_provider = cloud.free.as_ref().map_err(|why| not_estimated(why))?;
+        let ProviderMatches { matched, unmatched } =
+            match_providers(free_by_provider, services, agents);
+
+        let mut caveat = None;
+        if !unmatched.is_empty() {
+            let names = name_list(&unmatched);
+            let cause = format!("no resource provider is named after {names}");
+            if matched.is_empty() {
+                return Err(not_estimated(&cause));
+            }
+            let message = format!("the capacity estimate counts hosts as full: {cause}");
+            caveat = Some(Reason::CapacityUnknown.because(message));
         }
-        let free_by_host = targets.iter().copied().collect();
-        // A reserved host counts only for the failed hosts that it matches, so `free_without` adds it.
+
+        let by_host = matched.iter().copied().collect();
+        // A reserved host is no general target. `left_after_failure` adds it for the failed hosts that it matches.
+        let mut targets = matched;
         targets.retain(|(name, _)| services.get(*name).is_some_and(Service::is_target));
         // "Emptiest" means having room for the most instances of average size.
-        let typical = average_size(cloud);
-        targets.sort_by_key(|(_, free)| Reverse(free.room_for(typical)));
+        let average = average_size(cloud);
+        targets.sort_by_key(|(_, free)| Reverse(free.room_for(average)));
         targets.truncate(TARGETS_MAX);
-        let spare = Spare {
-            emptiest: targets,
-            free: free_by_host,
+        Ok(FreeCapacity {
+            by_host,
+            targets,
             reserved: services
                 .iter()
                 .filter(|(_, service)| service.is_reserved())
                 .collect(),
             services,
             agents,
-        };
-        if unmatched.is_empty() {
-            return (Some(spare), None);
-        }
-        let message = format!("the capacity estimate counts hosts as full: {cause}");
-        (Some(spare), caveat(message))
+            caveat,
+        })
     }
 
-    /// Describes a host for the estimate of how many failures its cluster can absorb. Call this before `place`, which
-    /// adds findings to the instances that do not fit and could so change which ones count as evacuable.
-    pub(super) fn member(&self, host: &str, residents: &[Resident<'_>]) -> Member {
-        let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
-        let evacuable = residents
-            .iter()
-            .filter(|resident| worst(&resident.findings) != Protection::Unprotected);
-        let free = if is_healthy {
-            self.free.get(host)
-        } else {
-            None
-        };
-        Member {
-            free: free.copied().unwrap_or_default(),
-            load: evacuable
-                .map(|resident| resident.workload.server.size)
-                .collect(),
+    /// Simulates the failure of `host`: places its instances in the order that a failover would use, and adds a finding
+    /// to each that does not fit.
+    pub(super) fn flag_instances_without_room(
+        &self,
+        host: &str,
+        instances: &mut [CheckedInstance<'_>],
+        policy: &Policy,
+    ) {
+        let mut free = self.left_after_failure(&[host].into());
+        let servers = instances.iter().map(|instance| &instance.workload.server);
+        let evacuation_order = ranks(servers, policy);
+        instances.sort_by_cached_key(|instance| {
+            let id = instance.workload.server.id.as_str();
+            (evacuation_order.get(id), id)
+        });
+        for instance in instances {
+            if !instance.is_evacuable() {
+                continue;
+            }
+            let size = instance.workload.server.size;
+            let is_placed = size.take_from_first_fit(&mut free);
+            if is_placed {
+                continue;
+            }
+            let message = format!(
+                "by an estimate from Placement, no other host would have {} vCPUs and {} MiB left for it",
+                size.cpus, size.memory_mb
+            );
+            instance
+                .findings
+                .push(Reason::NoCapacityEstimated.because(message));
         }
     }
 
-    /// Returns the free capacity that is left for the instances of these failed hosts, reserved hosts included.
-    pub(super) fn free_without(&self, failed: &BTreeSet<&str>) -> Vec<Resources> {
+    /// Returns the free resources of each host that could receive the instances of the `failed` hosts.
+    pub(super) fn left_after_failure(&self, failed: &BTreeSet<&str>) -> Vec<Resources> {
+        let mut targets = self.targets.clone();
+        for name in self.reserves_for(failed) {
+            if let Some(free) = self.by_host.get(name) {
+                targets.push((name, *free));
+            }
+        }
+        targets
+            .into_iter()
+            .filter(|(name, _)| !failed.contains(name))
+            .map(|(_, free)| free)
+            .collect()
+    }
+
+    /// Returns the reserved hosts that match any of the `failed` hosts, each once.
+    fn reserves_for(&self, failed: &BTreeSet<&str>) -> Vec<&'a str> {
         let mut reserves = Vec::new();
         for failed_name in failed {
             let Some(host) = self.agents.get(*failed_name) else {
@@ -108,59 +140,38 @@ impl<'a> Spare<'a> {
             };
             let reserved = self.reserved.iter().copied();
             for (name, _) in matching_reserves(reserved, self.agents, host, service) {
-                if !reserves.contains(&name) {
-                    reserves.push(name);
+                if !reserves.contains(&name.as_str()) {
+                    reserves.push(name.as_str());
                 }
             }
         }
-        let reserves = reserves
-            .into_iter()
-            .filter_map(|name| Some((name.as_str(), *self.free.get(name.as_str())?)));
-        let targets = self.emptiest.iter().copied().chain(reserves);
-        targets
-            .filter(|(name, _)| !failed.contains(name))
-            .map(|(_, free)| free)
-            .collect()
+        reserves
     }
 
-    /// Simulates placing the evacuable instances in the order that a failover would use. Adds a finding to each
-    /// instance that does not fit.
-    pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
-        let mut free = self.free_without(&[host].into());
-        let ranks = ranks(
-            residents.iter().map(|resident| &resident.workload.server),
-            policy,
-        );
-        residents.sort_by_cached_key(|resident| {
-            let id = resident.workload.server.id.as_str();
-            (ranks.get(id), id)
-        });
-        for resident in residents {
-            let size = resident.workload.server.size;
-            // An instance that would not be evacuated takes no room.
-            if worst(&resident.findings) == Protection::Unprotected {
-                continue;
-            }
-            let is_placed = size.take_from_first_fit(&mut free);
-            if is_placed {
-                continue;
-            }
-            let message = format!(
-                "by an estimate from Placement, no other host would have {} vCPUs and {} MiB left for it",
-                size.cpus, size.memory_mb
-            );
-            resident
-                .findings
-                .push(Reason::NoCapacityEstimated.because(message));
+    /// Returns how much a host can receive from others, and what they would have to receive if it failed.
+    pub(super) fn of_host(&self, host: &str, instances: &[CheckedInstance<'_>]) -> HostCapacity {
+        let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
+        let free = match self.by_host.get(host) {
+            Some(free) if is_healthy => *free,
+            _ => Resources::default(),
+        };
+        let instance_sizes = instances
+            .iter()
+            .filter(|instance| instance.is_evacuable())
+            .map(|instance| instance.workload.server.size)
+            .collect();
+        HostCapacity {
+            free,
+            instance_sizes,
         }
     }
 }
 
 /// The enabled and reserved hosts, split by whether Placement has a provider of their name.
 #[derive(Default)]
-struct Matched<'a> {
+struct ProviderMatches<'a> {
     /// Those that have one, each with its free resources.
-    targets: Vec<(&'a str, Resources)>,
+    matched: Vec<(&'a str, Resources)>,
     unmatched: Vec<&'a str>,
 }
 
@@ -168,9 +179,9 @@ fn match_providers<'a>(
     free: &BTreeMap<String, Resources>,
     services: &'a BTreeMap<String, Service>,
     agents: &BTreeMap<String, Host>,
-) -> Matched<'a> {
+) -> ProviderMatches<'a> {
     let providers: HostNames<'_> = free.keys().map(String::as_str).collect();
-    let mut matched = Matched::default();
+    let mut hosts = ProviderMatches::default();
     for (name, service) in services {
         if !service.is_target() && !service.is_reserved() {
             continue;
@@ -178,15 +189,15 @@ fn match_providers<'a>(
         match providers.resolve(&service.host) {
             Resolved::Host(provider) => {
                 if let Some(resources) = free.get(provider) {
-                    matched.targets.push((name.as_str(), *resources));
+                    hosts.matched.push((name.as_str(), *resources));
                 }
             }
-            // Ironic's providers are named after its nodes.
+            // An Ironic service has no agent, and its providers are named after its nodes, so none is missing here.
             Resolved::Unknown if service.may_be_ironic && !agents.contains_key(name) => {}
-            Resolved::Ambiguous(_) | Resolved::Unknown => matched.unmatched.push(name.as_str()),
+            Resolved::Ambiguous(_) | Resolved::Unknown => hosts.unmatched.push(name.as_str()),
         }
     }
-    matched
+    hosts
 }
 
 impl Resources {

@@ -1,7 +1,8 @@
-//! Tells, for each kind of failure, how many instances would be recovered without a person.
+//! Counts, for each kind of host failure, how many instances would be recovered without a person.
 //!
-//! A report's protection levels assume that the host dies and keeps its power. Some warnings show that the other kinds of
-//! failure end worse.
+//! The coverage report lists *findings* about each host and instance, and rates their effect for a crash. A finding
+//! that is only a warning then can still stop the recovery from another kind of failure. For example, a host that only
+//! its BMC can switch off is protected against a crash, but not against a power loss that takes the BMC down too.
 
 use std::collections::BTreeMap;
 
@@ -37,18 +38,22 @@ pub struct FailureOutcome {
 }
 
 impl HostFailure {
-    /// Returns the first reason among these findings for which an instance waits for a person after this failure.
-    pub(super) fn obstacle<'a>(
+    /// Returns why an instance with these findings would wait for a person after this failure; None if it would be
+    /// recovered. Of several reasons it returns the worst, which is the first in the order of [`Reason`].
+    pub(super) fn reason_to_wait<'a>(
         self,
         findings: impl Iterator<Item = &'a Finding>,
     ) -> Option<Reason> {
-        let obstacles = findings.filter(|finding| {
-            finding.effect != Protection::Protected || self.is_stopped_by(finding.reason)
-        });
-        obstacles.map(|finding| finding.reason).min()
+        findings
+            .filter(|finding| {
+                let is_only_warning = finding.effect == Protection::Protected;
+                !is_only_warning || self.is_stopped_by(finding.reason)
+            })
+            .map(|finding| finding.reason)
+            .min()
     }
 
-    /// Whether a warning means that this failure waits for a person.
+    /// Whether a warning with this reason stops the automatic recovery from this kind of failure.
     pub fn is_stopped_by(self, reason: Reason) -> bool {
         use Reason::{
             AgentSilent, BmcOnly, CephFenceOnly, ConvergedRole, DiskOutsideCeph, NoStorageReading,
@@ -56,10 +61,12 @@ impl HostFailure {
         };
         match self {
             HostFailure::Crash => false,
+            // The loss would go unnoticed (the first two), or the fence would need approval.
             HostFailure::StorageLoss => matches!(
                 reason,
                 AgentSilent | NoStorageReading | ConvergedRole | UnaffectedGuests | CephFenceOnly
             ),
+            // Without the BMC, nothing can fence the host, or only Ceph can and the instance has a disk elsewhere.
             HostFailure::PowerLoss => matches!(reason, BmcOnly | DiskOutsideCeph),
         }
     }
@@ -75,7 +82,8 @@ pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
                 if instance.is_opted_out() {
                     continue;
                 }
-                match failure.obstacle(host.findings.iter().chain(&instance.findings)) {
+                let findings = host.findings.iter().chain(&instance.findings);
+                match failure.reason_to_wait(findings) {
                     Some(reason) => *reasons.entry(reason).or_default() += 1,
                     None => recovered += 1,
                 }
@@ -90,26 +98,30 @@ pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
     })
 }
 
-/// What can fence a host whose BMC has lost power with it.
+/// What can still fence a host, that is, stop its writes to shared disks, after its BMC has lost power with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WithoutBmc<'a> {
+pub(super) enum FenceWithoutBmc<'a> {
+    /// A device with its own power supply, such as switched outlets.
     Outlets,
-    /// The blocklist of this cluster.
+    /// The blocklist of this Ceph cluster.
     Ceph(CephIdentity<'a>),
     Nothing,
 }
 
-impl<'a> WithoutBmc<'a> {
-    pub(super) fn of(host: &Host, devices: &Devices, record: &'a HostRecord) -> Self {
-        let works = |level: &String| {
-            record.is_verified(level, host) && !record.device_problems.contains_key(level)
-        };
-        if devices.external.iter().any(works) {
-            WithoutBmc::Outlets
-        } else if devices.storage.iter().any(|level| works(&level.id)) {
-            WithoutBmc::Ceph(record.ceph())
+impl<'a> FenceWithoutBmc<'a> {
+    /// Picks among the host's `devices`. One counts only if it is known to control this host, and has passed its last
+    /// check.
+    pub(super) fn find(host: &Host, devices: &Devices, record: &'a HostRecord) -> Self {
+        let is_usable =
+            |id: &String| record.is_verified(id, host) && !record.device_problems.contains_key(id);
+        if devices.external.iter().any(is_usable) {
+            FenceWithoutBmc::Outlets
+        } else if let Some(blocklist) = &devices.storage
+            && is_usable(&blocklist.id)
+        {
+            FenceWithoutBmc::Ceph(record.ceph())
         } else {
-            WithoutBmc::Nothing
+            FenceWithoutBmc::Nothing
         }
     }
 }

@@ -8,53 +8,66 @@ use crate::Resources;
 /// The estimate stops at this many failures.
 const FAILURES_MAX: usize = 10;
 
-/// One host of a cluster.
-pub(super) struct Member {
+/// The capacity of one host.
+pub(super) struct HostCapacity {
     /// What it can receive from other hosts.
     pub(super) free: Resources,
     /// The sizes of its instances that a failover would evacuate.
-    pub(super) load: Vec<Resources>,
+    pub(super) instance_sizes: Vec<Resources>,
 }
 
 /// Returns how many host failures each cluster can absorb.
-pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<Member>>) -> BTreeMap<String, usize> {
-    let estimate = |(name, members)| (name, count_absorbable_failures(members));
-    clusters.into_iter().map(estimate).collect()
+pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<HostCapacity>>) -> BTreeMap<String, usize> {
+    clusters
+        .into_iter()
+        .map(|(name, hosts)| (name, count_absorbable_failures(hosts)))
+        .collect()
 }
 
 /// Returns how many hosts can fail at once while the remaining hosts have room for all their instances. It tries one
 /// failure, then two and so on, and always lets the hosts with the most memory fail.
-fn count_absorbable_failures(mut members: Vec<Member>) -> usize {
-    members.sort_by_cached_key(|member| {
-        let sizes = member.load.iter().map(|size| size.memory_mb);
-        let used = sizes.fold(0, u64::saturating_add);
-        let total = used.saturating_add(member.free.memory_mb);
-        Reverse((total, used))
+fn count_absorbable_failures(mut hosts: Vec<HostCapacity>) -> usize {
+    hosts.sort_by_cached_key(|host| {
+        let sizes_mb = host.instance_sizes.iter().map(|size| size.memory_mb);
+        let used_mb = sizes_mb.fold(0, u64::saturating_add);
+        let total_mb = used_mb.saturating_add(host.free.memory_mb);
+        Reverse((total_mb, used_mb))
     });
-    let absorbs = |count: &usize| {
-        let largest: Vec<&Member> = members.iter().take(*count).collect();
-        // The largest hosts may be empty, and their failure would then move nothing. So also try the failure of the
-        // largest hosts that have instances.
-        let loaded = members.iter().filter(|member| !member.load.is_empty());
-        let largest_loaded: Vec<&Member> = loaded.take(*count).collect();
-        others_have_room(&members, &largest) && others_have_room(&members, &largest_loaded)
-    };
     // At least one host has to remain.
-    let counts = 1..members.len().min(FAILURES_MAX + 1);
-    counts.take_while(absorbs).count()
+    let failures_to_try = hosts.len().saturating_sub(1).min(FAILURES_MAX);
+    (1..=failures_to_try)
+        .take_while(|failures| can_absorb(&hosts, *failures))
+        .count()
 }
 
-/// Whether the instances of the `failed` members fit on the others, placing the largest first.
-fn others_have_room(members: &[Member], failed: &[&Member]) -> bool {
-    let has_failed = |member: &Member| failed.iter().any(|other| std::ptr::eq(*other, member));
-    let mut free: Vec<Resources> = members
+/// Whether this many of the largest hosts can fail. `hosts` is sorted by memory, largest first.
+fn can_absorb(hosts: &[HostCapacity], failures: usize) -> bool {
+    let largest: Vec<usize> = (0..failures).collect();
+    // The largest hosts may be empty, and their failure would then move nothing. So also try the failure of the
+    // largest hosts that have instances.
+    let largest_with_instances: Vec<usize> = hosts
         .iter()
-        .filter(|member| !has_failed(member))
-        .map(|member| member.free)
+        .enumerate()
+        .filter(|(_, host)| !host.instance_sizes.is_empty())
+        .map(|(index, _)| index)
+        .take(failures)
         .collect();
-    let mut load: Vec<&Resources> = failed.iter().flat_map(|member| &member.load).collect();
-    load.sort_by_key(|size| Reverse(size.memory_mb));
-    for size in load {
+    others_have_room(hosts, &largest) && others_have_room(hosts, &largest_with_instances)
+}
+
+/// Whether the instances of the hosts at `failed_indexes` fit on the other hosts, placing the largest first.
+fn others_have_room(hosts: &[HostCapacity], failed_indexes: &[usize]) -> bool {
+    let mut to_place: Vec<Resources> = Vec::new();
+    let mut free: Vec<Resources> = Vec::new();
+    for (index, host) in hosts.iter().enumerate() {
+        if failed_indexes.contains(&index) {
+            to_place.extend_from_slice(&host.instance_sizes);
+        } else {
+            free.push(host.free);
+        }
+    }
+    to_place.sort_by_key(|size| Reverse(size.memory_mb));
+    for size in to_place {
         let is_placed = size.take_from_first_fit(&mut free);
         if !is_placed {
             return false;
@@ -73,6 +86,7 @@ mod tests {
             cpus,
             memory_mb: cpus * 1024,
         };
+        // Each host is given as its free CPUs and its number of instances, which have one CPU each.
         for (hosts, expected) in [
             (&[(0, 4), (0, 4), (0, 4)][..], 0),
             (&[(2, 4), (2, 4), (2, 4)], 1),
@@ -82,12 +96,12 @@ mod tests {
             (&[(9, 0)], 0),
             (&[(99, 1); 30], FAILURES_MAX),
         ] {
-            let member = |&(free, load): &(u64, usize)| Member {
-                free: size(free),
-                load: vec![size(1); load],
+            let capacity = |&(free_cpus, instances): &(u64, usize)| HostCapacity {
+                free: size(free_cpus),
+                instance_sizes: vec![size(1); instances],
             };
-            let members = hosts.iter().map(member).collect();
-            assert_eq!(count_absorbable_failures(members), expected, "{hosts:?}");
+            let cluster = hosts.iter().map(capacity).collect();
+            assert_eq!(count_absorbable_failures(cluster), expected, "{hosts:?}");
         }
     }
 }

@@ -5,21 +5,21 @@
 //! one way to fence the host, such as its BMC, its PDU outlets or Ceph's blocklist. A level is *verified* once it is
 //! known to belong to this host.
 
-use super::failures::WithoutBmc;
+use super::failures::FenceWithoutBmc;
 use super::reasons::{Finding, Reason};
-use super::rehearsal::Rehearsal;
+use super::rehearsal::CaseBuilder;
 use crate::judge::gates;
 use crate::judge::verdict;
 use crate::{Case, Cause, FenceImpact, Gate, GateReport, Host, Incident, Mode, Storage, Verdict};
 
 /// Returns the findings about one host. They apply to all its instances.
-pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, impact: FenceImpact) -> Vec<Finding> {
-    let input = rehearsal.input;
+pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpact) -> Vec<Finding> {
+    let input = builder.input;
     let mut findings = Vec::new();
     if input.facts.decider.is_stopped {
         findings.push(Reason::StopFile.because("the stop file suspends all actions"));
     }
-    if !rehearsal.services.contains_key(name) {
+    if !builder.services.contains_key(name) {
         let message = "no single nova-compute service has the host's name";
         findings.push(Reason::NoNovaService.because(message));
     }
@@ -27,25 +27,34 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, impact: FenceImpac
         findings.push(Reason::NoAgent.because("no compute agent reports under the host's name"));
         return findings;
     };
-    let incident = input.state.stored.incidents.get(name);
-    if let Some(incident) = incident.filter(|incident| !incident.is_draining()) {
+    // A host that has really failed needs no prediction. One that is only being drained can still die.
+    if let Some(incident) = input.state.stored.incidents.get(name)
+        && !incident.is_draining()
+    {
         findings.push(open_incident(incident));
         return findings;
     }
     if input.policy.mode_of(&host.cluster) == Mode::Approve {
         findings.push(Reason::ApproveMode.because("the cluster is in approve mode"));
     }
-    let case = rehearsal.case_after_death(name, host, impact);
+
+    let case = builder.case_after_death(name, host, impact);
     findings.extend(no_incident_finding(&case));
     let closed = closed_gates(&case, Verdict::FailedDead);
     findings.extend(closed.iter().filter_map(|gate| gate_finding(&case, gate)));
-    findings.extend(unusable_levels(&case));
-    findings.extend(limits_of_levels(&case));
+    findings.extend(unusable_level_findings(&case));
+    findings.extend(missing_level_finding(&case));
     if case.has_lost_an_observer() {
         let message = "an observer is silent, so a dead host gets the long grace period";
         findings.push(Reason::ObserverSilent.because(message));
     }
-    findings.extend(storage_failure_finding(&case, host, &closed));
+
+    // The remaining findings are about a host that keeps running, but loses its storage.
+    if let Some(finding) = storage_unmonitored_finding(host) {
+        findings.push(finding);
+    } else {
+        findings.extend(storage_approval_finding(&case, &closed));
+    }
     if host.relies_on_ping() {
         let message = "the storage is only pinged, so a hung server goes unnoticed and filtered pings look like a loss";
         findings.push(Reason::PingOnly.because(message));
@@ -75,26 +84,25 @@ fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {
 
 /// Returns a finding if no incident would be opened when the host dies.
 fn no_incident_finding(case: &Case) -> Option<Finding> {
-    let matched_row = verdict::find(case);
-    let message = format!("the host is not evaluated: {}", matched_row.evidence);
-    match (matched_row.verdict, case.host.excuse) {
-        (Verdict::NotEvaluated, Some(_)) => Some(Reason::Excused.because(message)),
-        (Verdict::NotEvaluated, None) => Some(Reason::AgentUntrusted.because(message)),
-        _ if case.record.is_abandoned => {
-            Some(Reason::Abandoned.because("the host's last incident was abandoned"))
-        }
-        _ => None,
+    let judgement = verdict::find(case);
+    if judgement.verdict == Verdict::NotEvaluated {
+        let message = format!("the host is not evaluated: {}", judgement.evidence);
+        // An excuse, such as maintenance, means that the host is expected to go down.
+        let reason = match case.host.excuse {
+            Some(_) => Reason::Excused,
+            None => Reason::AgentUntrusted,
+        };
+        return Some(reason.because(message));
     }
+    if case.record.is_abandoned {
+        return Some(Reason::Abandoned.because("the host's last incident was abandoned"));
+    }
+    None
 }
 
-/// Maps a closed gate to a finding.
+/// Maps a closed gate to a finding. Returns None if its cause does not belong in the host's row.
 #[deny(clippy::wildcard_enum_match_arm)]
 fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
-    let sole_storage = case.devices.sole_storage().map(|level| &level.id);
-    let mut levels = case.devices.levels.iter().chain(sole_storage);
-    // Whether every level that could fence the host has failed its last check. The host's identity is then unverified
-    // because of the devices, which is reported as such.
-    let has_only_problems = levels.all(|level| case.record.device_problems.contains_key(level));
     let detail = gate.detail.as_str();
     Some(match gate.cause? {
         Cause::OwnHost => {
@@ -102,7 +110,8 @@ fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
         }
         Cause::NoFenceDevice => Reason::NoFenceDevice.because(detail),
         Cause::WrongFenceDevice => Reason::WrongFenceDevice.because(detail),
-        Cause::IdentityUnverified if has_only_problems => {
+        // A device that fails its check cannot be verified, so report the failure as the root cause.
+        Cause::IdentityUnverified if have_all_levels_failed_check(case) => {
             Reason::FenceDeviceFailing.because(detail)
         }
         Cause::IdentityUnverified => Reason::IdentityUnverified.because(detail),
@@ -154,73 +163,98 @@ fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
     })
 }
 
-/// Reports unusable fence levels. The identity gate opens once one level is verified, but the fence fails unless a
-/// verified level still works.
-fn unusable_levels(case: &Case) -> Vec<Finding> {
-    let problems = &case.record.device_problems;
-    let sole_storage = case
-        .devices
-        .sole_storage()
-        .map(|level| &level.id)
-        .filter(|level| case.record.is_verified(level, &case.host));
-    let verified = || case.levels().chain(sole_storage);
-    // Without a verified level, the identity gate has the finding.
-    if verified().next().is_none() {
-        return Vec::new();
-    }
-    let reason = if verified().all(|level| problems.contains_key(level)) {
-        Reason::FenceDeviceFailing
-    } else {
-        Reason::FenceLevelUnusable
-    };
-    let describe = |level: &String| match problems.get(level) {
-        Some(problem) => Some(format!("{level} failed its check: {}", problem.message)),
-        None if case.record.is_verified(level, &case.host) => None,
-        None => Some(format!("{level} is not verified")),
-    };
-    let messages = case.devices.all_levels().filter_map(describe);
-    messages.map(|message| reason.because(message)).collect()
+/// Whether every level that could fence the host on its own has failed its last check.
+fn have_all_levels_failed_check(case: &Case) -> bool {
+    let sole_storage = case.devices.sole_storage().map(|level| &level.id);
+    let mut levels = case.devices.levels.iter().chain(sole_storage);
+    levels.all(|level| case.record.device_problems.contains_key(level))
 }
 
-/// Returns a finding if the host's fence levels cannot handle every kind of failure.
-fn limits_of_levels(case: &Case) -> Option<Finding> {
+/// Returns a finding for each level that is unverified or has failed its check. No gate reports these once one level is
+/// verified.
+fn unusable_level_findings(case: &Case) -> Vec<Finding> {
+    let problems = &case.record.device_problems;
+    let is_verified = |level: &str| case.record.is_verified(level, &case.host);
+    // `levels` lists the verified power levels. Ceph's blocklist counts only for a host without any power level.
+    let mut verified: Vec<&String> = case.levels().collect();
+    if let Some(blocklist) = case.devices.sole_storage()
+        && is_verified(&blocklist.id)
+    {
+        verified.push(&blocklist.id);
+    }
+    // Without a verified level, the identity gate has the finding.
+    if verified.is_empty() {
+        return Vec::new();
+    }
+
+    // While one verified level works, the host can be fenced, and the findings are only warnings.
+    let can_be_fenced = verified.iter().any(|level| !problems.contains_key(*level));
+    let reason = if can_be_fenced {
+        Reason::FenceLevelUnusable
+    } else {
+        Reason::FenceDeviceFailing
+    };
+    let mut findings = Vec::new();
+    for level in case.devices.all_levels() {
+        if let Some(problem) = problems.get(level) {
+            findings.push(reason.because(format!("{level} failed its check: {}", problem.message)));
+        } else if !is_verified(level) {
+            findings.push(reason.because(format!("{level} is not verified")));
+        }
+    }
+    findings
+}
+
+/// Returns a finding if only Ceph's blocklist or only the BMC can fence the host. Neither handles every failure.
+fn missing_level_finding(case: &Case) -> Option<Finding> {
     if case.devices.sole_storage().is_some() {
         return Some(Reason::CephFenceOnly.because(
             "only the Ceph blocklist can fence the host, so a loss of storage would need approval, and an \
              evacuated guest's old copy may keep its IP address",
         ));
     }
-    let means = WithoutBmc::of(&case.host, &case.devices, &case.record);
-    let has_bmc = case
+    let has_working_power_level = case
         .levels()
         .any(|level| !case.record.device_problems.contains_key(level));
-    let message = "if the host's BMC loses power with it, nothing can confirm a fence";
-    let has_only_bmc = has_bmc && means == WithoutBmc::Nothing;
-    has_only_bmc.then(|| Reason::BmcOnly.because(message))
+    let without_bmc = FenceWithoutBmc::find(&case.host, &case.devices, &case.record);
+    if has_working_power_level && without_bmc == FenceWithoutBmc::Nothing {
+        let message = "if the host's BMC loses power with it, nothing can confirm a fence";
+        return Some(Reason::BmcOnly.because(message));
+    }
+    None
 }
 
-/// Returns a finding if the host is less well protected against a loss of storage than against dying. `host` is its
-/// real state, whereas `case` is its simulated death. `closed` are the gates that are closed for that death.
-fn storage_failure_finding(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
-    let has_benefit =
-        |closed: &[GateReport]| closed.iter().all(|report| report.gate != Gate::Benefit);
-    let for_storage = closed_gates(case, Verdict::FailedStorage);
-    let role_gate = for_storage
-        .iter()
-        .find(|report| report.cause == Some(Cause::RoleDown));
-    if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
+/// Returns a finding if a loss of the host's storage would go unnoticed. `host` is the real evidence.
+fn storage_unmonitored_finding(host: &Host) -> Option<Finding> {
+    let is_silence_expected = host.is_agent_stopped || host.excuse.is_some();
+    if host.is_silent() && !is_silence_expected {
         let message = "the agent is silent, so a loss of storage would go unnoticed";
-        Some(Reason::AgentSilent.because(message))
-    } else if host.is_alive() && host.storage == Storage::Unknown {
-        let message = "the agent has no storage reading, so a loss of storage would go unnoticed";
-        Some(Reason::NoStorageReading.because(message))
-    } else if let Some(gate) = role_gate {
-        let message = format!("a loss of storage would need approval: {}", gate.detail);
-        Some(Reason::ConvergedRole.because(message))
-    } else if has_benefit(closed) && !has_benefit(&for_storage) {
-        let message = "a loss of storage would need approval, because fencing stops guests that may not need it";
-        Some(Reason::UnaffectedGuests.because(message))
-    } else {
-        None
+        return Some(Reason::AgentSilent.because(message));
     }
+    if host.is_alive() && host.storage == Storage::Unknown {
+        let message = "the agent has no storage reading, so a loss of storage would go unnoticed";
+        return Some(Reason::NoStorageReading.because(message));
+    }
+    None
+}
+
+/// Returns a finding if the fence would need approval after a loss of storage, for a reason that does not apply to the
+/// host's death.
+fn storage_approval_finding(case: &Case, closed_for_death: &[GateReport]) -> Option<Finding> {
+    let closed_for_storage = closed_gates(case, Verdict::FailedStorage);
+    let role_gate = closed_for_storage
+        .iter()
+        .find(|gate| gate.cause == Some(Cause::RoleDown));
+    if let Some(gate) = role_gate {
+        let message = format!("a loss of storage would need approval: {}", gate.detail);
+        return Some(Reason::ConvergedRole.because(message));
+    }
+    let is_benefit_gate = |report: &GateReport| report.gate == Gate::Benefit;
+    let lacks_benefit_after_death = closed_for_death.iter().any(is_benefit_gate);
+    let lacks_benefit_after_storage_loss = closed_for_storage.iter().any(is_benefit_gate);
+    if lacks_benefit_after_storage_loss && !lacks_benefit_after_death {
+        let message = "a loss of storage would need approval, because fencing stops guests that may not need it";
+        return Some(Reason::UnaffectedGuests.because(message));
+    }
+    None
 }

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::slice;
 
-use super::failures::WithoutBmc;
+use super::failures::FenceWithoutBmc;
 use super::input::{Input, Workload};
 use super::mounts::{self, InstancesPaths};
-use super::reasons::{Finding, Reason};
+use super::reasons::{Finding, Protection, Reason, worst};
 use crate::guests::guard::blocker;
 use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{Fit, Target, Targets};
@@ -23,52 +23,53 @@ use crate::survey::obstacle::Obstacle;
 use crate::{Access, FenceImpact, Guest, Migration, Server};
 
 /// An instance and the findings about it.
-pub(super) struct Resident<'a> {
+pub(super) struct CheckedInstance<'a> {
     pub(super) workload: &'a Workload,
     pub(super) findings: Vec<Finding>,
 }
 
-/// The agents' reports and Nova's migrations, indexed.
-pub(super) struct Reports<'a> {
+impl CheckedInstance<'_> {
+    /// Whether none of the findings so far rules out an evacuation.
+    pub(super) fn is_evacuable(&self) -> bool {
+        worst(&self.findings) != Protection::Unprotected
+    }
+}
+
+/// Checks instances against the agents' reports and Nova's migrations, which it has indexed.
+pub(super) struct InstanceChecker<'a> {
     input: &'a Input,
     targets: &'a Targets,
     /// The report assumes that a storage failure affects all shared disks.
-    lost: LostDisks<'a>,
-    by_instance: HashMap<&'a str, Vec<&'a Guest>>,
-    by_host: HashMap<&'a str, Vec<&'a Guest>>,
+    lost_disks: LostDisks<'a>,
+    guests_by_instance: HashMap<&'a str, Vec<&'a Guest>>,
+    guests_by_host: HashMap<&'a str, Vec<&'a Guest>>,
     migrations: HashMap<&'a str, Vec<&'a Migration>>,
     instances_paths: InstancesPaths<'a>,
 }
 
-impl<'a> Reports<'a> {
+impl<'a> InstanceChecker<'a> {
     pub(super) fn new(input: &'a Input, targets: &'a Targets) -> Self {
-        Reports {
+        InstanceChecker {
             input,
             targets,
-            lost: LostDisks::shared(),
-            by_instance: index_by(&input.guests, |guest| &guest.instance),
-            by_host: index_by(&input.guests, |guest| &guest.host),
+            lost_disks: LostDisks::shared(),
+            guests_by_instance: index_by(&input.guests, |guest| &guest.instance),
+            guests_by_host: index_by(&input.guests, |guest| &guest.host),
             migrations: index_by(&input.cloud.migrations, |row| &row.instance),
             instances_paths: InstancesPaths::new(&input.facts.hosts),
         }
     }
 
     /// Returns the findings for each instance of one host, and the total benefit and cost of fencing the host.
-    pub(super) fn review<'w>(
+    pub(super) fn check_instances<'w>(
         &self,
         host: &str,
         workloads: &[&'w Workload],
-    ) -> (Vec<Resident<'w>>, FenceImpact) {
-        let reported_guests = self.by_host.get(host).into_iter().flatten();
-        // This starts with every guest that the agent reports. The first loop removes those that Nova also has on this
-        // host, which leaves the strays: guests that Nova does not record here.
-        let mut strays: HashMap<&str, &Guest> = reported_guests
-            .map(|guest| (guest.instance.as_str(), *guest))
-            .collect();
-        let mut residents = Vec::new();
+    ) -> (Vec<CheckedInstance<'w>>, FenceImpact) {
+        let mut instances = Vec::new();
         let mut impact = FenceImpact::default();
         // The fields that are the same for all instances. The loops below add the records of one instance at a time.
-        let empty = HostInstances {
+        let empty_host = HostInstances {
             host,
             nova_host: "",
             policy: &self.input.policy,
@@ -83,32 +84,48 @@ impl<'a> Reports<'a> {
         };
         for workload in workloads {
             let server = &workload.server;
-            let reports = self.by_instance.get(&*server.id).into_iter().flatten();
+            let reports = self
+                .guests_by_instance
+                .get(&*server.id)
+                .into_iter()
+                .flatten();
             let guests: Vec<Guest> = reports.copied().cloned().collect();
             let host_instances = HostInstances {
                 nova_host: server.host.as_deref().unwrap_or_default(),
                 servers: slice::from_ref(server),
                 migrations: &self.migrations_of(server),
                 guests: &guests,
-                ..empty
+                ..empty_host
             };
-            add_impact(&mut impact, host_instances.impact(&self.lost, None));
-            strays.remove(&*server.id);
+            add_impact(&mut impact, host_instances.impact(&self.lost_disks, None));
             let findings = self.findings(workload, host_instances);
-            residents.push(Resident { workload, findings });
+            instances.push(CheckedInstance { workload, findings });
         }
-        for guest in strays.into_values() {
+        // These get no findings, but a fence would stop them too.
+        for guest in self.guests_without_instance(host, workloads) {
             let host_instances = HostInstances {
                 guests: slice::from_ref(guest),
-                ..empty
+                ..empty_host
             };
-            add_impact(&mut impact, host_instances.impact(&self.lost, None));
+            add_impact(&mut impact, host_instances.impact(&self.lost_disks, None));
         }
-        (residents, impact)
+        (instances, impact)
     }
 
     pub(super) fn guests_on(&self, host: &str) -> &[&'a Guest] {
-        self.by_host.get(host).map_or(&[], Vec::as_slice)
+        self.guests_by_host.get(host).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the guests that the host's agent reports, although Nova does not have their instances on this host.
+    fn guests_without_instance(&self, host: &str, workloads: &[&Workload]) -> Vec<&'a Guest> {
+        let mut guests: HashMap<&str, &'a Guest> = HashMap::new();
+        for guest in self.guests_on(host) {
+            guests.insert(guest.instance.as_str(), *guest);
+        }
+        for workload in workloads {
+            guests.remove(workload.server.id.as_str());
+        }
+        guests.into_values().collect()
     }
 
     /// Returns the migrations from or to the instance's host, which are the only ones that a failover lists.
@@ -135,8 +152,9 @@ impl<'a> Reports<'a> {
             None => self.risks(server, host_instances),
         };
         let Input { state, facts, .. } = self.input;
-        let blocked = blocker(server, host_instances, None);
-        findings.extend(blocked.map(|why| Reason::InstanceBlocked.because(why)));
+        if let Some(why) = blocker(server, host_instances, None) {
+            findings.push(Reason::InstanceBlocked.because(why));
+        }
         if state
             .stored
             .fleet
@@ -144,7 +162,7 @@ impl<'a> Reports<'a> {
         {
             findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
         }
-        findings.extend(never_started(workload));
+        findings.extend(never_started_finding(workload));
         findings.extend(autostart_finding(server, host_instances));
         findings
     }
@@ -152,22 +170,31 @@ impl<'a> Reports<'a> {
     /// Returns a finding if the instance could not be evacuated after a fence by Ceph's blocklist, for example because
     /// it has a disk on other storage. This matters only if the blocklist is the one way to fence the host once its BMC
     /// has lost power.
-    fn outside_ceph(&self, server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
+    fn outside_ceph_finding(
+        &self,
+        server: &Server,
+        host_instances: HostInstances<'_>,
+    ) -> Option<Finding> {
         let Input { facts, state, .. } = self.input;
         let host = facts.hosts.get(host_instances.host)?;
         let devices = facts.devices.get(host_instances.host)?;
         let record = state.stored.hosts.get(host_instances.host)?;
-        let WithoutBmc::Ceph(cluster) = WithoutBmc::of(host, devices, record) else {
+        let FenceWithoutBmc::Ceph(cluster) = FenceWithoutBmc::find(host, devices, record) else {
             return None;
         };
-        let why = unfenced_instance(Some(server), host_instances.own_guest(&server.id), cluster)?;
-        Some(match devices.sole_storage() {
-            Some(_) => Reason::NeedsPowerLevel
-                .because(format!("its host has only a Ceph level, and {why}")),
-            None => Reason::DiskOutsideCeph.because(format!(
+        let guest = host_instances.own_guest(&server.id);
+        let has_power_device = devices.sole_storage().is_none();
+        match unfenced_instance(Some(server), guest, cluster) {
+            // The blocklist cuts the guest off from all its disks.
+            None => None,
+            Some(why) if has_power_device => Some(Reason::DiskOutsideCeph.because(format!(
                 "if its host's BMC loses power too, it waits for a person: {why}"
-            )),
-        })
+            ))),
+            Some(why) => Some(
+                Reason::NeedsPowerLevel
+                    .because(format!("its host has only a Ceph level, and {why}")),
+            ),
+        }
     }
 
     /// Returns the risks of evacuating an eligible instance.
@@ -175,73 +202,81 @@ impl<'a> Reports<'a> {
         let preflight = &self.input.preflight;
         let guest = host_instances.own_guest(&server.id);
         let mut findings = Vec::new();
-        // An eligible instance has such a disk only with `evacuate_local_disks`.
+        // A local or unknown disk normally makes the instance ineligible. With `evacuate_local_disks`, it is a risk.
         if let Some(obstacle) = disks::obstacle(server, guest) {
             let message = format!("{obstacle}; a local disk would be rebuilt from the image");
             findings.push(Reason::DiskRebuilt.because(message));
         }
-        let mut rights = host_instances.rights(server);
-        if let Some(problem) = rights.find_map(|right| preflight.rights.get(&right)?.problem(right))
-        {
-            findings.push(Reason::RightUnverified.because(problem));
+        for right in host_instances.rights(server) {
+            if let Some(access) = preflight.rights.get(&right)
+                && let Some(problem) = access.problem(right)
+            {
+                findings.push(Reason::RightUnverified.because(problem));
+                break;
+            }
         }
         if let Err(why) = &preflight.groups {
             let message = format!("server groups could not be listed: {why}");
             findings.push(Reason::GroupsUnverified.because(message));
         }
-        findings.extend(guest.and_then(uefi_variables));
-        findings.extend(leftover_domain(server, host_instances));
-        findings.extend(self.outside_ceph(server, host_instances));
-        findings.extend(guest.and_then(|guest| storage_of_targets(server, guest, host_instances)));
-        if let Some(guest) = guest
-            && let Some(host) = self.input.facts.hosts.get(host_instances.host)
-        {
-            findings.extend(mounts::lasting_locks(host, guest));
-            findings.extend(self.instances_paths.mismatch(host, guest));
+        findings.extend(guest.and_then(uefi_variables_finding));
+        findings.extend(leftover_domain_finding(server, host_instances));
+        findings.extend(self.outside_ceph_finding(server, host_instances));
+        if let Some(guest) = guest {
+            findings.extend(target_storage_finding(server, guest, host_instances));
+            if let Some(host) = self.input.facts.hosts.get(host_instances.host) {
+                findings.extend(mounts::lasting_locks(host, guest));
+                findings.extend(self.instances_paths.mismatch(host, guest));
+            }
         }
         findings
     }
 }
 
 /// Returns a finding unless every target is known to have the guest's storage.
-fn storage_of_targets(
+fn target_storage_finding(
     server: &Server,
     guest: &Guest,
     host_instances: HostInstances<'_>,
 ) -> Option<Finding> {
+    // An instance that boots from an image has a disk on Nova's own storage, which the target needs too.
     if guest.nova_storage.is_none() && server.image.is_some() {
         let message = "its agent is too old to report which storage another host would need";
         return Some(Reason::TargetsUnverified.because(message));
     }
-    let first = |fit| host_instances.candidates().with_fit(fit, guest).next();
-    if let Some(target) = first(Fit::Lacks) {
+    let first_target_with = |fit| host_instances.candidates().with_fit(fit, guest).next();
+    if let Some(target) = first_target_with(Fit::Lacks) {
         let stores = guest.shared_store_list();
         let message = format!("{} does not have its storage, {stores}", target.host);
         return Some(Reason::TargetsDiffer.because(message));
     }
-    let host = &first(Fit::Unknown)?.host;
-    let stores = guest.shared_store_list();
-    let message = format!(
-        "{host} has not reported whether it has its storage, {stores}, without which a disk is replaced"
-    );
-    Some(Reason::TargetsUnverified.because(message))
+    if let Some(target) = first_target_with(Fit::Unknown) {
+        let host = &target.host;
+        let stores = guest.shared_store_list();
+        let message = format!(
+            "{host} has not reported whether it has its storage, {stores}, without which a disk is replaced"
+        );
+        return Some(Reason::TargetsUnverified.because(message));
+    }
+    None
 }
 
 /// Returns a finding if a target still has a stopped libvirt domain of the instance, as is left after the guest has run
 /// twice. Nova never removes such a domain, and fails to rebuild the instance on that host.
-fn leftover_domain(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
-    let holders: Vec<&String> = host_instances
+fn leftover_domain_finding(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
+    let hosts_with_domain: Vec<&String> = host_instances
         .guests_of(&server.id)
         .filter(|guest| guest.host != host_instances.host && guest.is_current && !guest.is_active())
         .map(|guest| &guest.host)
         .collect();
     // Nearly every instance ends here, without a search of all targets.
-    if holders.is_empty() {
+    if hosts_with_domain.is_empty() {
         return None;
     }
-    let has_domain = |target: &Target| holders.contains(&&target.agent);
+    let has_domain = |target: &Target| hosts_with_domain.contains(&&target.agent);
     let targets = || host_instances.candidates().all();
-    let host = &targets().find(|target| has_domain(target))?.host;
+    let first_with_domain = targets().find(|target| has_domain(target))?;
+    let host = &first_with_domain.host;
     Some(if targets().all(has_domain) {
         Reason::InstanceBlocked.because(format!(
             "every target has a leftover domain of it; run `virsh undefine {}` on {host}",
@@ -269,7 +304,7 @@ fn obstacle_finding(obstacle: &Obstacle) -> Finding {
     reason.because(obstacle.to_string())
 }
 
-fn uefi_variables(guest: &Guest) -> Option<Finding> {
+fn uefi_variables_finding(guest: &Guest) -> Option<Finding> {
     let message = "an evacuation resets its UEFI variables, such as boot entries and enrolled keys";
     guest
         .devices
@@ -287,7 +322,7 @@ fn autostart_finding(server: &Server, host_instances: HostInstances<'_>) -> Opti
 }
 
 /// Reports an instance that has never started. A real failover would learn this only when Nova refuses the evacuation.
-fn never_started(workload: &Workload) -> Option<Finding> {
+fn never_started_finding(workload: &Workload) -> Option<Finding> {
     let message = "Nova does not evacuate an instance that has never started";
     let never_launched = !workload.has_launched && workload.server.vm_state != "building";
     never_launched.then(|| Reason::InstanceState.because(message))

@@ -38,14 +38,14 @@ use ha_model::{HostNames, Resolved};
 
 pub use self::blockers::Blocker;
 pub use self::blockers::blockers;
-use self::capacity::Spare;
-use self::domains::Domains;
+use self::capacity::FreeCapacity;
+use self::domains::DomainSimulation;
 pub use self::failures::{FailureOutcome, HostFailure, outcomes};
 pub use self::input::*;
-use self::instance::{Reports, Resident};
+use self::instance::{CheckedInstance, InstanceChecker};
 use self::reasons::worst;
 pub use self::reasons::{Finding, Protection, Reason};
-use self::rehearsal::Rehearsal;
+use self::rehearsal::CaseBuilder;
 pub use self::rows::*;
 pub use super::Resources;
 use super::memory::targets::Targets;
@@ -78,35 +78,42 @@ pub fn assess(input: &Input) -> Coverage {
     let names = host_names(input, &services, &workloads);
 
     let targets = Targets::new(services.iter(), &facts.hosts);
-    let rehearsal = Rehearsal::new(input, &services, &targets);
-    let reports = Reports::new(input, &targets);
-    let (spare, caveat) = Spare::new(cloud, &services, &facts.hosts);
+    let case_builder = CaseBuilder::new(input, &services, &targets);
+    let checker = InstanceChecker::new(input, &targets);
+    let estimate = FreeCapacity::new(cloud, &services, &facts.hosts);
+    let capacity = estimate.as_ref().ok();
+    let capacity_caveat = match &estimate {
+        Ok(capacity) => capacity.caveat.clone(),
+        Err(finding) => Some(finding.clone()),
+    };
 
-    let mut clusters: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    let mut capacity_by_cluster: BTreeMap<String, Vec<_>> = BTreeMap::new();
     let mut hosts = Vec::with_capacity(names.len());
     let mut impacts = Vec::with_capacity(names.len());
     for name in names {
         let workloads = workloads.remove(&name).unwrap_or_default();
-        let (mut residents, impact) = reports.review(&name, &workloads);
-        if let Some(spare) = &spare {
+        let (mut instances, impact) = checker.check_instances(&name, &workloads);
+        if let Some(capacity) = capacity {
+            // Record the host's load first. An instance that is flagged below no longer counts as evacuable, but its
+            // cluster still needs room for it.
             if let Some(host) = facts.hosts.get(&name)
                 && services.contains_key(&name)
             {
-                let members = clusters.entry(host.cluster.clone()).or_default();
-                members.push(spare.member(&name, &residents));
+                let cluster = capacity_by_cluster.entry(host.cluster.clone()).or_default();
+                cluster.push(capacity.of_host(&name, &instances));
             }
-            spare.place(&name, &mut residents, &input.policy);
+            capacity.flag_instances_without_room(&name, &mut instances, &input.policy);
         }
-        let findings = host::findings(&rehearsal, &name, impact);
-        hosts.push(host_row(input, name, findings, residents));
+        let findings = host::findings(&case_builder, &name, impact);
+        hosts.push(host_row(input, name, findings, instances));
         impacts.push(impact);
     }
 
-    // The loss of a failure domain builds on the results for its hosts.
-    let domains = Domains {
-        rehearsal: &rehearsal,
-        reports: &reports,
-        spare: spare.as_ref(),
+    // The loss of a failure domain, such as a rack, builds on the results for its hosts.
+    let domains = DomainSimulation {
+        case_builder: &case_builder,
+        checker: &checker,
+        capacity,
         hosts: hosts
             .iter()
             .zip(impacts)
@@ -115,9 +122,9 @@ pub fn assess(input: &Input) -> Coverage {
     };
     Coverage {
         summary: Summary {
-            absorbable_failures: headroom::by_cluster(clusters),
+            absorbable_failures: headroom::by_cluster(capacity_by_cluster),
             domains: domains.outcomes(),
-            ..summarize(input, &hosts, caveat)
+            ..summarize(input, &hosts, capacity_caveat)
         },
         hosts,
     }
@@ -161,7 +168,8 @@ fn host_names(
         .chain(workloads.keys())
         .cloned()
         .collect();
-    // Omit Ironic's services: they have no agent, and their instances do not depend on them.
+    // Omit Ironic's services, which manage bare-metal instances: they have no agent, and their instances keep running
+    // without them.
     names.retain(|name| {
         let mut instances = workloads.get(name).into_iter().flatten();
         let is_ironic = !agents.contains_key(name)
@@ -174,7 +182,8 @@ fn host_names(
     names
 }
 
-/// Groups the instances by host, using the host name that appears in the report.
+/// Groups the instances by the name of their host's row. That is the agent's name if there is one, and it may differ
+/// from the name in Nova, such as `node-1` and `node-1.example.org`.
 fn workloads_by_host<'a>(
     input: &'a Input,
     services: &BTreeMap<String, Service>,
@@ -191,7 +200,8 @@ fn workloads_by_host<'a>(
         let group = by_nova_name.remove(&service.host.to_ascii_lowercase());
         groups.insert(name.clone(), group.unwrap_or_default());
     }
-    // The remaining hosts have instances but no Nova service.
+    // The remaining hosts have instances but no Nova service. Use the agent's name for such a host, unless another
+    // host's service is already listed under it.
     let agents: HostNames<'_> = input.facts.hosts.keys().map(String::as_str).collect();
     for (name, group) in by_nova_name {
         let name = match agents.resolve(&name) {
@@ -207,18 +217,18 @@ fn host_row(
     input: &Input,
     host: String,
     mut findings: Vec<Finding>,
-    residents: Vec<Resident<'_>>,
+    checked: Vec<CheckedInstance<'_>>,
 ) -> HostRow {
     findings.sort_by_key(|finding| finding.reason);
     let protection = worst(&findings);
-    let mut instances = Vec::with_capacity(residents.len());
-    for mut resident in residents {
-        resident.findings.sort_by_key(|finding| finding.reason);
+    let mut instances = Vec::with_capacity(checked.len());
+    for mut instance in checked {
+        instance.findings.sort_by_key(|finding| finding.reason);
         instances.push(InstanceRow {
-            id: resident.workload.server.id.clone(),
-            name: resident.workload.server.name.clone(),
-            protection: protection.max(worst(&resident.findings)),
-            findings: resident.findings,
+            id: instance.workload.server.id.clone(),
+            name: instance.workload.server.name.clone(),
+            protection: protection.max(worst(&instance.findings)),
+            findings: instance.findings,
         });
     }
     // List the least protected instances first, and otherwise sort by name.
@@ -269,7 +279,8 @@ fn general_findings(
             hosts.len()
         )));
     }
-    if !input.is_watched && observed < hosts.len() {
+    let may_fail_over = observed < hosts.len();
+    if may_fail_over && !input.is_watched {
         findings.push(Reason::NobodyTold.because(
             "the decider has no notification channel and nothing scrapes its metrics, so nobody would be told \
              that a failover needs a person",
@@ -285,6 +296,7 @@ fn general_findings(
         let message = "Nova hides the flavors' extra specs, so only the agents detect a vTPM";
         findings.push(Reason::FlavorsHidden.because(message));
     }
+    // A failover works without these two rights, so their absence is only a warning.
     for (right, effect) in [
         (Right::Start, "guests stay off after their host reboots"),
         (Right::Actions, "some failed evacuations are noticed late"),

@@ -14,8 +14,9 @@ codes! {
         Unprotected = "unprotected",
     }
 
-    /// The stable codes of findings.
+    /// The stable codes of findings, worst first. Findings are sorted in this order.
     Reason {
+        // The host would not be fenced.
         StopFile = "stop_file",
         NoAgent = "no_agent",
         NoNovaService = "no_nova_service",
@@ -31,6 +32,7 @@ codes! {
         NoTargetHost = "no_target_host",
         PowerOffLimit = "power_off_limit",
 
+        // The instance would not be evacuated.
         OptedOut = "opted_out",
         LocalDisk = "local_disk",
         UnknownDisk = "unknown_disk",
@@ -44,6 +46,7 @@ codes! {
         InstanceBlocked = "instance_blocked",
         NoCapacityEstimated = "no_capacity_estimated",
 
+        // The recovery would need an approval. With `ConvergedRole`, that is so only after a loss of storage.
         ApproveMode = "approve_mode",
         AgentStopped = "agent_stopped",
         TooFewObservers = "too_few_observers",
@@ -54,11 +57,13 @@ codes! {
         Flapping = "flapping",
         NothingRunning = "nothing_running",
 
+        // A precondition could not be checked.
         RightUnverified = "right_unverified",
         TargetsUnverified = "targets_unverified",
         GroupsUnverified = "groups_unverified",
         NfsLocks = "nfs_locks",
 
+        // Warnings, which do not lower the protection.
         ObserveMode = "observe_mode",
         AgentSilent = "agent_silent",
         ObserverSilent = "observer_silent",
@@ -100,8 +105,9 @@ pub struct Finding {
 }
 
 impl Reason {
+    /// Makes a finding with this reason and message.
     pub(super) fn because(self, message: impl Into<String>) -> Finding {
-        let (effect, remedy) = self.consequence();
+        let (effect, remedy) = self.effect_and_remedy();
         Finding {
             reason: self,
             effect,
@@ -112,16 +118,16 @@ impl Reason {
 
     /// Returns the best protection possible with this reason.
     pub fn effect(self) -> Protection {
-        self.consequence().0
+        self.effect_and_remedy().0
     }
 
     /// Returns what the operator should do.
     pub fn remedy(self) -> &'static str {
-        self.consequence().1
+        self.effect_and_remedy().1
     }
 
     #[rustfmt::skip]
-    fn consequence(self) -> (Protection, &'static str) {
+    fn effect_and_remedy(self) -> (Protection, &'static str) {
         use Protection::{NeedsApproval, Protected, Unprotected, Unverified};
         match self {
             Reason::StopFile => (Unprotected, "remove [decider] stop_file, by default /etc/ceilometer/decider/stop"),

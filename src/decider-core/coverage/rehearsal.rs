@@ -1,7 +1,9 @@
-//! Builds the case that the decider would face if a host died now and stayed powered.
+//! Builds the [`Case`] that the decider would face if a host died now and stayed powered.
 //!
-//! This is the kind of failure that requires the most evidence. Conditions that end with time, such as the startup
-//! period, are assumed to have ended.
+//! A case is all the evidence on which the decider judges one host. The coverage report runs the real safety checks
+//! (*gates*) on this made-up case to predict whether the host would be fenced. A dead host that stays powered is
+//! the failure that requires the most evidence. Conditions that end with time, such as the startup period, are assumed
+//! to have ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,20 +23,21 @@ use crate::{
 const LONG_AGO: UtcTime = UtcTime::from_unix_micros(0);
 
 /// The data shared by the simulated cases of all hosts.
-pub(super) struct Rehearsal<'a> {
+pub(super) struct CaseBuilder<'a> {
     pub(super) input: &'a Input,
     pub(super) services: &'a BTreeMap<String, Service>,
-    /// The policy, forced to `auto` mode. The mode and the stop file are overridden because a gate reports only its
-    /// first cause, so they would hide other causes.
     policy: Policy,
     decider: Decider,
+    /// Which hosts of the fleet have really failed.
     census: Census<'a>,
     timer: Timer,
+    /// The hosts that can receive evacuated instances.
     targets: &'a Targets,
+    /// The disabled spare hosts that a failover may enable.
     reserved: Vec<(&'a String, &'a Service)>,
 }
 
-impl<'a> Rehearsal<'a> {
+impl<'a> CaseBuilder<'a> {
     pub(super) fn new(
         input: &'a Input,
         services: &'a BTreeMap<String, Service>,
@@ -46,7 +49,8 @@ impl<'a> Rehearsal<'a> {
             continuous_since: LONG_AGO,
         };
         let to_process = HostsToProcess::find(facts, None);
-        Rehearsal {
+        // Assume `auto` mode and no stop file. A gate reports only its first cause, so these two would hide the others.
+        CaseBuilder {
             policy: Policy {
                 mode: Mode::Auto,
                 cluster_modes: BTreeMap::new(),
@@ -69,7 +73,7 @@ impl<'a> Rehearsal<'a> {
         }
     }
 
-    /// Builds the case of the host's death.
+    /// Builds the case of the host's death. `impact` counts the instances that its fence would recover and stop.
     pub(super) fn case_after_death(&self, name: &str, host: &Host, impact: FenceImpact) -> Case {
         let Input { facts, state, .. } = self.input;
         let mut decider = self.decider.clone();
@@ -87,14 +91,15 @@ impl<'a> Rehearsal<'a> {
             host: self.evidence_after_death(name, host),
             devices: facts.devices.get(name).cloned().unwrap_or_default(),
             record: state.stored.hosts.get(name).cloned().unwrap_or_default(),
-            peers: self.peers(name, host),
-            nova: self.nova_view(name, host),
+            peers: self.peers_after_death(name, host),
+            nova: self.nova_after_death(name, host),
+            impact: Some(impact),
+            // Nothing else has been learned about the failure from the BMC or from Ceph, and no incident is open.
             power: None,
             powered_at: None,
             crash: None,
             answered_at: None,
             unreachable_for: Duration::ZERO,
-            impact: Some(impact),
             misplaced: 0,
             ceph_clients: CephClients::Unknown,
             is_gone: false,
@@ -104,7 +109,8 @@ impl<'a> Rehearsal<'a> {
         }
     }
 
-    pub(super) fn counts_as_failed(&self, name: &str) -> bool {
+    /// Whether the host counts as failed in reality, without any simulated death.
+    pub(super) fn has_already_failed(&self, name: &str) -> bool {
         self.census.counts_as_failed(name)
     }
 
@@ -115,10 +121,11 @@ impl<'a> Rehearsal<'a> {
         if host.is_alive() {
             host.heartbeat = Heartbeat::Silent { since: LONG_AGO };
         }
-        let observers = self.input.storage_observers.get(name);
+        let storage_observers = self.input.storage_observers.get(name);
         for probe in &mut host.probes {
             if probe.result == ProbeResult::Answers {
-                let on_storage = observers.is_some_and(|all| all.contains(&probe.observer));
+                let on_storage =
+                    storage_observers.is_some_and(|names| names.contains(&probe.observer));
                 probe.result = ProbeResult::Down {
                     since: LONG_AGO,
                     on_storage,
@@ -128,16 +135,25 @@ impl<'a> Rehearsal<'a> {
         host
     }
 
-    fn peers(&self, name: &str, host: &Host) -> Peers {
+    /// Returns the state of the host's cluster, with the host itself among the failed ones.
+    fn peers_after_death(&self, name: &str, host: &Host) -> Peers {
         let mut peers = self.census.peers(name, host, self.timer.now);
-        if !self.counts_as_failed(name) {
+        if !self.has_already_failed(name) {
             peers.failed += 1;
         }
         peers
     }
 
-    fn nova_view(&self, name: &str, host: &Host) -> NovaView {
+    /// Returns what Nova would show: a listing from just now, in which the host's service has long stopped reporting.
+    fn nova_after_death(&self, name: &str, host: &Host) -> NovaView {
         let service = self.services.get(name);
+        let reserves = match service {
+            Some(service) => {
+                let reserved = self.reserved.iter().copied();
+                matching_reserves(reserved, &self.input.facts.hosts, host, service).len()
+            }
+            None => 0,
+        };
         let now = self.timer.now;
         NovaView {
             listing: Some(Listing {
@@ -147,10 +163,7 @@ impl<'a> Rehearsal<'a> {
             }),
             history: service.map(|service| History::new(service, LONG_AGO)),
             targets: self.targets.count(&host.hosting, service),
-            reserves: service.map_or(0, |service| {
-                let hosts = &self.input.facts.hosts;
-                matching_reserves(self.reserved.iter().copied(), hosts, host, service).len()
-            }),
+            reserves,
             ..NovaView::default()
         }
     }

@@ -84,11 +84,12 @@ impl LogEntry {
     pub const FIRST: u16 = 0;
     pub const LAST: u16 = u16::MAX;
 
-    /// Returns the entry's record ID.
+    /// Returns the entry's record ID, which is in bytes 0 and 1.
     pub fn id(self) -> u16 {
         u16::from_le_bytes([self.0[0], self.0[1]])
     }
 
+    /// Returns when the entry was logged, in seconds by the log's clock.
     fn timestamp(self) -> u32 {
         u32::from_le_bytes([self.0[3], self.0[4], self.0[5], self.0[6]])
     }
@@ -98,8 +99,8 @@ impl LogEntry {
     fn crash(self) -> Option<CrashKind> {
         const SYSTEM_EVENT: u8 = 0x02;
         const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
-        const BMC: u8 = 0x20;
-        const LINUX: u8 = 0x41;
+        const SOURCE_BMC: u8 = 0x20;
+        const SOURCE_LINUX: u8 = 0x41;
         const OS_STOP_SENSOR: u8 = 0x20;
         const WATCHDOG_SENSOR: u8 = 0x23;
         const BOOT_SENSOR: u8 = 0x1d;
@@ -108,20 +109,22 @@ impl LogEntry {
         let source = self.0[7];
         let sensor_type = self.0[10];
         let event_type = self.0[12];
-        let offset = self.0[13] & 0x0f;
+        // IPMI calls this the event offset. It tells which of the sensor's events has occurred (table 42-3).
+        let event = self.0[13] & 0x0f;
         if record_type != SYSTEM_EVENT || event_type != SENSOR_SPECIFIC_ASSERTION {
             return None;
         }
+        let is_from_kernel = source == SOURCE_LINUX;
+        let is_from_bmc = source == SOURCE_BMC;
         // In IPMI, an odd source is a software ID, and those below 0x20 belong to the BIOS.
-        let is_firmware = source < BMC && source % 2 == 1;
-        // The sensor types and offsets are those of table 42-3.
-        match (sensor_type, offset) {
+        let is_from_bios = source < 0x20 && source % 2 == 1;
+        match (sensor_type, event) {
             // A run-time critical stop.
-            (OS_STOP_SENSOR, 1) if source == LINUX => Some(CrashKind::Panic),
-            // A hard reset, power-down or power cycle. The other offsets leave the host running.
-            (WATCHDOG_SENSOR, 1..=3) if source == BMC => Some(CrashKind::Watchdog),
+            (OS_STOP_SENSOR, 1) if is_from_kernel => Some(CrashKind::Panic),
+            // A hard reset, power-down or power cycle. The other events leave the host running.
+            (WATCHDOG_SENSOR, 1..=3) if is_from_bmc => Some(CrashKind::Watchdog),
             // A hard or warm reset, or a restart. A power-up is left out, because a BMC may log one when it starts.
-            (BOOT_SENSOR, 1 | 2 | 5..=7) if source == BMC || is_firmware => Some(CrashKind::Reset),
+            (BOOT_SENSOR, 1 | 2 | 5..=7) if is_from_bmc || is_from_bios => Some(CrashKind::Reset),
             _ => None,
         }
     }
@@ -154,6 +157,7 @@ impl BmcLog {
                 let newer = entries.strip_prefix(marked_entries.as_slice())?;
                 newest_crash(newer, *clock)
             }
+            // An event log and a boot progress cannot be compared.
             _ => None,
         }
     }
@@ -163,8 +167,9 @@ impl BmcLog {
 fn newest_crash(entries: &[LogEntry], clock: u32) -> Option<(CrashKind, Duration)> {
     for entry in entries.iter().rev() {
         if let Some(kind) = entry.crash() {
-            let age = clock.checked_sub(entry.timestamp())?;
-            return Some((kind, seconds(age.into())));
+            // An entry that is dated after `clock` has no known age, and so proves nothing.
+            let age_seconds = clock.checked_sub(entry.timestamp())?;
+            return Some((kind, seconds(age_seconds.into())));
         }
     }
     None

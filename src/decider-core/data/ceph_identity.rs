@@ -5,7 +5,7 @@
 //! addresses are therefore compared only if an fsid is missing, as with an older agent.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::{Blocklist, CephCluster, Guest, HostRecord};
 
@@ -45,10 +45,10 @@ impl CephIdentity<'_> {
 
     /// Whether `monitor`, an IP address with or without a port, is one of the cluster's monitors. A host name never is.
     fn has_monitor(self, monitor: &str) -> bool {
-        if let Ok(address) = monitor.parse() {
+        if let Ok(address) = monitor.parse::<SocketAddr>() {
             return self.monitors.contains(&address);
         }
-        let Ok(ip) = monitor.parse() else {
+        let Ok(ip) = monitor.parse::<IpAddr>() else {
             return false;
         };
         MONITOR_PORTS
@@ -70,14 +70,18 @@ impl<'a> DiskCluster<'a> {
         {
             return own == other;
         }
-        self.hosts()
-            .any(|own| other.hosts().any(|host| host == own))
+        // Each list may be partial, so one common monitor is enough.
+        self.monitor_hosts()
+            .any(|own| other.monitor_hosts().any(|host| host == own))
     }
 
     /// Returns the monitors' addresses without their ports, since one monitor listens on two ports.
-    fn hosts(self) -> impl Iterator<Item = &'a str> {
+    fn monitor_hosts(self) -> impl Iterator<Item = &'a str> {
         let monitors = self.monitors.split(',');
-        monitors.map(|monitor| monitor.rsplit_once(':').map_or(monitor, |(host, _)| host))
+        monitors.map(|monitor| match monitor.rsplit_once(':') {
+            Some((host, _port)) => host,
+            None => monitor,
+        })
     }
 }
 
@@ -89,8 +93,9 @@ impl Guest {
 
     /// The clusters of the guest's RBD disks.
     pub(crate) fn ceph_clusters(&self) -> impl Iterator<Item = DiskCluster<'_>> {
-        let lists = self.rbd_monitors.iter().enumerate();
-        lists.map(|(index, monitors)| {
+        // `rbd_monitors` has one entry per cluster. `rbd_fsids` has the same order, but may be empty.
+        let monitor_lists = self.rbd_monitors.iter().enumerate();
+        monitor_lists.map(|(index, monitors)| {
             let fsid = self.rbd_fsids.get(index).map(String::as_str);
             DiskCluster {
                 fsid: fsid.filter(|fsid| *fsid != UNKNOWN),
@@ -110,7 +115,7 @@ impl CephCluster {
 }
 
 impl Blocklist {
-    /// The cluster that holds the entries.
+    /// The cluster on which the host is blocklisted.
     pub(crate) fn identity(&self) -> CephIdentity<'_> {
         CephIdentity {
             fsid: self.fsid.as_deref(),
@@ -120,7 +125,7 @@ impl Blocklist {
 }
 
 impl HostRecord {
-    /// The cluster of the host's storage level, at its last successful check.
+    /// The cluster on which the host would be blocklisted, as seen at the last successful check.
     pub(crate) fn ceph(&self) -> CephIdentity<'_> {
         CephIdentity {
             fsid: self.ceph_fsid.as_deref(),

@@ -45,7 +45,7 @@ impl Service {
 }
 
 /// Indexes the services by the name of the agent on their host. A service without a unique matching agent is indexed by
-/// its host name in Nova.
+/// its host name in Nova. The two names can differ, such as `node-1` and `node-1.example.org`.
 pub fn match_services<'a>(
     agents: impl IntoIterator<Item = &'a str>,
     services: Vec<Service>,
@@ -66,8 +66,10 @@ pub fn match_services<'a>(
         .map(|service| (service.host.clone(), service))
         .collect();
     for (agent, nova_names) in nova_names_by_agent {
+        // The name is taken if the service has it already, or if another service does, which must not be replaced.
+        let is_name_taken = matched.contains_key(&agent);
         if let [nova_name] = nova_names.as_slice()
-            && !matched.contains_key(&agent)
+            && !is_name_taken
             && let Some(service) = matched.remove(nova_name)
         {
             matched.insert(agent, service);
@@ -117,7 +119,8 @@ pub struct Server {
     pub has_ports: bool,
     /// Whether the instance's flavor requests a vTPM; None if Nova hides the extra specs.
     pub has_vtpm: Option<bool>,
-    /// The values of `evacuable` on the instance's flavor, its image and its host's aggregates.
+    /// The values of the property `evacuable`, which opts an instance in or out of evacuation, on its flavor, its
+    /// image and its host's aggregates.
     #[serde(default)]
     pub marks: Vec<(MarkSource, String)>,
     /// Whether an outage prevented reading some of the `marks`.
@@ -259,6 +262,7 @@ impl Guest {
         stores.join(", ")
     }
 
+    /// Whether the guest was running or paused. Unlike `is_running`, this also trusts a report that is not current.
     pub fn is_active(&self) -> bool {
         self.state != GuestState::Stopped
     }

@@ -293,13 +293,19 @@ impl Host {
     /// Returns the host's cluster as a map key. An empty name becomes None for speed: most hosts have no cluster, and
     /// glibc's AVX-512 `memcmp` is 100 times slower on empty strings.
     pub(crate) fn cluster_key(&self) -> Option<&str> {
-        Some(self.cluster.as_str()).filter(|name| !name.is_empty())
+        if self.cluster.is_empty() {
+            None
+        } else {
+            Some(self.cluster.as_str())
+        }
     }
 
     pub(crate) fn is_alive(&self) -> bool {
         self.heartbeat == Heartbeat::Alive
     }
 
+    /// Whether the heartbeats are known to have stopped. With an unusable heartbeat, a host is neither alive nor
+    /// silent.
     pub(crate) fn is_silent(&self) -> bool {
         self.silent_since().is_some()
     }
@@ -311,14 +317,15 @@ impl Host {
         }
     }
 
-    /// Whether the host shows that it is running.
+    /// Whether the host shows that it is running, by heartbeats or at least by ping replies.
     pub(crate) fn responds(&self) -> bool {
         self.is_alive() || self.answers_pings()
     }
 
     /// Whether the host sends heartbeats and, if it is a compute node, reaches its storage.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
+        let lacks_storage = self.is_compute && !matches!(self.storage, Storage::Reachable { .. });
+        self.is_alive() && !lacks_storage
     }
 
     /// Whether the host has just missed a heartbeat without an excuse. It counts as silent up to two seconds later.

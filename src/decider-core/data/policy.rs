@@ -1,4 +1,7 @@
 //! Defines the settings that decisions depend on.
+//!
+//! The *decider* watches the compute hosts. It *fences* a failed one (powers it off, or blocklists it in Ceph), and
+//! then has Nova evacuate its instances. A *drain* migrates the instances off a host that still runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +17,7 @@ codes! {
         Observe = "observe",
         /// Fences only after an operator's approval.
         Approve = "approve",
-        /// Fences when all gates are open.
+        /// Fences as soon as all safety checks have passed.
         Auto = "auto",
     }
 }
@@ -139,12 +142,12 @@ impl Policy {
     }
 
     /// How many hosts of a cluster of this size may be taken out of service without approval.
-    pub(crate) fn failures_allowed(&self, size: usize) -> usize {
-        let share = size.saturating_mul(self.mass_failure_percent as usize) / 100;
-        let below_half = size.saturating_sub(1) / 2;
-        let allowed = share.max(self.mass_failure_hosts as usize);
+    pub(crate) fn failures_allowed(&self, cluster_size: usize) -> usize {
+        let by_percent = cluster_size.saturating_mul(self.mass_failure_percent as usize) / 100;
+        let configured = by_percent.max(self.mass_failure_hosts as usize);
         // Whatever the settings, half of the cluster is too many, and one host is always allowed.
-        allowed.min(below_half).max(1)
+        let largest_minority = cluster_size.saturating_sub(1) / 2;
+        configured.min(largest_minority).max(1)
     }
 
     /// How long a request that a previous leader started can still be running.

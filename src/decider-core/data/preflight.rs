@@ -3,7 +3,7 @@
 //!
 //! Nova accepts an evacuation first, and then calls Neutron, Cinder, Glance and Barbican with the requester's token. A
 //! refusal at that point leaves the instance in error, so each right is tested beforehand on a few instances that need
-//! it. The gates, the evacuation, crash restarts, drills and the coverage report all use this check.
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -97,11 +97,10 @@ impl Right {
         [Right::Ports, Right::Volumes, Right::Images, Right::Keys].contains(&self)
     }
 
-    /// Whether this permission is tested even for a failed host. Other tests would send a request to one of the host's
-    /// instances, which is not allowed before the fence.
+    /// Whether this permission is tested even for a failed host. Testing one of the others would send a request to one
+    /// of the host's instances, which is not allowed until the host has been fenced (powered off or blocklisted).
     ///
-    /// The permission to update services also stands in for the permission to evacuate, because the shipped policy
-    /// never grants service updates without evacuation.
+    /// `Evacuate` needs no test of its own then: the shipped policy never grants `Services` without it.
     pub(crate) fn is_always_tested(self) -> bool {
         self == Right::Services || self.is_checked_late()
     }
@@ -122,18 +121,20 @@ impl Access {
 }
 
 impl Preflight {
+    /// Returns the instance's server group; None if it has none, or the groups could not be listed.
     pub(crate) fn group(&self, instance: &str) -> Option<&Group> {
         self.groups.as_ref().ok()?.get(instance)
     }
 
-    /// Returns the test result of a permission if that result forbids a request. An unverified permission does not
-    /// forbid it if Nova checks that permission before changing anything. Nothing checks `clean_up` before it is
-    /// needed.
+    /// Returns the test result of a permission if that result forbids a request.
     pub fn objection(&self, right: Right) -> Option<&Access> {
+        // An unverified permission is worth a try if Nova would refuse before it changes anything. That excludes
+        // `CleanUp`, which is first needed when a migration has already been interrupted.
+        let is_harmful_to_try = right.is_checked_late() || right == Right::CleanUp;
         self.rights.get(&right).filter(|access| match access {
             Access::Granted => false,
             Access::Denied(_) => true,
-            Access::Unverified(_) => right.is_checked_late() || right == Right::CleanUp,
+            Access::Unverified(_) => is_harmful_to_try,
         })
     }
 }

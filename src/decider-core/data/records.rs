@@ -2,6 +2,7 @@
 //!
 //! - A *fence* makes sure that a failed host cannot write to its guests' disks. A *level* is one configured way to do
 //!   that: a *power level* switches the host off, and the *storage level* puts its addresses on Ceph's blocklist.
+//! - An *incident* follows one failure or drain of one host. A *drill* is a rehearsed failure of a healthy host.
 //! - The *ledger* records for each guest what should become of it, such as that it must be started.
 //! - A *survey* is one reading of a host's instances and migrations from Nova, and of its guests from the agents.
 //!
@@ -80,11 +81,13 @@ pub struct FleetRecord {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outages {
-    /// The outages that have ended recently, each as its start time and its host, earliest first.
+    /// The outages that have ended recently, each as its start time and its host, earliest first. They show whether a
+    /// host that is still down failed at the same time as another.
     pub ended: Vec<(UtcTime, String)>,
     /// When the last of them ended.
     pub returned_at: Option<UtcTime>,
-    /// The start and end time of each recently ended outage. An outage that lies entirely within another is left out.
+    /// The start and end time of each recently ended outage, unless it lies entirely within another. They show when a
+    /// host last came back from the outage that another is still in.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub returns: Vec<(UtcTime, UtcTime)>,
     /// When most hosts were last down or newly booted at once.
@@ -163,17 +166,17 @@ impl HostRecord {
     }
 
     pub(crate) fn has_handled(&self, crash: &Crash) -> bool {
-        let mut past = self.crashes.iter();
-        past.any(|past| past.instance == crash.instance && past.at == crash.at)
+        self.crashes
+            .iter()
+            .any(|past| past.instance == crash.instance && past.at == crash.at)
     }
 
     /// How often the guest was restarted within the last hour.
     pub(crate) fn restarts(&self, instance: &str, timer: Timer) -> usize {
-        let own = self
-            .crashes
+        self.crashes
             .iter()
-            .filter(|crash| crash.instance == instance);
-        own.filter(|crash| crash.is_restarted && timer.is_within(crash.at, RESTART_PERIOD))
+            .filter(|past| past.instance == instance && past.is_restarted)
+            .filter(|restart| timer.is_within(restart.at, RESTART_PERIOD))
             .count()
     }
 
@@ -242,6 +245,7 @@ impl Entry {
         }
     }
 
+    /// The entry of a guest that has crashed, and is to be started again.
     pub(crate) fn crashed(since: UtcTime) -> Entry {
         Entry {
             is_crash: true,
@@ -249,6 +253,7 @@ impl Entry {
         }
     }
 
+    /// Changes the goal. A new goal also resets all other fields, since they describe the progress of the old one.
     pub(crate) fn set(&mut self, goal: Goal, now: UtcTime) {
         if goal != self.goal {
             *self = Entry::new(goal, now);
@@ -359,7 +364,8 @@ pub struct Incident {
     pub has_forced_down: bool,
     /// In `observe` mode, when the host would have been fenced.
     pub would_fence_at: Option<UtcTime>,
-    /// When the host most recently became healthy again without having been fenced.
+    /// When the host most recently became healthy again without having been fenced. This is unrelated to
+    /// `tried_return_at` and `returns`, which are about a fenced host.
     pub returned_at: Option<UtcTime>,
     /// When the fence was first confirmed.
     pub fenced_at: Option<UtcTime>,
@@ -470,10 +476,10 @@ impl Incident {
         times.chain(goals).fold(self.phase_since, Ord::max)
     }
 
-    /// Returns the time from the host's failure until the guest ran on its new host. The guest's own boot comes on
-    /// top. A drill's guests keep running until the fence.
+    /// Returns the time from the host's failure until the guest ran on its new host, without the guest's own boot.
     pub fn downtime(&self, instance: &Instance) -> Option<Duration> {
         let stopped_at = match self.fenced_at {
+            // In a drill the host is healthy, so its guests keep running until the fence.
             Some(fenced_at) if self.drill.is_some() => fenced_at,
             _ => self.failed_at,
         };
@@ -495,7 +501,7 @@ impl Incident {
             .is_some_and(|instance| instance.destination.is_some())
     }
 
-    /// Whether the incident is a drain, in any phase, and not a failure.
+    /// Whether the incident is a drain and not a failure. Unlike `is_draining`, this still holds while it is undone.
     pub fn is_drain(&self) -> bool {
         matches!(self.verdict, Verdict::Drain | Verdict::Degraded)
     }
@@ -527,7 +533,7 @@ impl Incident {
         matches!(self.phase, Phase::Evacuating | Phase::Evacuated)
     }
 
-    /// Whether the incident is in one of a drain's own phases.
+    /// Whether a drain is about to start, is moving instances, or has emptied the host.
     pub fn is_draining(&self) -> bool {
         [Phase::Degraded, Phase::Draining, Phase::Drained].contains(&self.phase)
     }
@@ -542,7 +548,7 @@ impl Incident {
         self.ledger.get(instance).map(|entry| entry.goal)
     }
 
-    /// Whether the reconciler has a guest to start or to stop.
+    /// Whether the ledger has a guest that is yet to be started or stopped.
     pub(crate) fn has_guests_to_start_or_stop(&self) -> bool {
         self.ledger.values().any(Entry::needs_start_or_stop)
     }
@@ -606,7 +612,7 @@ pub struct Instance {
     pub refusals: u32,
     /// The number of evacuations that ended in `error`.
     pub errors: u32,
-    /// Migrations up to this ID predate the latest request.
+    /// The highest migration ID before the latest request. Only a migration with a higher ID can be its result.
     pub migration_floor: u64,
     /// The form of [`Goal::Start`] in releases 0.3 and 0.4. It is false once the incident has been loaded.
     #[serde(default)]

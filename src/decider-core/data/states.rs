@@ -6,7 +6,7 @@
 use super::codes::codes;
 
 codes! {
-    /// The result of the verdict table.
+    /// What is wrong with a host. The *verdict table* derives it from the host's heartbeats, pings and storage.
     #[derive(Default)]
     Verdict {
         NotEvaluated = "not_evaluated",
@@ -38,6 +38,7 @@ codes! {
         Running = "running",
         /// It should run, and has not run for long enough since a fence, a reboot or a crash.
         Start = "start",
+        /// The goal has been reached, and nothing is left to do.
         Done = "done",
         /// It should not run, and the decider leaves it alone.
         Off = "off",

@@ -6,9 +6,15 @@ use ha_model::UtcTime;
 
 /// The time of one step, with the ways to measure from an earlier time to it.
 ///
-/// The methods differ in how they treat a gap in the evidence (such as a database outage) and a clock that was set
-/// back. Use [`Timer::observed_for`] for a wait that must not end early, such as a grace period. Use [`Timer::age`] to test
-/// whether a reading is still fresh.
+/// The methods differ in how they treat a gap in the evidence (such as a database outage), and an earlier time that
+/// lies in the future because the clock was set back:
+///
+/// | method | use | a gap | a time in the future |
+/// |---|---|---|---|
+/// | `observed_for` | a wait that must not end early | restarts the count | counts from the clock's jump |
+/// | `has_passed` | a wait that gaps must not prolong | counts as time | counts from the clock's jump |
+/// | `age`, `is_due` | whether a reading is still fresh | counts as time | is infinitely old |
+/// | `is_within` | the window of a rate limit | counts as time | is within the window |
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timer {
     pub(crate) now: UtcTime,
@@ -42,13 +48,19 @@ impl Timer {
     /// Whether `period` has passed since `at`, counting gaps in the evidence. If the clock was set back, it is enough
     /// that `period` has passed since the jump.
     pub(crate) fn has_passed(self, at: UtcTime, period: Duration) -> bool {
-        between(at, self.now).max(self.observed_for(at)) >= period
+        let elapsed = if at > self.now {
+            between(self.continuous_since, self.now)
+        } else {
+            between(at, self.now)
+        };
+        elapsed >= period
     }
 
     /// Returns the time elapsed since `at`. A timestamp in the future, which is possible after a clock jump, counts as
     /// infinitely old.
     pub(crate) fn age(self, at: UtcTime) -> Duration {
-        if between(self.now, at) > CLOCK_SLACK {
+        let ahead_by = between(self.now, at);
+        if ahead_by > CLOCK_SLACK {
             Duration::MAX
         } else {
             between(at, self.now)

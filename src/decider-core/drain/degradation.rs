@@ -11,23 +11,26 @@ use crate::turn::Turn;
 use crate::{Drain, EventKind, Gateway, Incident, Phase, Verdict, between, seconds};
 
 /// How long a host is left alone after an operator has ended its drain.
-const DECLINED_FOR: Duration = seconds(24 * 3600);
+const PAUSE_AFTER_DECLINE: Duration = seconds(24 * 3600);
 
-/// The number of other hosts that must have the path, if that many use it.
-const WITNESSES: usize = 2;
+/// The number of peers on which the path must work before its fault is blamed on this host.
+const WORKING_PEERS_REQUIRED: usize = 2;
 
-/// Opens an incident if the host alone has lacked a path for long enough.
-pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
+/// Opens an incident if the host alone has lacked a path for long enough. `turn` is the state of this host in the
+/// current round of decisions.
+pub(crate) fn open(turn: &mut Turn<'_>, incident_id: u64) -> Option<Incident> {
     let case = &turn.case;
     let timer = turn.timer;
-    let is_drainable = case.policy.drain_mode.is_some()
-        && turn.finding.verdict == Verdict::Healthy
-        && turn.service().is_some();
+    let are_drains_enabled = case.policy.drain_mode.is_some();
+    if !are_drains_enabled || turn.finding.verdict != Verdict::Healthy {
+        return None;
+    }
+    let is_known_to_nova = turn.service().is_some();
     let is_declined = case
         .record
         .drain_declined_at
-        .is_some_and(|at| timer.is_within(at, DECLINED_FOR));
-    if !is_drainable || is_declined {
+        .is_some_and(|at| timer.is_within(at, PAUSE_AFTER_DECLINE));
+    if !is_known_to_nova || is_declined {
         return None;
     }
     let paths: BTreeSet<String> = turn
@@ -54,7 +57,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
             paths,
             ..Drain::default()
         }),
-        ..turn.new_incident(id, Verdict::Degraded)
+        ..turn.new_incident(incident_id, Verdict::Degraded)
     })
 }
 
@@ -65,16 +68,24 @@ pub(crate) fn is_fault_local_to_host(turn: &Turn<'_>, address: &str) -> bool {
         return false;
     }
     let is_up_long_enough = |since| between(since, turn.timer.now) >= turn.case.policy.drain_after;
-    let required = peer_paths(turn, address).take(WITNESSES).count().max(1);
-    let witnesses =
-        peer_paths(turn, address).filter(|path| path.up_since.is_some_and(is_up_long_enough));
-    witnesses.take(required).count() == required
+    // With fewer peers than required, the path must work on all of them. Without any, nothing shows whose fault it is.
+    let peers_to_ask = peer_paths(turn, address)
+        .take(WORKING_PEERS_REQUIRED)
+        .count();
+    if peers_to_ask == 0 {
+        return false;
+    }
+    let working_peers = peer_paths(turn, address)
+        .filter(|path| path.up_since.is_some_and(is_up_long_enough))
+        .take(peers_to_ask)
+        .count();
+    working_peers == peers_to_ask
 }
 
 /// Whether so many hosts of the cluster report the path as lost now that a running drain should end.
 ///
-/// This looks only at `is_lost`, unlike the check before a drain starts. A reading that arrives late also restarts a
-/// path's `up_since`, and the load of the drain's own migrations can cause that. It must not end the drain.
+/// Before a drain starts, a path that has only just come back counts as faulty too. Here it does not: the load of the
+/// drain's own migrations can delay a reading, which makes a path look as if it had just come back.
 pub(crate) fn has_spread(turn: &Turn<'_>, address: &str) -> bool {
     are_too_many_affected(turn, address, |path| path.is_lost)
 }
@@ -86,21 +97,21 @@ fn are_too_many_affected(
     address: &str,
     is_affected: impl Fn(&Gateway) -> bool,
 ) -> bool {
-    let limit = turn.case.policy.mass_failure_hosts as usize;
-    let mut peers = 0_usize;
-    // The host itself is affected, and one host is always allowed.
+    let affected_max = (turn.case.policy.mass_failure_hosts as usize).max(1);
+    // Both counts start with this host.
+    let mut using_path = 1_usize;
     let mut affected = 1;
     for path in peer_paths(turn, address) {
-        peers += 1;
+        using_path += 1;
         if is_affected(path) {
             affected += 1;
         }
-        if affected > limit.max(1) {
+        if affected > affected_max {
             return true;
         }
     }
-    // The affected hosts must also be under half of the path's users, which are the peers and the host.
-    affected > (peers / 2).max(1)
+    let is_at_least_half = 2 * affected >= using_path;
+    affected > 1 && is_at_least_half
 }
 
 /// The same path on each other live host of the cluster that uses it.
@@ -108,13 +119,15 @@ fn peer_paths<'a>(turn: &'a Turn<'_>, address: &'a str) -> impl Iterator<Item = 
     let case = &turn.case;
     let own_path = case.host.path(address);
     turn.facts.hosts.iter().filter_map(move |(name, host)| {
-        let source = &own_path?.source;
+        let own_storage = &own_path?.source;
         let is_peer =
             host.cluster_key() == case.host.cluster_key() && host.is_alive() && *name != case.name;
+        // A host without a Nova service is no peer either.
         if !is_peer || turn.services.unknown_agents.contains(name) {
             return None;
         }
         // The same address can stand for other storage on another host.
-        host.path(address).filter(|path| path.source == *source)
+        host.path(address)
+            .filter(|path| path.source == *own_storage)
     })
 }

@@ -5,58 +5,71 @@
 
 use super::{drain_plan, draining, migrating};
 use crate::turn::Turn;
-use crate::{Command, Drain, DrainOrder, EventKind, Incident, Mode, Phase, Response, Verdict};
+use crate::{
+    Command, Drain, DrainOrder, DrainReport, EventKind, Incident, Mode, Phase, Response, Verdict,
+};
 
-/// Handles `compute-ha drain`. It first makes a plan, and returns `Response::Pending` until the readings for that have
-/// arrived. Unless this is a dry run or the plan has a problem, it then resumes the host's drain, or opens an incident
-/// with the ID `id` for a new one.
+/// Handles `compute-ha drain`: makes a plan, and starts the drain unless this is a dry run or the plan has a problem.
+/// The plan takes several steps, during which the answer is `Response::Pending` and the client repeats the command.
 pub(crate) fn start(
     turn: &mut Turn<'_>,
     command: &Command,
     order: &DrainOrder,
     incident: &mut Option<Incident>,
-    id: u64,
+    next_incident_id: u64,
 ) -> Response {
     if let Some(why) = reason_to_refuse(turn, order, incident.as_ref()) {
         return Response::Refused(why);
     }
-    if !turn.memory.drain_checks.are_running() {
-        turn.memory.drain_checks.start(turn.timer.now);
-        // Discard the earlier reads, so that the plan is newer than the command.
-        turn.memory.reads.discard_survey();
-        turn.memory.reads.discard_rights();
-        turn.memory.reads.discard_room();
-    }
-    let Some(mut report) = drain_plan::poll_plan(turn, order.moves_stopped) else {
+    let Some(mut plan) = poll_fresh_plan(turn, order) else {
         return Response::Pending;
     };
-    turn.memory.drain_checks.stop();
-    if order.is_dry_run || report.problem.is_some() {
-        return Response::Drain(Box::new(report));
+    if order.is_dry_run || plan.problem.is_some() {
+        return Response::Drain(Box::new(plan));
     }
+
     let why = format!("ordered by {}", command.author());
-    let kind = match incident {
+    let event = match incident {
         Some(_) => EventKind::Command,
         None => EventKind::Opened,
     };
-    turn.journal(kind, format!("drain: {why}"));
+    turn.journal(event, format!("drain: {why}"));
     let incident = incident.get_or_insert_with(|| Incident {
         phase: Phase::Draining,
         failed_at: turn.timer.now,
-        ..turn.new_incident(id, Verdict::Drain)
+        ..turn.new_incident(next_incident_id, Verdict::Drain)
     });
     let drain = incident.drain.get_or_insert_with(Drain::default);
     drain.by = Some(command.by.clone());
     drain.moves_stopped = order.moves_stopped;
     drain.started_at.get_or_insert(turn.timer.now);
-    // Ordering a drain again resumes one that has halted or given up on some instances.
+
+    // If the host had a drain already, it may have halted, given up on some instances, or be in another phase. The
+    // order resumes it.
     drain.halt = None;
     migrating::retry_all(turn, incident);
     if incident.phase != Phase::Draining {
         turn.enter_phase(incident, Phase::Draining, &why);
     }
-    report.incident = Some(incident.id);
-    Response::Drain(Box::new(report))
+    plan.incident = Some(incident.id);
+    Response::Drain(Box::new(plan))
+}
+
+/// Returns a plan that is based only on reads newer than the command; None until those have arrived.
+fn poll_fresh_plan(turn: &mut Turn<'_>, order: &DrainOrder) -> Option<DrainReport> {
+    let is_repeated_command = turn.memory.drain_checks.are_running();
+    if !is_repeated_command {
+        turn.memory.drain_checks.start(turn.timer.now);
+        // Forget the host's instances, the decider's permissions and the free capacity, so that they are read again.
+        turn.memory.reads.discard_survey();
+        turn.memory.reads.discard_rights();
+        turn.memory.reads.discard_room();
+    }
+    let plan = drain_plan::poll_plan(turn, order.moves_stopped);
+    if plan.is_some() {
+        turn.memory.drain_checks.stop();
+    }
+    plan
 }
 
 /// Returns why the order is refused without a plan.
@@ -86,11 +99,12 @@ fn reason_to_refuse(
     }
 }
 
-/// Cancels the host's drain, or returns the drained host to service.
+/// Cancels the host's drain, or returns the drained host to service. Returns the text for the operator, as an error if
+/// the command is refused.
 pub(crate) fn end(
     turn: &mut Turn<'_>,
     incident: Option<&mut Incident>,
-    by: &str,
+    operator: &str,
 ) -> Result<String, String> {
     let name = turn.case.name.clone();
     let incident = match incident {
@@ -114,13 +128,15 @@ pub(crate) fn end(
         _ => "returns to service",
     };
     record_declined(turn, incident);
-    draining::end(turn, incident, &format!("ended by {by}"));
+    draining::end(turn, incident, &format!("ended by {operator}"));
     Ok(format!("incident {}: {name} {effect}", incident.id))
 }
 
-/// Keeps a host that is still degraded from being drained again right after an operator has closed its drain.
+/// Records that an operator has ended the drain of a host that still lacks a storage path. The decider drains such a
+/// host by itself, and would otherwise begin again at once.
 pub(crate) fn record_declined(turn: &mut Turn<'_>, incident: &Incident) {
-    if incident.drain.is_some() && turn.case.host.lost_paths().next().is_some() {
+    let is_still_degraded = turn.case.host.lost_paths().next().is_some();
+    if incident.drain.is_some() && is_still_degraded {
         turn.case.record.drain_declined_at = Some(turn.timer.now);
     }
 }

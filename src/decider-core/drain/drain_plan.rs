@@ -25,7 +25,10 @@ const CHECK_AGE_MAX: Duration = seconds(30);
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
 pub(crate) fn poll_plan(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
     // Nothing can be read about a host that Nova does not list.
-    turn.service()?;
+    let is_known_to_nova = turn.service().is_some();
+    if !is_known_to_nova {
+        return None;
+    }
     let is_room_measured = is_recent(turn.timer, turn.memory.reads.room());
     if !is_room_measured {
         turn.send_read(Action::MeasureRoom, Pace::URGENT);
@@ -48,23 +51,23 @@ fn is_recent<T>(timer: Timer, read: Option<&Finished<T>>) -> bool {
 }
 
 /// Requests a test of the decider's rights, unless the last one is recent and covers what the surveyed instances need.
-/// Returns whether the caller can go on: there is such a test, whatever its result, or there is no survey to base one
-/// on.
+/// Returns false while the caller has to wait for the test, and true once there is one, whatever its result.
 pub(crate) fn poll_rights_test(turn: &mut Turn<'_>) -> bool {
     let Some(host_instances) = turn.host_instances() else {
+        // Without a list of the instances, no test can be sent, so there is none to wait for.
         return true;
     };
-    let residents: Vec<_> = host_instances
+    let servers_with_guests: Vec<_> = host_instances
         .residents()
         .map(|server| (server, host_instances.own_guest(&server.id)))
         .collect();
-    let samples = sampling::drain_samples(&residents, &turn.case.policy);
-    let covers_needed_rights = turn.memory.reads.preflight().is_none_or(|tested| {
+    let samples = sampling::drain_samples(&servers_with_guests, &turn.case.policy);
+    let has_omitted_a_right = turn.memory.reads.preflight().is_some_and(|last_test| {
         samples
             .keys()
-            .all(|right| tested.rights.contains_key(right))
+            .any(|right| !last_test.rights.contains_key(right))
     });
-    let is_tested = covers_needed_rights && is_recent(turn.timer, turn.memory.reads.rights());
+    let is_tested = is_recent(turn.timer, turn.memory.reads.rights()) && !has_omitted_a_right;
     if !is_tested {
         turn.send_read(Action::CheckRights { samples }, Pace::URGENT);
     }
@@ -82,32 +85,10 @@ fn build_report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         report.problem = Some(format!("Nova does not list the host's instances: {error}"));
         return report;
     };
-    // Place the largest instances first, each on the first host that has room for it.
-    let mut servers: Vec<&Server> = host_instances.residents().collect();
-    servers.sort_by_key(|server| Reverse(server.size.memory_mb));
     let mut room = free_capacity(turn, host_instances);
-    for server in servers {
-        let Change {
-            mut state,
-            mut detail,
-        } = host_instances.drain_outcome(server, moves_stopped);
-        if state == State::Planned
-            && let Ok(room) = &mut room
-        {
-            let is_placed = server.size.take_from_first_fit(room);
-            if !is_placed {
-                state = State::NoCapacity;
-                detail = "by an estimate from Placement, no other host has room for it".to_owned();
-            }
-        }
-        report.instances.push(DrainProspect {
-            id: server.id.clone(),
-            name: server.name.clone(),
-            state,
-            detail,
-        });
-    }
+    report.instances = plan_instances(host_instances, moves_stopped, room.as_mut().ok());
 
+    // `OptedOut` marks an instance that may stay on the host. If all may, neither room nor a clean-up is needed.
     let must_move = report
         .instances
         .iter()
@@ -120,6 +101,37 @@ fn build_report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     }
     report.problem = find_problem(turn, must_move);
     report
+}
+
+/// Predicts the outcome for each instance. Those that move are placed largest first, each on the first host in `room`
+/// that it fits on. If `room` is unknown, all are assumed to fit.
+fn plan_instances(
+    host_instances: HostInstances<'_>,
+    moves_stopped: bool,
+    mut room: Option<&mut Vec<Resources>>,
+) -> Vec<DrainProspect> {
+    let mut servers: Vec<&Server> = host_instances.residents().collect();
+    servers.sort_by_key(|server| Reverse(server.size.memory_mb));
+    let mut prospects = Vec::new();
+    for server in servers {
+        let mut outcome = host_instances.drain_outcome(server, moves_stopped);
+        if outcome.state == State::Planned
+            && let Some(room) = &mut room
+        {
+            let is_placed = server.size.take_from_first_fit(room.as_mut_slice());
+            if !is_placed {
+                let why = "by an estimate from Placement, no other host has room for it";
+                outcome = Change::with_detail(State::NoCapacity, why.to_owned());
+            }
+        }
+        prospects.push(DrainProspect {
+            id: server.id.clone(),
+            name: server.name.clone(),
+            state: outcome.state,
+            detail: outcome.detail,
+        });
+    }
+    prospects
 }
 
 /// Returns what prevents the whole drain. `must_move` says that at least one instance cannot stay on the host.
@@ -161,9 +173,13 @@ fn free_capacity(
         .ok_or("Placement has not answered")?;
     let free = read.result.as_ref().map_err(ToString::to_string)?;
     let targets = host_instances.candidates().all().filter(|target| {
-        let host = turn.facts.hosts.get(&target.agent);
-        host.is_none_or(|host| host.is_healthy() && host.cluster == turn.case.host.cluster)
+        match turn.facts.hosts.get(&target.agent) {
+            Some(host) => host.is_healthy() && host.cluster == turn.case.host.cluster,
+            // Nothing is known against a host without an agent.
+            None => true,
+        }
     });
+    // A target that Placement does not list is left out.
     Ok(placement::free_resources(free, targets).flatten().collect())
 }
 
@@ -175,6 +191,7 @@ impl HostInstances<'_> {
         let can_migrate_live =
             matches!(state, "active" | "paused" | "building") || server.is_starting();
         if !can_migrate_live {
+            // A guest that runs despite its state in Nova, such as `error`, can neither move nor stay.
             if self.own_guest(&server.id).is_some_and(Guest::is_active) {
                 let why = format!("Nova does not live-migrate an instance in state {state}");
                 return Change::with_detail(State::Ineligible, why);

@@ -11,6 +11,9 @@
 //! An operator's drain begins in `draining`. The decider opens one by itself, in `degraded`, when the host alone has
 //! lost a *path* to its storage. It then only journals the drain in `observe` mode, asks first in `approve` mode, and
 //! starts it in `auto` mode.
+//!
+//! A [`Turn`] is the processing of one host in one step. `note_wait` records why nothing happens yet, and `raise_need`
+//! asks an operator for help. Both last for that step only.
 
 use std::time::Duration;
 
@@ -24,21 +27,23 @@ use crate::{
 };
 
 /// How often a drained host is checked for guests.
-const REVIEW_INTERVAL: Duration = seconds(30);
+const DRAINED_CHECK_INTERVAL: Duration = seconds(30);
 
-/// An operator is notified if a change in Nova or of the maintenance has failed for this long.
-const CHANGE_TIMEOUT: Duration = seconds(120);
+/// An operator is notified if disabling the host's Nova service, or starting its maintenance, takes this long.
+const STALLED_AFTER: Duration = seconds(120);
 
 /// The reason that is reported if `would_exceed_limit` holds.
 const LIMIT_EXCEEDED: &str = "too many hosts of the cluster are drained or have failed";
 
 /// Takes one step of the drain, unless a failure, an operator or a reboot has ended or interrupted it.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // The host may fail during its drain, so keep watching it, unless it is expected to be down (as in maintenance).
     if turn.case.host.excuse.is_none() {
         observing::gather_evidence(turn, None);
     }
-    if turn.needs_incident() {
-        interrupt(turn, incident);
+    let has_failed = turn.needs_incident();
+    if has_failed {
+        turn_into_failover(turn, incident);
         return;
     }
     if incident.phase != Phase::Degraded && wanted::was_drain_host_enabled(turn, incident) {
@@ -61,8 +66,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Turns the drain into a failover.
-fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
+/// Continues the incident as a failover. Its verdict is `Unknown` if the host has only been in trouble for too long,
+/// without proof of a failure.
+fn turn_into_failover(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
     incident.verdict = if verdict.is_failure() {
         verdict
@@ -78,6 +84,7 @@ fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
 pub(crate) fn resume(turn: &mut Turn<'_>, incident: &mut Incident) {
     let drain = incident.drain.get_or_insert_default();
     drain.is_empty = false;
+    // Restore the verdict that the failure has replaced. Only a drain that the decider opened has lost `paths`.
     incident.verdict = if drain.paths.is_empty() {
         Verdict::Drain
     } else {
@@ -90,6 +97,7 @@ pub(crate) fn resume(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Ends the drain, and undoes what it has changed.
 pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    // A drain that has not started has nothing to undo.
     if incident.phase == Phase::Degraded {
         turn.close_incident(incident, Ending::Cancelled, format!("the drain was {why}"));
         return;
@@ -115,6 +123,7 @@ fn advance_degraded(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     if drain.would_start_at.is_some() && mode == Mode::Observe {
         return;
     }
+    // Moving the guests helps only if the fault lies with this host, and not with the storage.
     let is_own_fault = drain
         .paths
         .iter()
@@ -131,19 +140,19 @@ fn advance_degraded(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     }
     let moves_stopped = false;
     let Some(report) = drain_plan::poll_plan(turn, moves_stopped) else {
-        // The earlier needs stay while the checks are repeated.
+        // While the plan is being refreshed, keep any request for help from the previous plan open.
         turn.keep_needs(incident);
         return;
     };
     if mode == Mode::Observe {
-        predict_start(turn, incident, &report);
+        journal_would_start(turn, incident, &report);
     } else {
         try_start(turn, incident, &report, mode);
     }
 }
 
 /// Journals what `auto` mode would do with the degraded host.
-fn predict_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport) {
+fn journal_would_start(turn: &mut Turn<'_>, incident: &mut Incident, report: &DrainReport) {
     if let Some(why) = reason_not_to_start(report) {
         turn.note_wait(format!("auto mode would not drain the host: {why}"));
     } else if would_exceed_limit(turn, incident) {
@@ -192,7 +201,8 @@ fn would_exceed_limit(turn: &Turn<'_>, incident: &Incident) -> bool {
     let drained = turn.other_incidents.values().filter(is_drained).count();
     // `cluster_size` omits hosts in maintenance, which the drained ones are, so add them back.
     let cluster_size = turn.case.peers.cluster_size + drained;
-    drained + turn.case.peers.failed >= turn.case.policy.failures_allowed(cluster_size)
+    let already_out_of_service = drained + turn.case.peers.failed;
+    already_out_of_service >= turn.case.policy.failures_allowed(cluster_size)
 }
 
 /// Returns why the decider does not start this drain by itself.
@@ -210,26 +220,21 @@ fn reason_not_to_start(report: &DrainReport) -> Option<String> {
     None
 }
 
-/// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
+/// The `draining` phase: waits until the host's Nova service is disabled, moves the instances, and waits until the
+/// empty host is in maintenance. The `wanted` module sends the requests for both waits.
 fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    // The decider starts a drain by itself when this host alone has lost a storage path. If many other hosts lose it
-    // too, moving the guests gains nothing, so that drain ends. One that an operator has ordered (`by`) goes on.
-    let is_automatic = drain.by.is_none();
-    if is_automatic
-        && drain
-            .paths
-            .iter()
-            .all(|path| degradation::has_spread(turn, path))
-    {
+    if has_become_pointless(turn, drain) {
         let why = "stopped, since other hosts lack the path too";
         end(turn, incident, why);
         return;
     }
 
-    let is_overdue = turn.timer.age(incident.changed_at()) >= CHANGE_TIMEOUT && turn.may_act();
+    let is_overdue = turn.timer.age(incident.changed_at()) >= STALLED_AFTER && turn.may_act();
     // Move nothing until Nova shows the service as disabled, or the scheduler could put new instances on the host.
-    if turn.service().is_none_or(|service| service.is_open()) {
-        if is_overdue && turn.services.attempt.is_some() {
+    let may_receive_instances = turn.service().is_none_or(|service| service.is_open());
+    if may_receive_instances {
+        let has_tried_to_list_services = turn.services.attempt.is_some();
+        if is_overdue && has_tried_to_list_services {
             let message =
                 "Nova has not disabled the host's service; check Nova and the decider's role";
             turn.raise_need(NeedCode::DrainStalled, message);
@@ -237,10 +242,12 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
         turn.note_wait("Nova has not disabled the host's service");
         return;
     }
+
     let occupancy = migrating::advance(turn, incident, drain.moves_stopped);
     let drain = incident.drain.get_or_insert_default();
     drain.was_disabled = true;
-    // Without a recent survey the stored result stays, but only a recent one completes the drain.
+    // `Unknown` means that Nova has not listed the instances recently. `is_empty` then keeps the last known result,
+    // which is enough for the warning below, but not to complete the drain.
     if occupancy != Occupancy::Unknown {
         drain.is_empty = occupancy == Occupancy::Empty;
     }
@@ -260,6 +267,19 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     }
 }
 
+/// Whether the decider has started this drain by itself, and many other hosts have since lost the same paths. Moving
+/// the guests then gains nothing. A drain that an operator has ordered goes on regardless.
+fn has_become_pointless(turn: &Turn<'_>, drain: &Drain) -> bool {
+    let is_ordered_by_operator = drain.by.is_some();
+    if is_ordered_by_operator {
+        return false;
+    }
+    drain
+        .paths
+        .iter()
+        .all(|path| degradation::has_spread(turn, path))
+}
+
 /// The `drained` phase: waits for the operator, unless a guest starts on the host.
 fn advance_drained(turn: &mut Turn<'_>, incident: &mut Incident) {
     let listed_at = turn
@@ -267,25 +287,30 @@ fn advance_drained(turn: &mut Turn<'_>, incident: &mut Incident) {
         .reads
         .guests()
         .map_or(incident.phase_since, |list| list.at);
-    if turn.timer.age(listed_at) >= REVIEW_INTERVAL {
-        turn.send_read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
+    if turn.timer.age(listed_at) >= DRAINED_CHECK_INTERVAL {
+        turn.send_read(Action::ListGuests, Pace::Routine(DRAINED_CHECK_INTERVAL));
     }
-    let list = turn.guests_since(incident.phase_since);
-    let mut guests = list.iter().flat_map(|list| &list.guests);
-    if guests.any(|guest| guest.is_current && guest.is_active()) {
+    let has_active_guest = turn.guests_since(incident.phase_since).is_some_and(|list| {
+        list.guests
+            .iter()
+            .any(|guest| guest.is_current && guest.is_active())
+    });
+    if has_active_guest {
         incident.drain.get_or_insert_default().is_empty = false;
         turn.enter_phase(incident, Phase::Draining, "a guest has started on the host");
     } else if !turn.case.host.is_healthy() {
-        report_starts(turn, incident);
+        report_starts_on_down_host(turn, incident);
     }
 }
 
 /// Names the instances that stayed on a drained host, and that their owners try to start while it is down.
-fn report_starts(turn: &mut Turn<'_>, incident: &Incident) {
-    if !incident.any_instance(|instance| instance.state == InstanceState::OptedOut) {
+fn report_starts_on_down_host(turn: &mut Turn<'_>, incident: &Incident) {
+    let has_any_stayed =
+        incident.any_instance(|instance| instance.state == InstanceState::OptedOut);
+    if !has_any_stayed {
         return;
     }
-    turn.poll_survey(Pace::Routine(REVIEW_INTERVAL));
+    turn.poll_survey(Pace::Routine(DRAINED_CHECK_INTERVAL));
     let Some(host_instances) = turn.host_instances() else {
         return;
     };

@@ -31,8 +31,8 @@ use crate::{
     Server, Timer, backoff, name_list, retry_pause, seconds,
 };
 
-/// How long Nova's records may show no trace of a request before it is repeated.
-const TRACE_TIMEOUT: Duration = seconds(60);
+/// A request counts as lost, and is repeated, if Nova has no record of it after this long.
+const LOST_REQUEST_TIMEOUT: Duration = seconds(60);
 
 /// Maximum number of retries of a failed migration.
 const RETRIES_MAX: u32 = 3;
@@ -50,7 +50,7 @@ const ROLLBACK_TIME: Duration = seconds(10);
 /// request for a running guest, and stop it.
 const COLD_SURVEY_AGE_MAX: Duration = seconds(1);
 
-/// How long a phase of another host's failover delays the next migration.
+/// The drain stops giving way to another host's failover once that has been in one phase for this long.
 const FAILOVER_WAIT_MAX: Duration = seconds(600);
 
 /// The longest pause between surveys. It is just under the age at which a survey becomes too old to act on.
@@ -72,6 +72,7 @@ pub(crate) fn advance(
     incident: &mut Incident,
     moves_stopped: bool,
 ) -> Occupancy {
+    // This handles Nova's answers to migration requests too.
     evacuating::apply_answers(turn, incident);
     let occupancy = match turn.fresh_host_instances() {
         Some(host_instances) => {
@@ -122,7 +123,7 @@ pub(crate) fn finish_cold_migration(turn: &mut Turn<'_>, incident: &mut Incident
     }
     evacuating::apply_answers(turn, incident);
     if let Some(host_instances) = turn.fresh_host_instances() {
-        follow_and_confirm_migrations(turn, incident, host_instances);
+        update_and_confirm_migrations(turn, incident, host_instances);
     }
     incident.any_instance(is_cold_in_flight)
 }
@@ -141,13 +142,13 @@ fn has_incoming_migration(reads: &Reads, host_instances: HostInstances<'_>) -> b
 
 /// Halts the drain if one of its migrations has left an instance in error, since the next may do the same.
 fn halt_on_error(incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let broken = incident
+    let left_in_error = incident
         .instances
         .iter()
         .filter(|(_, instance)| instance.requested_at.is_some() && !instance.is_settled())
         .filter_map(|(id, _)| host_instances.server(id))
         .find(|server| server.is_idle_in_error());
-    let Some(server) = broken else {
+    let Some(server) = left_in_error else {
         return;
     };
     let drain = incident.drain.get_or_insert_default();
@@ -196,15 +197,16 @@ fn update_instances(
 ) {
     let timer = turn.timer;
     for server in host_instances.residents() {
-        // The floor is set when the migration is requested.
+        // `request_migration` sets the real value: the ID of the instance's last migration before the request.
         let migration_floor = 0;
         incident.add_instance(server, migration_floor, timer.now);
     }
-    follow_and_confirm_migrations(turn, incident, host_instances);
+    update_and_confirm_migrations(turn, incident, host_instances);
     for server in host_instances.residents() {
         let Some(instance) = incident.instances.get_mut(&server.id) else {
             continue;
         };
+        // An instance that Nova has refused too often is planned again only by `retry_all`.
         if instance.is_in_flight() || instance.state == State::Refused {
             continue;
         }
@@ -218,7 +220,7 @@ fn update_instances(
 
 /// Updates the instances that are being migrated, have left or were deleted. Then confirms the drain's cold migrations
 /// that have arrived.
-fn follow_and_confirm_migrations(
+fn update_and_confirm_migrations(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
@@ -242,10 +244,10 @@ fn follow_and_confirm_migrations(
             if is_own_cold_migration && server.vm_state == "resized" {
                 to_confirm.push(id.clone());
             }
-            let change = instance.follow_elsewhere(server);
+            let change = instance.record_arrival(server);
             instances::apply_change(turn, id, instance, change);
         } else if instance.is_in_flight() {
-            let change = instance.follow_in_flight(server, host_instances, turn.timer);
+            let change = instance.record_progress(server, host_instances, turn.timer);
             instances::apply_change(turn, id, instance, change);
         }
     }
@@ -265,7 +267,7 @@ impl Instance {
 
     /// For an instance that Nova has on another host, records that host and returns the new state. Returns None while
     /// Nova is still working on it.
-    fn follow_elsewhere(&mut self, server: &Server) -> Option<Change> {
+    fn record_arrival(&mut self, server: &Server) -> Option<Change> {
         let awaits_confirmation = self.is_cold && server.vm_state == "resized";
         if server.task_state.is_some() || awaits_confirmation {
             return None;
@@ -280,7 +282,7 @@ impl Instance {
 
     /// For a requested migration whose instance is still here, records its target, counts a failure, and returns the
     /// new state. Returns None while the request may yet show up in Nova.
-    fn follow_in_flight(
+    fn record_progress(
         &mut self,
         server: &Server,
         host_instances: HostInstances<'_>,
@@ -289,16 +291,14 @@ impl Instance {
         // The records with an ID up to `migration_floor` existed before the request.
         let newest = host_instances.last_migration_of(&server.id);
         let Some(migration) = newest.filter(|migration| migration.id > self.migration_floor) else {
-            let is_lost =
-                server.task_state.is_none() && timer.observed_for(self.since) >= TRACE_TIMEOUT;
+            let is_lost = server.task_state.is_none()
+                && timer.observed_for(self.since) >= LOST_REQUEST_TIMEOUT;
             if !is_lost {
                 return None;
             }
             self.failures += 1;
-            return Some(Change::with_detail(
-                State::Failed,
-                "Nova has no trace of the request".to_owned(),
-            ));
+            let why = "Nova has no trace of the request".to_owned();
+            return Some(Change::with_detail(State::Failed, why));
         };
         if migration.destination.is_some() {
             self.target.clone_from(&migration.destination);
@@ -310,20 +310,22 @@ impl Instance {
             return Some(Change::to(State::Moving));
         }
         self.failures += 1;
-        let Migration { id, status, .. } = migration;
-        Some(match &migration.destination {
-            Some(host) => Change::with_detail(
-                State::Failed,
-                format!("migration {id} to {host} is {status}"),
-            ),
-            None if status == "cancelled" => {
-                Change::with_detail(State::Failed, format!("migration {id} is {status}"))
-            }
-            None => Change::with_detail(
-                State::NoCapacity,
-                format!("Nova found no host for migration {id}"),
-            ),
-        })
+        Some(classify_failure(migration))
+    }
+}
+
+/// Returns the state of an instance whose migration has failed. A migration that never got a destination, and was not
+/// cancelled, has found no host with room.
+fn classify_failure(migration: &Migration) -> Change {
+    let Migration { id, status, .. } = migration;
+    if let Some(host) = &migration.destination {
+        let why = format!("migration {id} to {host} is {status}");
+        Change::with_detail(State::Failed, why)
+    } else if status == "cancelled" {
+        Change::with_detail(State::Failed, format!("migration {id} is {status}"))
+    } else {
+        let why = format!("Nova found no host for migration {id}");
+        Change::with_detail(State::NoCapacity, why)
     }
 }
 
@@ -337,10 +339,11 @@ fn request_next_migration(
     if !is_ready_for_next_migration(incident, timer) {
         return;
     }
-    let are_rights_tested = drain_plan::poll_rights_test(turn);
-    if !are_rights_tested {
+    let has_rights_test_ended = drain_plan::poll_rights_test(turn);
+    if !has_rights_test_ended {
         return;
     }
+    // The test has ended, but may have failed and left no result.
     if host_instances.preflight.is_none() {
         turn.note_wait("the decider's rights have not been tested");
         return;
@@ -394,6 +397,7 @@ fn is_ready_for_next_migration(incident: &Incident, timer: Timer) -> bool {
 /// may also not know yet that this other host has failed, and send the instance there.
 fn is_another_host_failing_over(turn: &Turn<'_>) -> bool {
     turn.other_incidents.values().any(|other| {
+        // The phases before `Evacuated` lead from the failure through the fence to the evacuation.
         let is_failing_over = other.phase < Phase::Evacuated;
         let waits_for_operator = !other.needs.is_empty();
         let is_stuck = turn.timer.age(other.phase_since) >= FAILOVER_WAIT_MAX;
@@ -444,8 +448,8 @@ fn request_migration(
     let survey = turn.memory.reads.last_survey();
     let is_just_surveyed =
         survey.is_some_and(|survey| turn.timer.age(survey.at) < COLD_SURVEY_AGE_MAX);
-    let may_send = is_live || is_just_surveyed;
-    if !may_send {
+    // The owner may have started the instance since an older survey, and a cold migration would stop it again.
+    if !is_live && !is_just_surveyed {
         return false;
     }
     let prefix = if is_live { "live-" } else { "" };
@@ -486,6 +490,7 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, unchanged_for: Duratio
         matches!(instance.state, State::Ineligible | State::Refused)
             || instance.failures > RETRIES_MAX
     };
+    // One migration may take long. With none running, the drain has stalled at once if no instance will be retried.
     let is_stalled = if remaining.iter().any(|instance| instance.is_in_flight()) {
         unchanged_for >= MOVING_MAX
     } else {

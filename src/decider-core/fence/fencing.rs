@@ -25,12 +25,12 @@ use crate::memory::host_memory::HostMemory;
 use crate::memory::requests::Finished;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Case, DeviceProblem, EventKind, Failure, FailureKind, Fence, FencedBy, Goal, Incident,
+    Action, Case, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Host, Incident,
     NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
 };
 
 /// Minimum interval between the two "off" readings that confirm a fence.
-const CONFIRM_GAP: Duration = seconds(2);
+const OFF_READINGS_GAP: Duration = seconds(2);
 
 /// How often a BMC is read while its fence agent is still running. The agent pauses for seconds after it has sent
 /// `off`.
@@ -40,7 +40,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 pub(crate) const CONFIRM_TIMEOUT: Duration = seconds(30);
 
 /// A level counts as unresponsive if its host has been silent for this long, and its first reading has not arrived.
-const ANSWER_WAIT: Duration = seconds(25);
+const FIRST_READING_TIMEOUT: Duration = seconds(25);
 
 /// The pause before the next round of attempts after all fence levels have failed.
 const ROUND_PAUSE: Duration = seconds(60);
@@ -72,7 +72,8 @@ pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// The first verified power level that has not failed in this round. A deferred one comes last.
+/// The first verified power level that has not failed in this round. A level that was deferred because it is
+/// unresponsive comes last.
 pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
     let mut last_resort = None;
     let round = &turn.memory.round;
@@ -93,16 +94,15 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
     let level = turn.case.levels().next()?;
     let is_unresponsive = match turn.memory.reads.power(level) {
         Some(reading) => reading.result.is_err(),
-        None => turn.timer.observed_for(since) >= ANSWER_WAIT,
+        None => turn.timer.observed_for(since) >= FIRST_READING_TIMEOUT,
     };
     is_unresponsive.then(|| level.clone())
 }
 
 /// Waits after a round in which every level has failed, and then begins the next round.
 fn wait_for_next_round(turn: &mut Turn<'_>, incident: &Incident) {
-    // The pause is halved for a host that was fenced before and has power, because both possible cases are urgent. It
-    // may be booting with a copy of an evacuated guest. Or it runs under its blocklist, and guests that cannot move are
-    // down only because of that fence.
+    // Retry sooner if a host that was fenced before has power again. It may be booting with a second copy of an
+    // evacuated guest. Or it runs while blocklisted in Ceph, which keeps the guests down that cannot be evacuated.
     let has_power = turn.case.host.is_alive() || turn.case.power == Some(Power::On);
     let pause = if incident.fenced_at.is_some() && has_power {
         ROUND_PAUSE / 2
@@ -114,49 +114,54 @@ fn wait_for_next_round(turn: &mut Turn<'_>, incident: &Incident) {
 
 /// Sends `off` to a level, and follows it until the fence is confirmed or the level has failed.
 fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
-    survey_once_seen_off(turn, incident, &level);
+    list_instances_early(turn, incident, &level);
     let power_off = Action::PowerOff {
         level: level.clone(),
     };
     // Until the `off` has ended, send it or watch it. The rest of this function judges its result.
     let attempt = turn.memory.attempts.get(&power_off).cloned();
     let Some(Attempt::Ended {
-        finished: ended,
+        finished: off,
         last_request_id,
     }) = attempt
     else {
         send_power_off(turn, incident, power_off, level);
         return;
     };
-    let is_unfenced_drill =
-        incident.drill.is_some() && incident.fenced_at.is_none() && incident.blocklist.is_none();
-    // A BMC may accept `off` but complete it only after its fence agent has timed out. A drill has no other level to
-    // try, so it keeps waiting.
-    let is_worth_watching =
-        |failure: &Failure| is_unfenced_drill && failure.kind == FailureKind::Unknown;
-    let result = match &ended.result {
-        Err(failure) if !is_worth_watching(failure) => LevelResult::Failed(failure.message.clone()),
-        _ => judge_power_off(turn, &level, &ended, last_request_id),
-    };
-    let failure = match result {
-        LevelResult::Undecided => return,
-        LevelResult::Confirmed => {
-            confirm_by_level(turn, incident, level);
-            return;
-        }
-        LevelResult::Failed(why) => why,
-    };
 
-    if is_unfenced_drill && turn.case.host.is_alive() {
-        let why = format!("{level} did not power the host off: {failure}");
-        turn.abort_drill(incident, why);
-        return;
+    // A BMC may accept `off` but complete it only after its fence agent has timed out. A drill has no other level to
+    // try, so it keeps waiting after such an error.
+    let is_drill = is_drill_before_fence(incident);
+    let result = match &off.result {
+        Ok(()) => judge_power_off(turn, &level, &off, last_request_id),
+        Err(failure) if is_drill && failure.kind == FailureKind::Unknown => {
+            judge_power_off(turn, &level, &off, last_request_id)
+        }
+        Err(failure) => LevelResult::Failed(failure.message.clone()),
+    };
+    match result {
+        LevelResult::Undecided => {}
+        LevelResult::Confirmed => confirm_by_level(turn, incident, level),
+        LevelResult::Failed(why) if is_drill && turn.case.host.is_alive() => {
+            turn.abort_drill(
+                incident,
+                format!("{level} did not power the host off: {why}"),
+            );
+        }
+        LevelResult::Failed(_) => {
+            turn.memory.attempts.forget(&power_off);
+            // If the host is found off after a failed request, someone else may have done that, and be working on it.
+            if off.result.is_err() {
+                incident.is_switched_off = false;
+            }
+            turn.memory.round.on_power_level_failed(level);
+        }
     }
-    turn.memory.attempts.forget(&power_off);
-    if ended.result.is_err() {
-        incident.is_switched_off = false;
-    }
-    turn.memory.round.on_power_level_failed(level);
+}
+
+/// Whether the incident is a drill that has neither fenced its host nor begun to blocklist it.
+fn is_drill_before_fence(incident: &Incident) -> bool {
+    incident.drill.is_some() && incident.fenced_at.is_none() && incident.blocklist.is_none()
 }
 
 /// Sends `off`, or watches the one that is pending.
@@ -169,6 +174,7 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
     if !is_sent {
         return;
     }
+    // A host that was off already has not been switched off by the decider, which then waits longer to power it on.
     if may_have_power(&turn.case, incident) {
         incident.is_switched_off = true;
     }
@@ -226,17 +232,18 @@ fn confirm_by_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String)
     }
 }
 
-/// Takes the first "off" reading while the power-off is pending. Only a BMC that has shown its system UUID is read,
-/// because a PDU may allow just one session.
+/// Tries to get the first "off" reading while the fence agent is still running, so that the fence is confirmed sooner.
+/// Only a BMC is read meanwhile, because a PDU may allow just one session.
 fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     let verification = turn.case.record.verified.get(level);
     // A verification that names no operator was made by matching system UUIDs, so the level is a BMC.
     let is_bmc = verification.is_some_and(|verification| verification.by.is_none());
-    let is_in_watch_window =
-        (WATCH_INTERVAL..CONFIRM_GAP).contains(&turn.timer.age(incident.phase_since));
+    let fencing_for = turn.timer.age(incident.phase_since);
+    let has_just_begun = (WATCH_INTERVAL..OFF_READINGS_GAP).contains(&fencing_for);
+    let has_off_reading = turn.memory.reads.off_since(level).is_some();
     if turn.fresh_power(level) == Some(Power::Off) {
         turn.memory.round.on_reported_off(turn.timer.now);
-    } else if is_bmc && is_in_watch_window && turn.memory.reads.off_since(level).is_none() {
+    } else if is_bmc && has_just_begun && !has_off_reading {
         turn.poll_power(level, Pace::Urgent(WATCH_INTERVAL));
     }
 }
@@ -244,15 +251,14 @@ fn watch_power_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
 /// When the level gave the first of its two "off" readings. That may precede the power-off, if the host had lost its
 /// power by itself.
 fn first_off_time(memory: &HostMemory, level: &str) -> Option<UtcTime> {
-    let off_since = memory.reads.off_since(level);
-    off_since
-        .into_iter()
-        .chain(memory.round.reported_off_since())
-        .min()
+    let in_all_readings = memory.reads.off_since(level);
+    let in_this_round = memory.round.reported_off_since();
+    [in_all_readings, in_this_round].into_iter().flatten().min()
 }
 
-/// Surveys a host that has been seen off while its fence is still being confirmed.
-fn survey_once_seen_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
+/// Asks Nova for the host's instances (a *survey*) as soon as the host is first seen off, so that their evacuation can
+/// begin the moment the fence is confirmed.
+fn list_instances_early(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
     if incident.fenced_at.is_some() || first_off_time(&turn.memory, level).is_none() {
         turn.memory.round.clear_last_request_before_off();
         return;
@@ -262,8 +268,8 @@ fn survey_once_seen_off(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
         .memory
         .round
         .get_or_set_last_request_before_off(newest_request);
-    // The evacuation can use only a survey (a listing of the host's instances) that was sent after the host was seen
-    // off. So the first such survey is sent at once, and later ones at the usual urgent pace.
+    // The evacuation can use only a survey that was sent after the host was seen off. So the first such survey is sent
+    // at once, and later ones at the usual urgent pace.
     let last_survey = turn.memory.reads.last_survey();
     let is_surveyed = last_survey.is_some_and(|survey| survey.id > last_before_off);
     let pace = if is_surveyed {
@@ -294,8 +300,9 @@ enum Evidence {
     Contradicts(String),
 }
 
-/// Polls the level's power state, and weighs the evidence so far. The level must report off twice, `CONFIRM_GAP` apart
-/// and once after the `off`, with heartbeats and pings stopped. Readings up to `last_request_id` predate the power-off.
+/// Polls the level's power state, and weighs the evidence so far. The level must report off twice, `OFF_READINGS_GAP`
+/// apart and once after the `off` has ended, and heartbeats and pings must have stopped. Readings with an ID up to
+/// `last_request_id` were requested before the `off` ended.
 fn poll_confirmation(turn: &mut Turn<'_>, level: &str, last_request_id: u64) -> Evidence {
     let reading = turn
         .memory
@@ -308,33 +315,40 @@ fn poll_confirmation(turn: &mut Turn<'_>, level: &str, last_request_id: u64) -> 
     let Some(reading) = reading else {
         return Evidence::Incomplete;
     };
-    let contradicted = |why: &str| Evidence::Contradicts(why.to_owned());
     if reading.result != Ok(Power::Off) {
         turn.memory.round.on_not_reported_off();
-        return match &reading.result {
-            Ok(_) => contradicted("it reports power on"),
-            Err(failure) => contradicted(&failure.message),
-        };
+        return Evidence::Contradicts(match &reading.result {
+            Ok(_) => "it reports power on".to_owned(),
+            Err(failure) => failure.message.clone(),
+        });
     }
     turn.memory.round.on_reported_off(reading.at);
 
     // The device's reading is not enough, because the device may control another machine.
-    let host = &turn.case.host;
-    if host.is_alive() {
-        return contradicted("heartbeats continue");
-    }
-    if host.answers_pings() {
-        return contradicted("the host still answers pings");
-    }
-    if !host.is_silent() {
-        return contradicted("no collector can confirm that the heartbeats have stopped");
+    if let Some(why) = reason_to_doubt_off(&turn.case.host) {
+        return Evidence::Contradicts(why.to_owned());
     }
     let first_off_at = first_off_at.unwrap_or(reading.at);
-    let has_reported_off_twice = between(first_off_at, reading.sent_at) >= CONFIRM_GAP;
-    if !has_reported_off_twice || turn.fresh_power(level).is_none() {
-        return Evidence::Incomplete;
+    let has_reported_off_twice = between(first_off_at, reading.sent_at) >= OFF_READINGS_GAP;
+    let is_reading_fresh = turn.fresh_power(level).is_some();
+    if has_reported_off_twice && is_reading_fresh {
+        Evidence::ShowsOff
+    } else {
+        Evidence::Incomplete
     }
-    Evidence::ShowsOff
+}
+
+/// Returns why the host's heartbeats and ping replies do not show that it is off.
+fn reason_to_doubt_off(host: &Host) -> Option<&'static str> {
+    if host.is_alive() {
+        Some("heartbeats continue")
+    } else if host.answers_pings() {
+        Some("the host still answers pings")
+    } else if !host.is_silent() {
+        Some("no collector can confirm that the heartbeats have stopped")
+    } else {
+        None
+    }
 }
 
 /// Polls the level so that the second "off" reading arrives as early as it can count. `latest` is the latest reading
@@ -345,19 +359,21 @@ fn poll_second_reading(
     latest: Option<&Finished<Power>>,
     first_off_at: Option<UtcTime>,
 ) {
-    // A reading within `CONFIRM_GAP` of the first "off" could not count as the second, and would delay the one that
-    // does.
-    if !turn.timer.is_due(first_off_at, CONFIRM_GAP) {
+    // A reading within `OFF_READINGS_GAP` of the first "off" could not count as the second, and would delay the one
+    // that does.
+    if !turn.timer.is_due(first_off_at, OFF_READINGS_GAP) {
         return;
     }
     let has_second_reading = latest.is_some_and(|reading| {
-        let keeps_gap = first_off_at.is_none_or(|at| between(at, reading.sent_at) >= CONFIRM_GAP);
+        let keeps_gap =
+            first_off_at.is_none_or(|at| between(at, reading.sent_at) >= OFF_READINGS_GAP);
         let last_before_off = turn.memory.round.last_request_before_off();
         let is_sent_after_off = last_before_off.is_none_or(|request_id| reading.id > request_id);
         keeps_gap && is_sent_after_off
     });
+    // Read at once until there is a reading that counts, and then only to keep it fresh.
     let interval = if has_second_reading {
-        CONFIRM_GAP
+        OFF_READINGS_GAP
     } else {
         Duration::ZERO
     };
@@ -386,14 +402,8 @@ fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
 pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
     let now = turn.timer.now;
     record_drill_result(turn, incident, &by);
-    // An unresponsive level, typically the BMC, was skipped, and another, such as a PDU, has fenced the host. Switching
-    // the outlets on again may not start the host, so the skipped level needs an `on` too. It goes first in the list,
-    // because levels are powered on in reverse order.
-    if matches!(by, FencedBy::Level(_))
-        && let Some(skipped) = turn.memory.round.deferred_level()
-        && !incident.levels_off.contains(skipped)
-    {
-        incident.levels_off.insert(0, skipped.clone());
+    if matches!(by, FencedBy::Level(_)) {
+        plan_power_on_of_skipped_level(turn, incident);
     }
     if incident.fenced_at.is_none() {
         record_first_fence(turn, incident, &by);
@@ -420,6 +430,17 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     incident.fenced_by = Some(by.clone());
     incident.fence = Some(Fence { at: now, by });
     turn.enter_phase(incident, Phase::Fenced, &why);
+}
+
+/// Adds a level that was skipped as unresponsive to those that are powered on when the host returns. Typically the BMC
+/// was skipped and a PDU has fenced the host. Switching the outlets on again may not start the host without the BMC.
+fn plan_power_on_of_skipped_level(turn: &Turn<'_>, incident: &mut Incident) {
+    if let Some(skipped) = turn.memory.round.deferred_level()
+        && !incident.levels_off.contains(skipped)
+    {
+        // Levels are powered on in reverse order, so this one follows the outlets.
+        incident.levels_off.insert(0, skipped.clone());
+    }
 }
 
 /// In a drill, verifies the power level that has switched the host off. Fails the drill unless the level under test
@@ -482,7 +503,8 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .nova
         .report()
         .is_some_and(|report| report.after.id > turn.memory.reads.last_request_before_phase());
-    let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
+    // A host that is only blocklisted in Ceph is not expected to be off.
+    let was_powered_off = incident.fence.is_some() && !incident.is_storage_fenced();
     // An operator's confirmation may come from a backup, and the host may have no device to contradict it. A new boot
     // ID therefore counts as evidence too.
     let is_by_operator = incident.is_confirmed_by_operator();
@@ -490,14 +512,16 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         Some("its heartbeats arrive".to_owned())
     } else if turn.case.host.answers_pings() {
         Some("it answers pings".to_owned())
-    } else if was_off && has_nova_report_in_phase {
+    } else if was_powered_off && has_nova_report_in_phase {
         Some("its Nova service reports".to_owned())
     } else if is_by_operator && turn.has_booted_since_fence(incident) {
         Some("it has booted since".to_owned())
+    } else if let Some(level) = watched_level(&turn.case, incident)
+        && turn.fresh_power(&level) == Some(Power::On)
+    {
+        Some(format!("{level} reports power on"))
     } else {
-        let level = watched_level(&turn.case, incident)?;
-        let has_power = turn.fresh_power(&level) == Some(Power::On);
-        has_power.then(|| format!("{level} reports power on"))
+        None
     }
 }
 
