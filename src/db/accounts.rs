@@ -72,21 +72,10 @@ pub async fn set_up(
     let target = DbTarget::mysql(admin.clone());
     let mut changes = set_up_schema(&mut server, &admin.database, &target, is_dry_run).await?;
 
-    // The switch to the quiet layout, in which unchanged readings are not written, renames three tables; see
-    // `schema::layout`. Whether it is due can be read only from a migrated database, and a dry run has skipped any
-    // migration that it listed above.
+    // Only a migrated database shows whether its layout must be switched, and a dry run has skipped the migration.
     let has_skipped_migration = is_dry_run && !changes.is_empty();
-    let is_switch_due =
-        !has_skipped_migration && switch::inspect(&target).await? == SwitchState::Due;
-    if is_switch_due {
-        changes.push("switch to the quiet layout".to_owned());
-        if !is_dry_run {
-            // Privileges are granted by table name, and only on tables that exist. Running collectors need them on the
-            // new names from the moment of the switch, so create empty tables under those names and grant first.
-            switch::reserve_names(&target).await?;
-            changes.extend(set_up_accounts(&mut server, accounts, is_dry_run).await?);
-            switch::to_quiet(&target).await?;
-        }
+    if !has_skipped_migration {
+        changes.extend(switch_layout_if_due(&mut server, &target, accounts, is_dry_run).await?);
     }
 
     // The accounts may already have been set up for the switch. A change that occurs twice is reported once.
@@ -131,6 +120,29 @@ async fn set_up_schema(
     Ok(changes)
 }
 
+/// Switches to the quiet layout, in which unchanged readings are not written; see `schema::layout`. Returns one line
+/// for each change.
+async fn switch_layout_if_due(
+    server: &mut DbSession,
+    target: &DbTarget,
+    accounts: &[(Account, MysqlConnection)],
+    is_dry_run: bool,
+) -> Result<Vec<String>, AccountError> {
+    if switch::inspect(target).await? != SwitchState::Due {
+        return Ok(Vec::new());
+    }
+    let mut changes = vec!["switch to the quiet layout".to_owned()];
+    if !is_dry_run {
+        // The switch renames three tables. Privileges are granted by table name, and only on tables that exist. Running
+        // collectors need them from the moment of the switch, so create empty tables under the new names and grant
+        // first.
+        switch::reserve_names(target).await?;
+        changes.extend(set_up_accounts(server, accounts, is_dry_run).await?);
+        switch::to_quiet(target).await?;
+    }
+    Ok(changes)
+}
+
 /// Creates the accounts, and gives them their privileges on the existing tables. Returns one line for each change.
 async fn set_up_accounts(
     server: &mut DbSession,
@@ -144,9 +156,8 @@ async fn set_up_accounts(
         let tables: Vec<String> = server
             .fetch_all(READ_OPERATION, text, values![&account.database])
             .await?;
-        for (change, statements) in
-            plan_account_changes(server, account, &required_grants(*role, &tables)).await?
-        {
+        let wanted = required_grants(*role, &tables);
+        for (change, statements) in plan_account_changes(server, account, &wanted).await? {
             if !is_dry_run {
                 server
                     .run_all("failed to change an account", statements.expose())

@@ -34,10 +34,17 @@ impl ManagedConnection {
     pub async fn take(&mut self) -> Result<(DbSession, bool), StoreError> {
         if let Some(mut session) = self.session.take() {
             if session.is_in_place().await {
-                return Ok((session, true));
+                let is_reused = true;
+                return Ok((session, is_reused));
             }
+            // SQLite's file was replaced, or the server has closed the connection.
             session.close().await;
         }
+        let is_reused = false;
+        Ok((self.open_session().await?, is_reused))
+    }
+
+    async fn open_session(&mut self) -> Result<DbSession, StoreError> {
         let mut session = self.target.connect(self.access).await?;
         schema::check(&mut session, &self.target).await?;
         if self.access == Access::Write
@@ -45,9 +52,10 @@ impl ManagedConnection {
         {
             sqlite.enable_write_ahead_log().await?;
         }
-        // The queries above created SQLite's log and index files; this call records their inodes.
+        // This check is run for its side effect: it records the inodes of SQLite's log and index files, which the
+        // queries above have created. They are needed to clean up if the database file is later replaced.
         session.is_in_place().await;
-        Ok((session, false))
+        Ok(session)
     }
 
     /// Hands the session back after an operation and passes its result through. After a transient error, the

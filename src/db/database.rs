@@ -60,10 +60,12 @@ pub struct Database {
     pub(super) target: DbTarget,
     /// None if the database was opened read-only.
     writer: Option<Mutex<Writer>>,
+    /// Public only because [`with_reader!`] expands in other crates.
     #[doc(hidden)]
     pub reader: Mutex<ManagedConnection>,
-    /// The connection that checks a collector's heartbeats, and when it must be reopened.
-    pub(super) recent_reader: Mutex<(ManagedConnection, Instant)>,
+    /// The connection that reads a collector's heartbeats back, and when it must be reopened. It is reopened every few
+    /// seconds, because only a new connection shows whether the database was replaced.
+    pub(super) heartbeat_reader: Mutex<(ManagedConnection, Instant)>,
     history: Shared<HistorySettings>,
     is_history_sparse: Shared<bool>,
     /// What a collector has received on each path, from which it proves that it was listening.
@@ -77,8 +79,8 @@ impl Database {
     ///
     /// Fails if the schema needs [`Database::dbsync`].
     pub async fn open(connection: &Secret) -> Result<Database, StoreError> {
-        let is_written = true;
-        let database = Database::new(connection, is_written)?;
+        let is_writable = true;
+        let database = Database::new(connection, is_writable)?;
         database.connect().await?;
         Ok(database)
     }
@@ -88,8 +90,8 @@ impl Database {
     pub async fn open_or_wait(
         connection: &Secret,
     ) -> Result<(Database, Option<StoreError>), StoreError> {
-        let is_written = true;
-        let database = Database::new(connection, is_written)?;
+        let is_writable = true;
+        let database = Database::new(connection, is_writable)?;
         match database.connect().await {
             Ok(()) => Ok((database, None)),
             Err(error) if error.kind() == StoreErrorKind::Passing => Ok((database, Some(error))),
@@ -99,21 +101,21 @@ impl Database {
 
     /// Opens a database for reading only.
     pub async fn open_read_only(connection: &Secret) -> Result<Database, StoreError> {
-        let is_written = false;
-        let database = Database::new(connection, is_written)?;
+        let is_writable = false;
+        let database = Database::new(connection, is_writable)?;
         database.connect().await?;
         Ok(database)
     }
 
     /// Creates a handle that connects on first use.
     #[doc(hidden)]
-    pub fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
+    pub fn new(connection: &Secret, is_writable: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
         let is_history_sparse = Shared::new(false);
         let receptions = Arc::default();
         let quiet_frames = Arc::default();
-        let writer = if is_written {
+        let writer = if is_writable {
             Some(Mutex::new(Writer::new(
                 target.clone(),
                 history.clone(),
@@ -127,7 +129,7 @@ impl Database {
         let reader = || ManagedConnection::new(target.clone(), Access::Read);
         Ok(Database {
             reader: Mutex::new(reader()),
-            recent_reader: Mutex::new((reader(), clock::now())),
+            heartbeat_reader: Mutex::new((reader(), clock::now())),
             target,
             writer,
             history,
@@ -144,7 +146,7 @@ impl Database {
         self.reader.lock().await.connect().await
     }
 
-    /// Locks the writer connection.
+    /// Returns a future that locks the writer connection. Fails at once if the database was opened read-only.
     pub(super) fn writer(
         &self,
     ) -> Result<impl Future<Output = MutexGuard<'_, Writer>>, StoreError> {
@@ -166,7 +168,7 @@ impl Database {
         self.history.set(history);
     }
 
-    /// Applies `[database] sparse_history`.
+    /// Applies `[database] sparse_history`, with which some meters are sampled less often.
     #[doc(hidden)]
     pub fn set_sparse_history(&self, is_sparse: bool) {
         self.is_history_sparse.set(is_sparse);
@@ -180,7 +182,10 @@ impl Database {
     /// Closes the connections. Errors are ignored, because all writes are already committed.
     pub async fn close(&self) {
         self.reader.lock().await.close().await;
-        self.recent_reader.lock().await.0.close().await;
+        {
+            let (connection, _reopen_at) = &mut *self.heartbeat_reader.lock().await;
+            connection.close().await;
+        }
         if let Some(writer) = &self.writer {
             writer.lock().await.close().await;
         }

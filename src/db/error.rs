@@ -150,7 +150,9 @@ pub(crate) fn is_data_error(error: &StoreError) -> bool {
         Some(mysql) => {
             is_mysql_data_error(mysql.number(), mysql.code()) && !is_id_exhaustion(mysql.message())
         }
-        None => primary_code(&**database_error).is_some_and(|code| SQLITE_DATA.contains(&code)),
+        None => {
+            sqlite_primary_code(&**database_error).is_some_and(|code| SQLITE_DATA.contains(&code))
+        }
     }
 }
 
@@ -179,7 +181,7 @@ pub fn is_conflict(error: &StoreError) -> bool {
 
 /// Whether an error from SQLite is `SQLITE_BUSY`: another connection holds a lock.
 pub(crate) fn is_sqlite_busy(error: &sqlx::Error) -> bool {
-    error.as_database_error().and_then(primary_code) == Some(SQLITE_BUSY)
+    error.as_database_error().and_then(sqlite_primary_code) == Some(SQLITE_BUSY)
 }
 
 const SQLITE_BUSY: u32 = 5;
@@ -230,8 +232,9 @@ const MYSQL_DATA: [u16; 10] = [1048, 1062, 1264, 1265, 1292, 1366, 1367, 1406, 1
 
 fn is_mysql_data_error(number: u16, state: Option<&str>) -> bool {
     // The standard SQLSTATE classes 22 (data exception) and 23 (constraint violation).
-    let by_state = state.is_some_and(|state| state.starts_with("22") || state.starts_with("23"));
-    by_state || MYSQL_DATA.contains(&number)
+    let has_data_error_class =
+        state.is_some_and(|state| state.starts_with("22") || state.starts_with("23"));
+    has_data_error_class || MYSQL_DATA.contains(&number)
 }
 
 /// Whether an error message concerns an auto-increment ID. A table that has run out of IDs rejects every row, yet
@@ -243,7 +246,7 @@ fn is_id_exhaustion(message: &str) -> bool {
 }
 
 /// Extracts the primary result code, which is the low byte of SQLite's extended code.
-fn primary_code(database_error: &dyn DatabaseError) -> Option<u32> {
+fn sqlite_primary_code(database_error: &dyn DatabaseError) -> Option<u32> {
     let code: u32 = database_error.code()?.parse().ok()?;
     Some(code & 0xff)
 }
@@ -259,7 +262,7 @@ fn is_transient(error: &sqlx::Error) -> bool {
         sqlx::Error::Database(database_error) => {
             match database_error.try_downcast_ref::<MySqlDatabaseError>() {
                 Some(mysql) => MYSQL_TRANSIENT.contains(&mysql.number()),
-                None => primary_code(&**database_error)
+                None => sqlite_primary_code(&**database_error)
                     .is_some_and(|code| SQLITE_TRANSIENT.contains(&code)),
             }
         }

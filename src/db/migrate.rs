@@ -1,4 +1,7 @@
 //! The [`Database`] methods that create, migrate and describe the schema.
+//!
+//! The tables have one of two layouts. In the *plain* layout, which earlier releases use, every reading is written. In
+//! the *quiet* layout, unchanged readings are not.
 
 use ha_model::Secret;
 
@@ -25,20 +28,19 @@ impl Database {
         schema::upgrade(&DbTarget::of(connection)?).await
     }
 
-    /// Switches to the layout in which unchanged readings are not written, unless something stands in the way. Returns
-    /// the state that was found.
+    /// Switches to the quiet layout if that is possible. Returns the [`SwitchState`] from before the switch.
     #[doc(hidden)]
     pub async fn switch_layout(connection: &Secret) -> Result<SwitchState, StoreError> {
         switch::to_quiet(&DbTarget::of(connection)?).await
     }
 
-    /// Restores the layout that earlier releases write. Returns whether it was another.
+    /// Switches back to the plain layout. Returns false if the database already had it.
     #[doc(hidden)]
     pub async fn restore_layout(connection: &Secret) -> Result<bool, StoreError> {
         switch::to_plain(&DbTarget::of(connection)?).await
     }
 
-    /// What keeps the database from the layout in which unchanged readings are not written.
+    /// Whether the database has the quiet layout, or else whether it can be switched to it.
     #[doc(hidden)]
     pub async fn layout_state(&self) -> Result<SwitchState, StoreError> {
         with_reader!(self, |session| switch::state(session))
@@ -63,6 +65,7 @@ impl Database {
     #[doc(hidden)]
     pub async fn widening_blocks_a_cluster(connection: &Secret) -> Result<bool, StoreError> {
         let mut session = DbTarget::of(connection)?.connect(Access::Read).await?;
+        // Galera blocks all writes during a schema change. None is needed if the IDs already have 64 bits.
         let blocks = session.is_on_galera() && !schema::sample_ids(&mut session).await?.is_wide();
         session.close().await;
         Ok(blocks)

@@ -1,12 +1,13 @@
-//! Searches for overdue agents without evaluating the view `ha_observer` for each of them.
+//! Searches for overdue agents: those from which no reading has arrived within their timeout.
 //!
-//! In the quiet layout, that view looks at all paths of an agent. One lookup shows that most agents follow a watermark
-//! that is current, so that only the others need the view.
+//! The view `ha_observer` has the answer, but is slow to evaluate for every agent if the database has the *quiet
+//! layout*. In that layout, unchanged readings are not stored. Instead, one *watermark* row records when those of many
+//! agents last arrived, and an agent *follows* the watermark while its readings arrive on time.
 //!
-//! An agent is *overdue* if none of its readings has arrived within its timeout. A *watermark* is one row that records
-//! when the unchanged frames of many agents last arrived, and an agent *follows* it while its frames keep arriving on
-//! time. The *candidates* are the agents that do not follow the most used watermark.
+//! If the most used watermark is recent, none of its followers can be overdue. The view is then evaluated only for the
+//! remaining agents, the *candidates*.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 
 use sqlx::AssertSqlSafe;
@@ -43,18 +44,19 @@ struct Candidates {
     /// The watermark that the other agents follow.
     watermark: i64,
     /// The time in which no other agent can become overdue.
-    valid: Range<i64>,
+    valid_during: Range<i64>,
 }
 
 impl OverdueSearch {
-    /// Must precede each [`Self::fetch`]. Returns the database's layout.
+    /// Refreshes the candidates if they are outdated, and returns the database's layout. Call it before each
+    /// [`Self::fetch`].
     pub async fn prepare(
         &mut self,
         session: &mut DbSession,
         now: i64,
     ) -> Result<Layout, StoreError> {
         if let Some(candidates) = &self.candidates
-            && candidates.valid.contains(&now)
+            && candidates.valid_during.contains(&now)
         {
             // Only the quiet layout has watermarks, so there is no need to read the layout again.
             return Ok(Layout::Quiet);
@@ -86,11 +88,14 @@ impl OverdueSearch {
              AND block = {PATH_BLOCK} AND steady.received_at IS NULL \
              AND (SELECT oldest FROM ha_watermark WHERE id = steady.watermark) >= ? LIMIT 1) IS NULL"
         ));
+        let stored_before = now - LATE_MICROS.start;
+        let left_watermark_after = now - LATE_MICROS.end;
+        let watermark_current_from = now - TIMEOUT_MICROS_MIN;
         let values = values![
-            now - LATE_MICROS.start,
+            stored_before,
             candidates.watermark,
-            now - LATE_MICROS.end,
-            now - TIMEOUT_MICROS_MIN
+            left_watermark_after,
+            watermark_current_from
         ];
         session.fetch_all(OPERATION, text, values).await
     }
@@ -118,11 +123,13 @@ impl OverdueSearch {
 /// A watermark that has advanced within the shortest timeout.
 struct CurrentWatermark {
     id: i64,
+    /// The earliest of its followers' last arrivals.
     oldest: i64,
+    /// The latest of its followers' last arrivals.
     newest: i64,
     /// The number of hosts on the watermark's collector and path.
     hosts: i64,
-    believed_for: i64,
+    timeout: i64,
 }
 
 impl FromRow for CurrentWatermark {
@@ -132,7 +139,7 @@ impl FromRow for CurrentWatermark {
             oldest: row.read()?,
             newest: row.read()?,
             hosts: row.read()?,
-            believed_for: row.read()?,
+            timeout: row.read()?,
         })
     }
 }
@@ -150,28 +157,32 @@ async fn find_candidates(
     let current: Vec<CurrentWatermark> = session
         .fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN])
         .await?;
-    let future = now + FUTURE_MICROS_MAX;
-    // The agents that follow such a watermark may be dated in the future, which their own rows do not show.
-    if current.iter().any(|mark| mark.newest > future) {
+    let latest_plausible = now + FUTURE_MICROS_MAX;
+    // Readings dated in the future must be found too. If a watermark has such a date, any follower may be the cause.
+    if current.iter().any(|mark| mark.newest > latest_plausible) {
         return Ok(None);
     }
     // Prefer the path with the most hosts, then the shortest timeout, then the most recent arrivals.
     let most_used = current
         .iter()
-        .max_by_key(|mark| (mark.hosts, -mark.believed_for, mark.oldest));
+        .max_by_key(|mark| (mark.hosts, Reverse(mark.timeout), mark.oldest));
     let Some(most_used) = most_used else {
         return Ok(None);
     };
+    // Select the agents that have never followed this watermark or have left it, are dated in the future, or have had
+    // a name conflict (`rival_at`) recently. The row of `ha_steady` with `first_seq = 0` stands for a whole path.
     let text = AssertSqlSafe(format!(
         "SELECT agent.observer FROM ha_observer_stored AS agent LEFT JOIN ha_steady AS steady \
          ON steady.observer = agent.observer AND steady.epoch = agent.epoch AND steady.block = {PATH_BLOCK} \
          AND steady.first_seq = 0 AND steady.watermark = ? \
          WHERE steady.observer IS NULL OR steady.received_at IS NOT NULL OR agent.received_at > ? OR agent.rival_at >= ?"
     ));
-    let values = values![most_used.id, future, now - CONFLICT_MICROS];
+    let values = values![most_used.id, latest_plausible, now - CONFLICT_MICROS];
+    // The follower with the oldest arrival is the first that can become overdue.
+    let valid_until = now.min(most_used.oldest) + TIMEOUT_MICROS_MIN;
     Ok(Some(Candidates {
         watermark: most_used.id,
         agents: session.fetch_all(OPERATION, text, values).await?,
-        valid: now..now.min(most_used.oldest) + TIMEOUT_MICROS_MIN,
+        valid_during: now..valid_until,
     }))
 }

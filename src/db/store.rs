@@ -75,7 +75,7 @@ impl Database {
     ) -> Result<Listened, StoreError> {
         self.receptions.lock().start(&listener.host);
         let reception = {
-            let (connection, renew_at) = &mut *self.recent_reader.lock().await;
+            let (connection, renew_at) = &mut *self.heartbeat_reader.lock().await;
             if clock::now() >= *renew_at {
                 connection.close().await;
                 *renew_at = clock::now() + RECONNECT_INTERVAL;

@@ -40,6 +40,8 @@ const RETIRED_EPOCHS: SqlTable = table(
     OnConflict::Update(&["observer", "epoch", "runs", "seen_at"]),
 );
 
+const LOOKUP_OPERATION: &str = "failed to look up the host";
+
 /// Options for removing a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ForgetOptions {
@@ -132,7 +134,7 @@ pub struct Reset {
 #[derive(Debug, Clone, Copy, Default)]
 struct KnownEpoch {
     /// The highest sequence number in the deduplication records or in current state.
-    last: i64,
+    last_seq: i64,
     /// When a reading of the epoch was last stored; 0 if the epoch appears only in current state.
     seen_at: i64,
     /// The sequence number up to which readings no longer update current state.
@@ -152,7 +154,7 @@ impl Retirement {
     /// The sequence number up to which an epoch's readings are retired; 0 for none.
     fn up_to(self, epoch: i64, known: KnownEpoch) -> i64 {
         match self {
-            Retirement::KnownReadings => known.last,
+            Retirement::KnownReadings => known.last_seq,
             Retirement::AllEpochsExcept(kept) if kept == epoch => 0,
             Retirement::AllEpochsExcept(_) => RETIRED,
         }
@@ -160,7 +162,7 @@ impl Retirement {
 }
 
 /// What current state holds about a host.
-struct HostTraces {
+struct HostRecords {
     /// The observer that last reported for or about the host, and when. None if the host is unknown.
     last_seen: Option<(String, i64)>,
     /// The states in which an observer, possibly the host itself, reports on the host.
@@ -183,9 +185,9 @@ impl Transaction {
         host: &str,
         force: bool,
     ) -> Result<Forgetting, StoreError> {
-        let traces = self.find_traces(host).await?;
-        let Some((observer, seen_at)) = traces.last_seen else {
-            let nearest = similar_names(host, &traces.known_names);
+        let records = self.find_host_records(host).await?;
+        let Some((observer, seen_at)) = records.last_seen else {
+            let nearest = similar_names(host, &records.known_names);
             return Ok(Forgetting::Unknown { nearest });
         };
         let age_seconds = self.age_in_seconds(seen_at);
@@ -199,19 +201,32 @@ impl Transaction {
         self.record_silent_period(host).await?;
         // Retire the known readings, so that replaying them through `store` or `store_states` cannot restore the host.
         self.retire_epochs(host, Retirement::KnownReadings).await?;
+        let forgotten = self
+            .delete_host_rows(host, &records.probes, age_seconds)
+            .await?;
+        Ok(Forgetting::Forgotten(forgotten))
+    }
+
+    /// Deletes a host's rows and the states of its probes, and counts them. `age_seconds` is copied to the result.
+    async fn delete_host_rows(
+        &mut self,
+        host: &str,
+        probes: &[Probe],
+        age_seconds: f64,
+    ) -> Result<Forgotten, StoreError> {
         self.delete_from("ha_host_key", host).await?;
         let mut forgotten = Forgotten {
             last_heard_seconds: age_seconds,
             ..Forgotten::default()
         };
-        // A collector does not store an observer's unchanged frames while it has a registration for them in
-        // `ha_steady`. Those frames may include the probe states that are deleted below, so close the registrations.
+        // Collectors skip storing unchanged readings that are registered in `ha_steady`, and so assume that their
+        // states exist. The probes' states are deleted below, so close their observers' registrations.
         if self.layout == Layout::Quiet {
-            let observers = distinct(traces.probes.iter().map(|probe| probe.observer.as_str()));
+            let observers = distinct(probes.iter().map(|probe| probe.observer.as_str()));
             self.close_registrations_of(&observers).await?;
         }
         // The probes include those of the host by itself. Those are deleted and counted here, and not again below.
-        for probe in &traces.probes {
+        for probe in probes {
             let deleted = self.delete_probe(probe).await?;
             if probe.observer == host {
                 forgotten.states += deleted;
@@ -229,12 +244,11 @@ impl Transaction {
             let dropped = self.delete_from(table, host).await;
             schema::unless_outdated(&mut self.session, dropped).await?;
         }
-        Ok(Forgetting::Forgotten(forgotten))
+        Ok(forgotten)
     }
 
     /// Finds the states that report on a host, and when it was last seen.
-    async fn find_traces(&mut self, host: &str) -> Result<HostTraces, StoreError> {
-        let operation = "failed to look up the host";
+    async fn find_host_records(&mut self, host: &str) -> Result<HostRecords, StoreError> {
         // A sighting is an observer's name and the time of its report. Those of the host's own agent come first, and
         // the loop below may add those of the observers that probe the host.
         let mut sightings = self.known_observers().await?;
@@ -251,13 +265,9 @@ impl Transaction {
         );
         let rows: Vec<(String, String, String, i64, Option<i64>)> = self
             .session
-            .fetch_all(operation, AssertSqlSafe(text), vec![])
+            .fetch_all(LOOKUP_OPERATION, AssertSqlSafe(text), vec![])
             .await?;
-        // An agent describes its own host in a state of this meter, so a host that is only probed has none.
-        let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
-        let values = values![host, &*meters::HOST.name];
-        let host_states: i64 = self.session.fetch_one(operation, text, values).await?;
-        let has_agent = host_states > 0;
+        let has_agent = self.has_agent(host).await?;
 
         let mut probes = Vec::new();
         for (observer, meter, resource_id, state_at, round_at) in rows {
@@ -284,11 +294,22 @@ impl Transaction {
         let last_seen = sightings
             .into_iter()
             .max_by_key(|(observer, at)| (*at, observer.clone()));
-        Ok(HostTraces {
+        Ok(HostRecords {
             last_seen,
             probes,
             known_names,
         })
+    }
+
+    /// Whether a host has an agent of its own, as opposed to only being probed. Only an agent reports the host meter.
+    async fn has_agent(&mut self, host: &str) -> Result<bool, StoreError> {
+        let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
+        let values = values![host, &*meters::HOST.name];
+        let host_states: i64 = self
+            .session
+            .fetch_one(LOOKUP_OPERATION, text, values)
+            .await?;
+        Ok(host_states > 0)
     }
 
     /// Records a host's silent period as a change, so that timelines still show it after the host's removal.
@@ -341,7 +362,7 @@ impl Transaction {
             let nearest = similar_names(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
-        // `epoch` is the one that reported last.
+        // `epoch` is the one that reported last. The map contains it, so the fallback is never used.
         let (&highest, highest_known) = epochs.last_key_value().unwrap_or((&epoch, known));
         let age_seconds = self.age_in_seconds(known.seen_at);
         let age_of_highest = self.age_in_seconds(highest_known.seen_at);
@@ -421,7 +442,7 @@ impl Transaction {
         for (epoch, runs, seen_at, retired_seq) in seen {
             let runs = decode_seen(observer, epoch, &runs);
             let known = KnownEpoch {
-                last: i64::try_from(runs.last()).unwrap_or(i64::MAX),
+                last_seq: i64::try_from(runs.last()).unwrap_or(i64::MAX),
                 seen_at,
                 retired_seq,
             };
@@ -435,7 +456,7 @@ impl Transaction {
             .await?;
         for (epoch, last) in in_current_state {
             let known = epochs.entry(epoch).or_default();
-            known.last = known.last.max(last);
+            known.last_seq = known.last_seq.max(last);
         }
         Ok(epochs)
     }

@@ -13,7 +13,7 @@ use super::database::{Database, with_reader, with_writer};
 use super::error::StoreError;
 
 impl Database {
-    /// Runs the next step of a retention pass and returns what it deleted.
+    /// Runs the next step of a retention pass and returns what it deleted, or in a dry run what it would delete.
     ///
     /// Steps are short and atomic, so a failed one can be retried or abandoned. Callers should
     /// pause between steps to let other writers in.
@@ -22,6 +22,7 @@ impl Database {
             return Ok(Expired::default());
         }
         let step = with_reader!(self, |session| retention::plan_step(session, sweep))?;
+        // The pass advances only after the deletion has succeeded, so that a failed step can be retried.
         let next = step.next.clone();
         let deleted = if sweep.is_dry || step.is_empty() {
             step.found

@@ -95,11 +95,11 @@ pub struct Sweep {
     pub(crate) is_dry: bool,
     stage: Stage,
     /// The ID after which the scan continues.
-    after: i64,
+    scanned_up_to: i64,
     /// The ID up to which every sample has been deleted. The next pass can start there, instead of at the lowest ID.
     floor: i64,
     /// Whether every sample that the pass has scanned was expired, so that `floor` can still rise.
-    is_at_floor: bool,
+    are_all_expired_so_far: bool,
 }
 
 /// The kind of rows that a pass is currently processing.
@@ -116,9 +116,9 @@ enum Stage {
     /// Nova notifications.
     Notifications,
     /// Deduplication records of observers without current state.
-    Seen,
+    DeduplicationRecords,
     /// Message IDs of plain Ceilometer senders.
-    Messages,
+    MessageIds,
     /// The pass has finished.
     Over,
 }
@@ -134,17 +134,17 @@ impl Sweep {
         // If all history is kept, skip to the stages for deduplication data, which expires regardless.
         let stage = match (keep, reach) {
             (Some(_), _) => Stage::Samples,
-            (None, Reach::Front) => Stage::Messages,
-            (None, Reach::FrontAndOrphans | Reach::Whole) => Stage::Seen,
+            (None, Reach::Front) => Stage::MessageIds,
+            (None, Reach::FrontAndOrphans | Reach::Whole) => Stage::DeduplicationRecords,
         };
         Sweep {
             keep,
             reach,
             is_dry: false,
             stage,
-            after: floor,
+            scanned_up_to: floor,
             floor,
-            is_at_floor: true,
+            are_all_expired_so_far: true,
         }
     }
 
@@ -177,37 +177,36 @@ impl Sweep {
         }
     }
 
-    /// Continues the scan after an ID, or moves to the next stage if there is none.
+    /// Continues the scan after the last ID of a chunk. None means that the chunk was empty, which ends the stage.
     fn advance(&mut self, last_id: Option<i64>) {
         match last_id {
-            Some(id) => self.after = id,
+            Some(id) => self.scanned_up_to = id,
             None => self.finish_stage(),
         }
     }
 
     /// Moves to the next stage, skipping those that the pass's reach or a dry run excludes.
     fn finish_stage(&mut self) {
-        self.after = i64::MIN;
+        self.scanned_up_to = i64::MIN;
         self.stage = match self.stage {
             Stage::Samples if self.reach == Reach::Front => Stage::Changes,
             Stage::Samples => Stage::Resources,
             Stage::Resources => Stage::Meters,
+            // The later stages repeat until their rows are gone, so a dry run would never finish them.
             Stage::Meters if self.is_dry => Stage::Over,
             Stage::Meters => Stage::Changes,
             Stage::Changes => Stage::Notifications,
-            Stage::Notifications if self.reach == Reach::Front => Stage::Messages,
-            Stage::Notifications => Stage::Seen,
-            Stage::Seen => Stage::Messages,
-            Stage::Messages | Stage::Over => Stage::Over,
+            Stage::Notifications if self.reach == Reach::Front => Stage::MessageIds,
+            Stage::Notifications => Stage::DeduplicationRecords,
+            Stage::DeduplicationRecords => Stage::MessageIds,
+            Stage::MessageIds | Stage::Over => Stage::Over,
         }
     }
 }
 
 /// One step of a pass: the planned deletions and the progress afterwards.
 pub(crate) struct Step {
-    /// The `DELETE` statements with their parameters. Each rechecks its condition, because rows may have been added
-    /// since the scan.
-    deletes: Vec<(String, Vec<SqlValue>)>,
+    deletes: Vec<Deletion>,
     /// The number of rows to delete, as counted by the scan.
     pub(crate) found: Expired,
     /// The progress of the pass after this step.
@@ -219,6 +218,24 @@ impl Step {
     /// Whether the step has nothing to delete.
     pub(crate) fn is_empty(&self) -> bool {
         self.deletes.is_empty()
+    }
+}
+
+/// A `DELETE` statement. It rechecks its condition, because rows may have been added since the scan.
+struct Deletion {
+    text: String,
+    values: Vec<SqlValue>,
+    /// Whether its rows count in [`Expired`]. The metadata rows of a resource do not.
+    is_counted: bool,
+}
+
+impl Deletion {
+    fn new(text: String, values: Vec<SqlValue>) -> Self {
+        Deletion {
+            text,
+            values,
+            is_counted: true,
+        }
     }
 }
 
@@ -287,12 +304,13 @@ pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<
         Stage::Meters => {
             step.found.meters = scan_unused(session, &mut step, now, &METERS).await?;
         }
-        Stage::Seen => scan_seen(session, &mut step, now).await?,
+        Stage::DeduplicationRecords => scan_deduplication_records(session, &mut step, now).await?,
         Stage::Changes => scan_oldest(session, &mut step, &CHANGES, sweep.cutoff(now)).await?,
         Stage::Notifications => {
             scan_oldest(session, &mut step, &NOTIFICATIONS, sweep.cutoff(now)).await?;
         }
-        Stage::Messages | Stage::Over => {
+        // `Database::sweep` plans no step once the pass is over.
+        Stage::MessageIds | Stage::Over => {
             scan_oldest(session, &mut step, &MESSAGES, now - MESSAGE_HORIZON_MICROS).await?;
         }
     }
@@ -317,21 +335,23 @@ async fn scan_samples(
         "SELECT max(id), count(*), count(CASE WHEN {IS_EXPIRED} THEN 1 END) \
          FROM (SELECT id, recorded_at, timestamp FROM sample WHERE id > ? ORDER BY id LIMIT ?) AS chunk"
     );
-    let values = values![cutoff.as_str(), sweep.after, CHUNK_MAX];
+    let values = values![cutoff.as_str(), sweep.scanned_up_to, CHUNK_MAX];
     let operation = "failed to scan for expired samples";
-    let (end, scanned, expired): (Option<i64>, i64, i64) = session
+    let (last_id, scanned, expired): (Option<i64>, i64, i64) = session
         .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
     if expired > 0
-        && let Some(end) = end
+        && let Some(last_id) = last_id
     {
         let text = format!("DELETE FROM sample WHERE id > ? AND id <= ? AND {IS_EXPIRED}");
-        step.deletes.push((text, values![sweep.after, end, cutoff]));
+        step.deletes.push(Deletion::new(
+            text,
+            values![sweep.scanned_up_to, last_id, cutoff],
+        ));
     }
     step.found.samples = expired.unsigned_abs();
-    let keeps_some = expired != scanned;
-    if keeps_some {
-        sweep.is_at_floor = false;
+    if expired != scanned {
+        sweep.are_all_expired_so_far = false;
     }
 
     // IDs grow with the recording time, so only a full scan continues past a chunk without expired samples.
@@ -339,12 +359,12 @@ async fn scan_samples(
         sweep.finish_stage();
         return Ok(());
     }
-    if sweep.is_at_floor
-        && let Some(end) = end
+    if sweep.are_all_expired_so_far
+        && let Some(last_id) = last_id
     {
-        sweep.floor = end;
+        sweep.floor = last_id;
     }
-    sweep.advance(end);
+    sweep.advance(last_id);
     Ok(())
 }
 
@@ -367,8 +387,8 @@ async fn scan_unused(
     let text = format!(
         "SELECT max({id}) FROM (SELECT {id} FROM {table} WHERE {id} > ? ORDER BY {id} LIMIT ?) AS chunk"
     );
-    let values = values![sweep.after, CHUNK_MAX];
-    let mut end: Option<i64> = session
+    let values = values![sweep.scanned_up_to, CHUNK_MAX];
+    let mut last_id: Option<i64> = session
         .fetch_one(operation, AssertSqlSafe(text), values)
         .await?;
     // Select the rows to which no unexpired sample refers. The query uses `(SELECT 1 … LIMIT 1) IS NULL`, because MySQL
@@ -380,21 +400,27 @@ async fn scan_unused(
          AND (SELECT NOT {IS_EXPIRED} FROM sample WHERE sample.id = entry.id) LIMIT 1) IS NULL \
          ORDER BY {id}"
     );
-    let values = values![sweep.after, end, format_cutoff(session, sweep, now)];
+    let values = values![
+        sweep.scanned_up_to,
+        last_id,
+        format_cutoff(session, sweep, now)
+    ];
     let mut ids: Vec<i64> = session
         .fetch_all(operation, AssertSqlSafe(text), values)
         .await?;
     if ids.len() > RESOURCES_SWEPT_MAX {
         ids.truncate(RESOURCES_SWEPT_MAX);
-        end = ids.last().copied();
+        last_id = ids.last().copied();
     }
-    sweep.advance(end);
+    sweep.advance(last_id);
     if !ids.is_empty() {
         // Metadata rows refer to their resource, so they are deleted first.
         if has_metadata {
             for metadata in &METADATA {
-                step.deletes
-                    .push(delete_unused(metadata.name, "id", column, &ids));
+                step.deletes.push(Deletion {
+                    is_counted: false,
+                    ..delete_unused(metadata.name, "id", column, &ids)
+                });
             }
         }
         step.deletes.push(delete_unused(table, id, column, &ids));
@@ -403,17 +429,21 @@ async fn scan_unused(
 }
 
 /// Builds the statement that deletes the rows with these IDs, unless a sample refers to them through `column`.
-fn delete_unused(table: &str, id: &str, column: &str, ids: &[i64]) -> (String, Vec<SqlValue>) {
+fn delete_unused(table: &str, id: &str, column: &str, ids: &[i64]) -> Deletion {
     let marks = vec!["?"; ids.len()].join(",");
     let text = format!(
         "DELETE FROM {table} WHERE {id} IN ({marks}) \
          AND (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} LIMIT 1) IS NULL"
     );
-    (text, ids.iter().copied().map(SqlValue::from).collect())
+    Deletion::new(text, ids.iter().copied().map(SqlValue::from).collect())
 }
 
 /// Plans the deletion of old deduplication records whose observers have no current state.
-async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result<(), StoreError> {
+async fn scan_deduplication_records(
+    session: &mut DbSession,
+    step: &mut Step,
+    now: i64,
+) -> Result<(), StoreError> {
     let before = now - SEEN_HORIZON_MICROS;
     let text = format!(
         "SELECT observer, epoch FROM ha_seen WHERE seen_at < ? AND {WITHOUT_CURRENT_STATE} \
@@ -432,7 +462,7 @@ async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result
     );
     step.deletes = found
         .into_iter()
-        .map(|(observer, epoch)| (text.clone(), values![observer, epoch, before]))
+        .map(|(observer, epoch)| Deletion::new(text.clone(), values![observer, epoch, before]))
         .collect();
     // The stage repeats until a scan finds nothing.
     if step.deletes.is_empty() {
@@ -467,7 +497,7 @@ async fn scan_oldest(
             format!("DELETE {oldest}"),
         );
         step.deletes
-            .push((text, values![before, DATED_ROWS_SWEPT_MAX]));
+            .push(Deletion::new(text, values![before, DATED_ROWS_SWEPT_MAX]));
     } else {
         step.next.finish_stage();
     }
@@ -484,24 +514,22 @@ impl Transaction {
             Stage::Meters => &mut deleted.meters,
             Stage::Changes => &mut deleted.changes,
             Stage::Notifications => &mut deleted.notifications,
-            Stage::Seen => &mut deleted.seen,
-            Stage::Messages | Stage::Over => &mut deleted.messages,
+            Stage::DeduplicationRecords => &mut deleted.seen,
+            Stage::MessageIds | Stage::Over => &mut deleted.messages,
         };
-        for (text, values) in step.deletes {
-            let is_metadata = text.starts_with("DELETE FROM metadata_");
+        for deletion in step.deletes {
             let operation = "failed to delete expired rows";
             let done = self
                 .session
-                .run(operation, AssertSqlSafe(text), values)
+                .run(operation, AssertSqlSafe(deletion.text), deletion.values)
                 .await?;
-            // Metadata rows are deleted along with their resource, and do not count as resources.
-            if !is_metadata {
+            if deletion.is_counted {
                 *count += done.changed;
             }
         }
         if matches!(
             step.stage,
-            Stage::Resources | Stage::Meters | Stage::Seen | Stage::Over
+            Stage::Resources | Stage::Meters | Stage::DeduplicationRecords | Stage::Over
         ) {
             // The cache is stale: deleted IDs may be reused, and deduplication records are gone.
             self.invalidate_caches();

@@ -48,17 +48,31 @@ impl Transaction {
                 return Ok(MaintenanceChange::Unknown(owned(nearest)));
             }
         };
-        let Some(window) = window else {
-            // The row is kept, because `ha_host` counts a host as dead no earlier than the end of its maintenance.
-            let text =
-                "UPDATE ha_maintenance SET expires_at = ? WHERE observer = ? AND expires_at > ?";
-            let values = values![self.now, &host, self.now];
-            let done = self.session.run(WINDOWS.operation, text, values).await?;
-            return Ok(match done.changed {
-                0 => MaintenanceChange::NotActive(host),
-                _ => MaintenanceChange::Done(host),
-            });
-        };
+        match window {
+            Some(window) => self.store_maintenance_window(host, window).await,
+            None => self.end_maintenance_window(host).await,
+        }
+    }
+
+    async fn end_maintenance_window(
+        &mut self,
+        host: String,
+    ) -> Result<MaintenanceChange, StoreError> {
+        // The row is kept, because the view `ha_host` counts a host as dead no earlier than the end of its maintenance.
+        let text = "UPDATE ha_maintenance SET expires_at = ? WHERE observer = ? AND expires_at > ?";
+        let values = values![self.now, &host, self.now];
+        let done = self.session.run(WINDOWS.operation, text, values).await?;
+        if done.changed == 0 {
+            return Ok(MaintenanceChange::NotActive(host));
+        }
+        Ok(MaintenanceChange::Done(host))
+    }
+
+    async fn store_maintenance_window(
+        &mut self,
+        host: String,
+        window: &Maintenance,
+    ) -> Result<MaintenanceChange, StoreError> {
         let row = vec![
             ("observer", (&host).into()),
             ("set_at", self.now.into()),

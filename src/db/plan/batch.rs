@@ -184,24 +184,30 @@ impl KnownState {
         row: &Row<'_>,
         reading: &AgentReading<'_>,
     ) -> Self {
-        let run = match &before {
-            Some(before) => before.run.after(reading),
-            None => ValueRun::of(reading),
-        };
-        let (in_history, place) = match &before {
-            Some(before) => (before.in_history, before.place),
-            None => (None, None),
-        };
-        // The paths are usually unchanged, so reuse the list.
         let path = row.received.path.as_ref();
-        let previous_paths = before.map(|before| before.paths);
-        let paths = previous_paths.filter(|paths| paths.iter().eq(path));
+        let only_this_path = || -> ReceivePaths { path.into_iter().cloned().collect() };
+        let tags = rows::tags(row.received);
+        let Some(before) = before else {
+            return KnownState {
+                run: ValueRun::of(reading),
+                paths: only_this_path(),
+                in_history: None,
+                place: None,
+                tags,
+            };
+        };
+        // The path is usually unchanged, so reuse the list instead of allocating one.
+        let paths = if before.paths.iter().eq(path) {
+            before.paths
+        } else {
+            only_this_path()
+        };
         KnownState {
-            run,
-            paths: paths.unwrap_or_else(|| path.into_iter().cloned().collect()),
-            in_history,
-            place,
-            tags: rows::tags(row.received),
+            run: before.run.after(reading),
+            paths,
+            in_history: before.in_history,
+            place: before.place,
+            tags,
         }
     }
 
@@ -229,10 +235,10 @@ impl KnownState {
             }
         }
 
-        let begins_run = state.run.began == reading.order;
+        let begins_new_value = state.run.began == reading.order;
         // A new value is recorded in `ha_change` only if the meter reports a state, as opposed to a measurement. The
         // first reading of any meter is recorded too, and so is the first after the previous one had expired.
-        let is_event = begins_run && (had_no_valid_reading || meters::is_state(meter));
+        let is_event = begins_new_value && (had_no_valid_reading || meters::is_state(meter));
         // The metadata of `instance.round` reports where Nova keeps the instances' disks. A change in it counts as a
         // state change, because the decider must learn of a lost mount at once.
         let has_new_storage =
@@ -263,7 +269,30 @@ struct StateReading<'r, 'a> {
     role: Role,
 }
 
-impl<'a> StateReading<'_, 'a> {
+impl<'r, 'a> StateReading<'r, 'a> {
+    /// None if the row is not an agent's reading, or may not affect its state.
+    fn of_new(row: &'r Row<'a>) -> Option<Self> {
+        let role = match row.held_back {
+            None => Role::New,
+            Some(HeldBack::Backlog) => Role::Backlog,
+            Some(_) => return None,
+        };
+        let reading = row.reading.as_ref()?;
+        Some(StateReading { row, reading, role })
+    }
+
+    /// Like [`Self::of_new`], for a row that was seen before.
+    fn of_duplicate(row: &'r Row<'a>) -> Option<Self> {
+        if row.held_back.is_some() {
+            return None;
+        }
+        Some(StateReading {
+            row,
+            reading: row.reading.as_ref()?,
+            role: Role::Duplicate,
+        })
+    }
+
     fn key(&self) -> StateKey<'a> {
         StateKey::of(self.row, self.reading)
     }
@@ -291,26 +320,14 @@ impl<'r, 'a> ByState<'r, 'a> {
         deduplicated: &'r Deduplicated<'a>,
         is_done: impl Fn(&Row<'_>) -> bool,
     ) -> Self {
-        let new = deduplicated
-            .new
-            .iter()
-            .filter_map(|row| match row.held_back {
-                None => Some((row, Role::New)),
-                Some(HeldBack::Backlog) => Some((row, Role::Backlog)),
-                Some(_) => None,
-            });
+        let new = deduplicated.new.iter().filter_map(StateReading::of_new);
         let duplicates = deduplicated
             .duplicates
             .iter()
-            .filter(|row| row.held_back.is_none())
-            .map(|row| (row, Role::Duplicate));
+            .filter_map(StateReading::of_duplicate);
         let candidates = new
             .chain(duplicates)
-            .filter(|(row, _)| !is_done(row))
-            .filter_map(|(row, role)| {
-                let reading = row.reading.as_ref()?;
-                Some(StateReading { row, reading, role })
-            });
+            .filter(|candidate| !is_done(candidate.row));
         let mut by_state = Vec::with_capacity(deduplicated.new.len());
         for (_, mut of_observer) in grouped(candidates, |candidate| candidate.reading.observer) {
             // The sort is stable, so each state's readings keep their order.
@@ -351,6 +368,24 @@ pub(crate) struct HistorySelection {
     later_samples: Budget,
 }
 
+/// Which of a transaction's two budgets a sample is charged to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SampleKind {
+    /// The first sample of a state, which costs much more to write.
+    First,
+    Later,
+}
+
+impl SampleKind {
+    /// The kind of a state's next sample, given its newest one.
+    pub(crate) fn after(newest: Option<NewestSample>) -> Self {
+        match newest {
+            None => SampleKind::First,
+            Some(_) => SampleKind::Later,
+        }
+    }
+}
+
 /// A number of samples that a transaction may still write.
 #[derive(Debug)]
 struct Budget {
@@ -366,22 +401,29 @@ impl Budget {
 }
 
 impl HistorySelection {
-    /// Computes the budgets for a transaction with these readings. `firsts` is the number of states that may write
-    /// their first history sample.
-    pub(crate) fn of(readings: &[Row<'_>], downsampling: Downsampling, firsts: usize) -> Self {
-        let share = |row: &Row<'_>| {
-            let interval = row.reading.as_ref()?.interval;
-            Some(downsampling.per_mille(&row.received.meter.name, interval))
-        };
-        // The average demand: how many of these readings are expected to be samples. Each share is in thousandths.
-        let needed = readings.iter().filter_map(share).sum::<usize>() / 1000;
+    /// Computes the budgets for a transaction with these readings. `first_samples_max` is the number of states that may
+    /// write their first history sample.
+    pub(crate) fn of(
+        readings: &[Row<'_>],
+        downsampling: Downsampling,
+        first_samples_max: usize,
+    ) -> Self {
+        // The average demand: how many of these readings are expected to be samples.
+        let mut expected_thousandths = 0;
+        for row in readings {
+            if let Some(reading) = &row.reading {
+                expected_thousandths +=
+                    downsampling.samples_per_thousand(&row.received.meter.name, reading.interval);
+            }
+        }
+        let expected_samples = expected_thousandths / 1000;
         // The budget is inversely proportional to the size of a large batch: 1,000 samples for up to 1,000 readings,
         // but 250 for 4,000 readings.
         let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.len().max(HISTORY_BUDGET);
         HistorySelection {
             rows: BTreeSet::new(),
-            first_samples: Budget::new(firsts),
-            later_samples: Budget::new(budget.max(2 * needed)),
+            first_samples: Budget::new(first_samples_max),
+            later_samples: Budget::new(budget.max(2 * expected_samples)),
         }
     }
 
@@ -390,19 +432,16 @@ impl HistorySelection {
         self.first_samples.left
     }
 
-    /// Returns the budget for first samples if `is_first` is set, and otherwise the budget for later samples.
-    fn budget_mut(&mut self, is_first: bool) -> &mut Budget {
-        if is_first {
-            &mut self.first_samples
-        } else {
-            &mut self.later_samples
+    fn budget_mut(&mut self, kind: SampleKind) -> &mut Budget {
+        match kind {
+            SampleKind::First => &mut self.first_samples,
+            SampleKind::Later => &mut self.later_samples,
         }
     }
 
-    /// Reserves `samples` from the budget for first samples if `are_firsts` is set, and otherwise from the budget for
-    /// later samples. Returns whether any of that budget was still unreserved.
-    pub(crate) fn reserve(&mut self, are_firsts: bool, samples: usize) -> bool {
-        let budget = self.budget_mut(are_firsts);
+    /// Reserves `samples` from a budget, even beyond its end. Returns whether any of it was still unreserved.
+    pub(crate) fn reserve(&mut self, kind: SampleKind, samples: usize) -> bool {
+        let budget = self.budget_mut(kind);
         let has_budget = samples > 0 && budget.reserved < budget.left;
         budget.reserved += samples;
         has_budget
@@ -431,11 +470,11 @@ impl HistorySelection {
             Some(state) => {
                 let mut unlimited = usize::MAX;
                 let budget = if is_deferrable {
-                    &mut self.budget_mut(state.in_history.is_none()).left
+                    &mut self.budget_mut(SampleKind::after(state.in_history)).left
                 } else {
                     &mut unlimited
                 };
-                downsampling.selects(meter, reading, &mut state.in_history, budget)
+                downsampling.select_and_record(meter, reading, &mut state.in_history, budget)
             }
             None => downsampling.selects_by_time(meter, reading),
         };
@@ -490,43 +529,44 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
         history: &mut HistorySelection,
     ) -> Option<StateChange<'r, 'a>> {
         self.0.sort_by_key(|candidate| candidate.reading.order);
-        let mut effect = Effect {
+        let mut change = PartialChange {
             state: stored.cloned(),
             shown: None,
             has_advanced: false,
             changes: Vec::new(),
         };
         for &candidate in &*self.0 {
-            let has_new_value = effect
+            let has_new_value = change
                 .state
                 .as_ref()
                 .is_some_and(|state| state.run.differs_from(candidate.reading));
-            effect.apply(candidate);
+            change.apply(candidate);
             history.offer(
                 candidate,
-                effect.state.as_mut(),
+                change.state.as_mut(),
                 has_new_value,
                 downsampling,
             );
         }
 
-        let state = effect.state?;
-        let is_unchanged = effect.shown.is_none() && stored == Some(&state);
+        // The state still does not exist if all readings were duplicates or came from a backlog.
+        let state = change.state?;
+        let is_unchanged = change.shown.is_none() && stored == Some(&state);
         if is_unchanged {
             return None;
         }
         Some(StateChange {
             is_same_run: stored.is_some_and(|stored| stored.run == state.run),
             state,
-            shown: effect.shown,
-            has_advanced: effect.has_advanced,
-            changes: effect.changes,
+            shown: change.shown,
+            has_advanced: change.has_advanced,
+            changes: change.changes,
         })
     }
 }
 
 /// A [`StateChange`] while the readings are applied one by one.
-struct Effect<'r, 'a> {
+struct PartialChange<'r, 'a> {
     /// None while the state does not exist.
     state: Option<KnownState>,
     shown: Option<(&'r Row<'a>, &'r AgentReading<'a>)>,
@@ -534,7 +574,7 @@ struct Effect<'r, 'a> {
     changes: Vec<(AgentReading<'a>, Option<ValueRun>)>,
 }
 
-impl<'r, 'a> Effect<'r, 'a> {
+impl<'r, 'a> PartialChange<'r, 'a> {
     fn apply(&mut self, candidate: StateReading<'r, 'a>) {
         let StateReading { row, reading, role } = candidate;
         let Some(state) = &mut self.state else {

@@ -12,11 +12,14 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
+use std::hash::{BuildHasher, Hash as _, Hasher as _};
 
+use foldhash::quality::FixedState;
 use ha_model::{as_count, meters};
 
-use super::batch::{Deduplicated, HistorySelection, KnownState, ReceivePaths, StateKey, grouped};
+use super::batch::{
+    Deduplicated, HistorySelection, KnownState, ReceivePaths, SampleKind, StateKey, grouped,
+};
 use super::history::downsampling::{Downsampling, NewestSample, SampleNeed};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
 
@@ -62,9 +65,17 @@ pub(crate) struct ListedState {
     pub(crate) meter: String,
     pub(crate) resource_id: String,
     pub(crate) observed_at: i64,
-    /// For `instance.round`: how far the sequence numbers have advanced, and how many repeats there were.
-    pub(crate) repeats: Option<(i64, i64)>,
+    /// None except in an `instance.round` row whose poll was repeated.
+    pub(crate) repeats: Option<StoredRepeats>,
     pub(crate) state: KnownState,
+}
+
+/// What an `instance.round` row records about the repeats of its poll.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StoredRepeats {
+    /// How far the sequence numbers have advanced since the stored poll.
+    pub(crate) advance: i64,
+    pub(crate) count: i64,
 }
 
 /// One complete instance poll within a batch.
@@ -172,6 +183,23 @@ impl<'r, 'a> Arrival<'r, 'a> {
     }
 }
 
+/// Computes the digest by which two polls are compared, from their readings in order.
+struct PollDigest(<FixedState as BuildHasher>::Hasher);
+
+impl PollDigest {
+    fn new() -> Self {
+        PollDigest(FixedState::default().build_hasher())
+    }
+
+    fn add(&mut self, resource_id: &str, volume: f64, metadata_hash: u64) {
+        (resource_id, volume.to_bits(), metadata_hash).hash(&mut self.0);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0.finish()
+    }
+}
+
 /// The oldest of the instances' latest samples. None if an instance has no sample.
 fn oldest_sample(samples: impl Iterator<Item = Option<NewestSample>>) -> Option<NewestSample> {
     // `None` sorts before every time.
@@ -191,7 +219,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
         let first_seq = round.order.seq - i64::from(as_count(round.volume)?);
         let readings = arrivals.chunk_by(|a, b| a.reading.order == b.reading.order);
 
-        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+        let mut digest = PollDigest::new();
         let mut rows = Vec::with_capacity(arrivals.len());
         let mut paths: Option<BTreeSet<&String>> = None;
         for (copies, seq) in readings.zip(first_seq..=round.order.seq) {
@@ -209,14 +237,17 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
                 Some(_) => {}
             }
             let received = arrival.row.received;
-            let volume = arrival.reading.volume.to_bits();
-            (&received.resource_id, volume, rows::tags(received)).hash(&mut hasher);
+            digest.add(
+                &received.resource_id,
+                arrival.reading.volume,
+                rows::tags(received),
+            );
             rows.push(arrival.row);
         }
         Some(InstancePoll {
             rows,
             round,
-            digest: hasher.finish(),
+            digest: digest.finish(),
             paths: paths?.into_iter().cloned().collect(),
         })
     }
@@ -226,6 +257,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
     }
 
     /// Builds the list after every row of this poll has been written. `state` looks up a state that the batch changed.
+    /// Returns None unless each reading has become its state's current one, with the poll's paths.
     pub(crate) fn to_list<'s>(
         &self,
         state: impl Fn(StateKey<'a>) -> Option<&'s KnownState>,
@@ -237,7 +269,8 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
                 meter: &row.received.meter.name,
                 resource_id: &row.received.resource_id,
             })?;
-            if state.run.order != row.reading?.order || state.paths != self.paths {
+            let is_current = state.run.order == row.reading?.order;
+            if !is_current || state.paths != self.paths {
                 return None;
             }
             samples.push(state.in_history);
@@ -268,19 +301,19 @@ impl InstanceList {
             return None;
         }
         let stored = round.state.run.order;
+        // The value of `instance.round` counts the instances. Any rows before those are left from earlier polls.
         let count = as_count(round.state.run.volume)?;
         let first = earlier.len().checked_sub(usize::try_from(count).ok()?)?;
         let instances = earlier.get(first..)?;
 
-        // The digest must equal the one that `InstancePoll::of` computes from the same readings.
-        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+        let mut digest = PollDigest::new();
         let first_seq = stored.seq - i64::from(count);
         for (row, seq) in instances.iter().chain([round]).zip(first_seq..) {
             let KnownState { run, tags, .. } = row.state;
             if run.order != (ReadingOrder { seq, ..stored }) {
                 return None;
             }
-            (&row.resource_id, run.volume.to_bits(), tags).hash(&mut hasher);
+            digest.add(&row.resource_id, run.volume, tags);
         }
 
         let mut instance_sample =
@@ -291,14 +324,14 @@ impl InstanceList {
         {
             sample.at = sample.at.max(round_sample.at);
         }
-        let (advance, repeats) = round.repeats.unwrap_or_default();
+        let repeats = round.repeats.unwrap_or_default();
         Some(InstanceList {
-            digest: hasher.finish(),
+            digest: digest.finish(),
             paths: ReceivePaths::clone(&round.state.paths),
             stored_seq: stored.seq,
-            repeats,
+            repeats: repeats.count,
             order: ReadingOrder {
-                seq: stored.seq + advance,
+                seq: stored.seq + repeats.advance,
                 ..stored
             },
             observed_at: round.observed_at,
@@ -320,7 +353,8 @@ impl InstanceList {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
         let first = poll.rows.first().and_then(|row| row.reading);
-        let is_same = poll.digest == self.digest && (uses_quiet_route || poll.paths == self.paths);
+        let do_paths_match = uses_quiet_route || poll.paths == self.paths;
+        let is_same = poll.digest == self.digest && do_paths_match;
         let is_later = round.order.epoch == self.order.epoch
             && first.is_some_and(|first| first.order > self.order)
             && round.observed_at.unix_micros() > self.observed_at;
@@ -350,19 +384,19 @@ impl InstanceList {
         let mut sampled_at = None;
         for (meter, rows, newest_sample) in by_meter {
             let indexes = rows.iter().map(|row| row.index);
-            let is_first_sample = newest_sample.is_none();
+            let kind = SampleKind::after(newest_sample);
             match downsampling.sample_need(&meter.name, round, newest_sample) {
                 SampleNeed::NotDue => {}
                 // No row tracks the samples of a meter that is not downsampled.
                 SampleNeed::EveryReading => samples.extend(indexes),
                 // The `instance.round` row can record this sample.
-                SampleNeed::Due if uses_quiet_route && !is_first_sample => {
+                SampleNeed::Due if uses_quiet_route && kind == SampleKind::Later => {
                     samples.extend(indexes);
                     sampled_at = Some(round.observed_at.unix_micros());
                 }
                 // Only the states' own rows can record this sample. It is deferred if the budget is used up.
                 SampleNeed::Due => {
-                    let has_budget = history.reserve(is_first_sample, rows.len());
+                    let has_budget = history.reserve(kind, rows.len());
                     if has_budget {
                         return None;
                     }
@@ -370,6 +404,12 @@ impl InstanceList {
             }
         }
         history.rows.extend(samples);
+        Some(self.count_repeat(round, sampled_at))
+    }
+
+    /// Advances the list to a repeated poll that ends with the reading `round`, and returns the values for its row.
+    /// `sampled_at` is the poll's timestamp if history samples were taken from it.
+    fn count_repeat(&mut self, round: &AgentReading<'_>, sampled_at: Option<i64>) -> Repeat {
         if let Some(at) = sampled_at {
             if let Some(sample) = &mut self.instance_sample {
                 sample.at = at;
@@ -382,12 +422,12 @@ impl InstanceList {
         self.order = round.order;
         self.observed_at = round.observed_at.unix_micros();
         self.received_at = round.received_at;
-        Some(Repeat {
+        Repeat {
             advance: round.order.seq - self.stored_seq,
             repeats: self.repeats,
             observed_at: self.observed_at,
             received_at: self.received_at,
             sampled_at,
-        })
+        }
     }
 }

@@ -21,7 +21,7 @@ use super::report::StoreReport;
 use crate::error::StoreError;
 use crate::plan::batch::{self, Deduplicated, HistorySelection, Windows, distinct};
 use crate::plan::history::downsampling::Downsampling;
-use crate::plan::history::first_samples::FirstSamples;
+use crate::plan::history::first_samples::FirstSampleAllowance;
 use crate::plan::instance_lists::RepeatDetection;
 use crate::plan::liveness::listening::Receptions;
 use crate::plan::quarantine::bisect::BatchPart;
@@ -66,7 +66,7 @@ pub(crate) struct Transaction {
     /// The downsampling period for history.
     pub(crate) downsampling: Downsampling,
     /// Limits how many new states may write their first history sample, which is expensive.
-    pub(crate) first_samples: FirstSamples,
+    pub(crate) first_samples: FirstSampleAllowance,
 }
 
 /// The valid rows of a batch, with what the database already held about them.

@@ -28,7 +28,7 @@ use super::transaction::Transaction;
 use crate::connection::ManagedConnection;
 use crate::error::{StoreError, is_data_error, is_foreign_key_error};
 use crate::plan::history::downsampling::Downsampling;
-use crate::plan::history::first_samples::FirstSamples;
+use crate::plan::history::first_samples::FirstSampleAllowance;
 use crate::plan::liveness::listening::Receptions;
 use crate::plan::ownership::Overload;
 use crate::plan::quarantine::bisect::{BatchPart, BatchParts};
@@ -73,7 +73,7 @@ pub(crate) struct Writer {
     quiet_frames: Arc<Mutex<QuietFrames>>,
     /// The idle time that the writer has saved up. In a large fleet, it limits how many new states may write their
     /// first history sample, which is expensive.
-    first_samples: FirstSamples,
+    first_samples: FirstSampleAllowance,
     /// When the last transaction began and ended.
     began_at: Instant,
     ended_at: Instant,
@@ -101,7 +101,7 @@ impl Writer {
             receptions,
             quiet_frames,
             // Start with the full allowance, as if the writer had never been busy and had been idle forever.
-            first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
+            first_samples: FirstSampleAllowance::default().after(Duration::ZERO, Duration::MAX),
             began_at: now,
             ended_at: now,
             overload: Overload::default(),
@@ -160,13 +160,13 @@ impl Writer {
 
         let mut quiet_frames = self.quiet_frames.lock();
         if result.is_ok() {
-            quiet_frames.confirm();
+            quiet_frames.on_commit();
         } else {
-            quiet_frames.abandon();
+            quiet_frames.forget_registrations();
         }
         quiet_frames.resume();
         let mut report = result?;
-        report.returned = quiet_frames.take_returned();
+        report.returned = quiet_frames.take_frames_to_store();
         Ok(report)
     }
 

@@ -25,8 +25,8 @@ const SPREAD_MICROS: u64 = INSTANCE_STATE_MICROS.unsigned_abs();
 /// The interval between history samples of an instance whose state does not change, in microseconds.
 const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 
-/// The interval at which unchanged frames are stored although watermarks account for them. It equals the period of the
-/// rare samples, so that one write serves both.
+/// How often a collector stores readings that it otherwise only keeps in memory, because they do not change. It equals
+/// the longer sampling period, so that one write serves both purposes.
 pub(crate) const CHECKPOINT_MICROS: i64 = INSTANCE_STATE_MICROS;
 
 /// History keeps one reading per meter, resource and period, or every reading if the period is 0.
@@ -67,22 +67,22 @@ pub(crate) enum SampleNeed {
 impl Downsampling {
     /// Applies `[database] sparse_history`, which has no effect if every reading is kept.
     pub(crate) fn sparse(self, is_sparse: bool) -> Self {
-        let is_sparse = is_sparse && self.period_micros != 0;
+        let is_sparse = is_sparse && !self.keeps_every_reading();
         Downsampling { is_sparse, ..self }
     }
 
     /// Whether downsampling is off.
     pub(crate) fn keeps_every_reading(self) -> bool {
-        self == Downsampling::default()
+        self.period_micros == 0
     }
 
-    /// Whether an unchanged reading of this meter leaves its state alone.
+    /// Whether an unchanged reading of this meter is only offered to history, and does not update current state.
     pub(crate) fn is_history_only(self, meter: &str) -> bool {
         self.is_sparse && meter_properties::of(meter).history == History::Only
     }
 
     /// Whether history omits some readings that have this polling interval.
-    pub(crate) fn thins(self, interval: Option<i64>) -> bool {
+    pub(crate) fn omits_readings(self, interval: Option<i64>) -> bool {
         self.period(interval).is_some()
     }
 
@@ -95,10 +95,9 @@ impl Downsampling {
     /// Decides whether a new reading is stored in history. `newest` is the newest sample of the reading's state, and is
     /// updated if the reading is stored. It is not tracked for meters that are not downsampled.
     ///
-    /// An instance state is always stored if its value differs from `newest`. It is also stored if it is older than
-    /// `newest`, because the value at that time is unknown. Any other sample can be deferred to the next reading, so it
-    /// is stored only while `budget` is above zero. Storing such a sample decrements `budget`.
-    pub(crate) fn selects(
+    /// A change of an instance's state is always stored. Any other sample can be deferred to the next reading, so it is
+    /// stored only while `budget` is above zero, and decrements it.
+    pub(crate) fn select_and_record(
         self,
         meter: &str,
         reading: &AgentReading<'_>,
@@ -110,12 +109,7 @@ impl Downsampling {
             return true;
         }
         let at = reading.observed_at.unix_micros();
-        let is_late_or_differs = |newest: NewestSample| {
-            newest.at > at || newest.volume.total_cmp(&reading.volume).is_ne()
-        };
-        let is_required = newest.is_some_and(is_late_or_differs)
-            && meter_properties::of(meter).history == History::OnChange;
-        if !is_required {
+        if !is_instance_change(meter, reading, *newest) {
             if need == SampleNeed::NotDue || *budget == 0 {
                 return false;
             }
@@ -160,15 +154,20 @@ impl Downsampling {
         }
     }
 
-    /// Like [`Self::selects`], but decides by the timestamp alone. Used when the state's newest sample is unknown.
+    /// Like [`Self::select_and_record`], but decides by the timestamp alone. Used when the state's newest sample is
+    /// unknown.
     pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
         let may_be_change = meter_properties::of(meter).history == History::OnChange;
-        let period = self.for_meter(meter).period(reading.interval);
-        period.is_none_or(|period| may_be_change || is_first_of_period(period, reading))
+        match self.for_meter(meter).period(reading.interval) {
+            Some(period) => may_be_change || is_first_of_period(period, reading),
+            // The meter is not downsampled.
+            None => true,
+        }
     }
 
-    /// How many of a thousand readings with this polling interval are the first of their downsampling period.
-    pub(crate) fn per_mille(self, meter: &str, interval: Option<i64>) -> usize {
+    /// How many of a thousand readings with this polling interval are the first of their downsampling period. Returns 0
+    /// if the meter is not downsampled.
+    pub(crate) fn samples_per_thousand(self, meter: &str, interval: Option<i64>) -> usize {
         if let Some(period) = self.for_meter(meter).period(interval)
             && let Some(interval) = interval
         {
@@ -178,14 +177,14 @@ impl Downsampling {
         }
     }
 
-    /// The period for a meter. Instance states and sparse meters use a longer period than the others.
+    /// The downsampling that applies to a meter. Instance states and sparse meters use a longer period.
     fn for_meter(self, meter: &str) -> Self {
-        let is_rare = match meter_properties::of(meter).history {
+        let has_long_period = match meter_properties::of(meter).history {
             History::OnChange => true,
             History::Sparse => self.is_sparse,
             History::Regular | History::Only => false,
         };
-        if self.period_micros != 0 && is_rare {
+        if has_long_period && !self.keeps_every_reading() {
             Downsampling {
                 period_micros: self.period_micros.max(INSTANCE_STATE_MICROS),
                 ..self
@@ -197,11 +196,27 @@ impl Downsampling {
 
     /// The length of a downsampling period; None if every reading with this polling interval is kept.
     fn period(self, interval: Option<i64>) -> Option<i64> {
-        let period = self.period_micros;
-        let has_several_readings =
-            period != 0 && interval.is_some_and(|interval| interval < period);
-        has_several_readings.then_some(period)
+        if self.keeps_every_reading() {
+            return None;
+        }
+        let has_several_readings = interval.is_some_and(|interval| interval < self.period_micros);
+        has_several_readings.then_some(self.period_micros)
     }
+}
+
+/// Whether a reading of a meter that is stored on every change may be such a change: its value differs from the newest
+/// sample, or it is older than that sample, so that the value before it is unknown.
+fn is_instance_change(
+    meter: &str,
+    reading: &AgentReading<'_>,
+    newest: Option<NewestSample>,
+) -> bool {
+    let Some(newest) = newest else {
+        return false;
+    };
+    let is_late = reading.observed_at.unix_micros() < newest.at;
+    let has_other_value = newest.volume.total_cmp(&reading.volume).is_ne();
+    (is_late || has_other_value) && meter_properties::of(meter).history == History::OnChange
 }
 
 /// The number of the period in which a host's timestamp lies.
@@ -210,7 +225,7 @@ pub(crate) fn period_number(observer: &str, at: i64, period: i64) -> i64 {
         .div_euclid(period)
 }
 
-/// The offset at which a host's downsampling periods begin.
+/// The offset at which a host's downsampling periods begin. It is derived from the name, to stagger the hosts.
 fn period_offset(observer: &str) -> i64 {
     let mut hasher = DefaultHasher::new();
     observer.hash(&mut hasher);
@@ -259,7 +274,7 @@ mod tests {
         let mut taken = readings.to_vec();
         taken.retain(|(at, volume)| {
             let reading = taken_at(*at, *volume, Some(interval));
-            downsampling.selects(meter, &reading, &mut newest, &mut 1000)
+            downsampling.select_and_record(meter, &reading, &mut newest, &mut 1000)
         });
         taken.into_iter().map(|(at, _)| at).collect()
     }
@@ -286,7 +301,7 @@ mod tests {
         let mut newest = None;
         for _ in 0..2 {
             let reading = taken_at(1.5, 1.0, None);
-            assert!(downsampling.selects("strange", &reading, &mut newest, &mut 1000));
+            assert!(downsampling.select_and_record("strange", &reading, &mut newest, &mut 1000));
         }
         assert_eq!(newest, None, "there is nothing to count");
     }
@@ -304,7 +319,12 @@ mod tests {
         let downsampling = Downsampling::from(Duration::from_secs(30));
         let mut newest = None;
         let mut selects = |meter, at, volume, budget: &mut usize| {
-            downsampling.selects(meter, &taken_at(at, volume, Some(1)), &mut newest, budget)
+            downsampling.select_and_record(
+                meter,
+                &taken_at(at, volume, Some(1)),
+                &mut newest,
+                budget,
+            )
         };
         assert!(!selects("storage_connectivity", 0.4, 1.0, &mut 0));
         let mut budget = 1;
@@ -329,15 +349,15 @@ mod tests {
     #[test]
     fn a_slower_source_keeps_a_larger_share_of_readings() {
         let downsampling = Downsampling::from(Duration::from_secs(30));
-        let per_mille = |meter, interval| {
-            downsampling.per_mille(meter, taken_at(0.0, 1.0, Some(interval)).interval)
+        let samples_per_thousand = |meter, interval| {
+            downsampling.samples_per_thousand(meter, taken_at(0.0, 1.0, Some(interval)).interval)
         };
         let meter = "storage_connectivity";
         assert_eq!(
-            [1, 10, 30].map(|every| per_mille(meter, every)),
+            [1, 10, 30].map(|every| samples_per_thousand(meter, every)),
             [33, 333, 0]
         );
-        assert_eq!(per_mille("instance.state", 30), 50);
+        assert_eq!(samples_per_thousand("instance.state", 30), 50);
     }
 
     #[test]
@@ -352,7 +372,7 @@ mod tests {
             let at = period_offset("n") + 1000 * SECOND;
             let mut newest = Some(NewestSample { at, volume: 1.0 });
             let reading = taken_at(f64::from(*n) + 0.4, 1.0, Some(1));
-            downsampling.selects(meter, &reading, &mut newest, &mut 1000)
+            downsampling.select_and_record(meter, &reading, &mut newest, &mut 1000)
         };
         assert_eq!((0..90).filter(back).collect::<Vec<u32>>(), [0, 30, 60]);
         assert!(Downsampling::default().selects_by_time(meter, &taken_at(7.0, 1.0, Some(1))));

@@ -39,7 +39,7 @@ const PATHS_MAX: usize = 64;
 
 /// The maximum number of hosts recorded per path, far above any fleet. Hosts beyond this limit are never reported as
 /// silent.
-const SERVED_MAX: usize = 65_536;
+const HOSTS_PER_PATH_MAX: usize = 65_536;
 
 /// How long the collector remembers that a host's message was refused or delayed. Such a message still shows that the
 /// host is running, so it is remembered for longer than any host's timeout.
@@ -67,15 +67,20 @@ impl Period {
         sent_at: i64,
         lost_at: Option<i64>,
     ) -> Self {
-        // A clock that was set back also restarts the period.
-        let since = match before {
-            Some(before) if (0..=HEARTBEAT_GAP_MICROS).contains(&(sent_at - before.until)) => {
-                before.since
+        let mut since = sent_at;
+        if let Some(before) = before {
+            // The gap is negative if the clock was set back, which also restarts the period.
+            let gap = sent_at - before.until;
+            if (0..=HEARTBEAT_GAP_MICROS).contains(&gap) {
+                since = before.since;
             }
-            _ => sent_at,
-        };
+        }
+        // The dropped message may have been any host's, so listening counts only from then on.
+        if let Some(lost_at) = lost_at {
+            since = since.max(lost_at);
+        }
         Period {
-            since: since.max(lost_at.unwrap_or(since)),
+            since,
             until: sent_at,
         }
     }
@@ -110,12 +115,13 @@ impl Listener {
         is_interrupted.then_some(lasted)
     }
 
-    /// The listener after a heartbeat, given the collector's own period and the path's traffic.
+    /// Computes a path's row after a heartbeat, from its previous row and its traffic. None if it has neither.
+    /// `collector_period` is how long the collector's heartbeats have passed without interruption.
     pub(crate) fn after(
         before: Option<Listener>,
         path: &str,
         traffic: Option<Traffic>,
-        own: Period,
+        collector_period: Period,
     ) -> Option<Listener> {
         let (received_at, timeout) = match (traffic, before) {
             (Some(traffic), _) => (traffic.received_at, traffic.timeout),
@@ -127,12 +133,17 @@ impl Listener {
         let known_hosts = before.map_or(0, |before| before.hosts).max(current_hosts);
 
         // The period keeps its stored start. On a new path, it starts when readings began to arrive.
-        let first_arrival = witnessed.map_or(received_at, |witnessed| witnessed.since);
-        let since = before.map_or(first_arrival, |before| before.period.since);
+        let since = match (before, witnessed) {
+            (Some(before), _) => before.period.since,
+            (None, Some(witnessed)) => witnessed.since,
+            (None, None) => received_at,
+        };
         // Clamp the start to the collector's own period: no path was listened to while the collector was interrupted.
         let longest = Period {
-            since: since.min(own.until).max(own.since),
-            until: own.until,
+            since: since
+                .min(collector_period.until)
+                .max(collector_period.since),
+            until: collector_period.until,
         };
         // A UDP path with one host needs no witnesses, because no other host could supply one once that host fails.
         let needs_witnesses = known_hosts >= PATH_FAILURE_HOSTS_MIN || is_broker(path);
@@ -207,7 +218,7 @@ struct PathLog {
     /// The hosts that currently use the path.
     hosts: HashMap<String, HostLog>,
     /// All hosts that have ever used the path.
-    served: HashSet<String>,
+    hosts_ever_seen: HashSet<String>,
 }
 
 /// What a collector has received from one host on one path.
@@ -217,7 +228,7 @@ struct HostLog {
     /// The timeout of the host's fastest source, which is the shortest among its recent readings.
     timeout: i64,
     /// When a reading with that timeout last arrived.
-    timeout_at: i64,
+    timeout_seen_at: i64,
 }
 
 impl Receptions {
@@ -234,14 +245,17 @@ impl Receptions {
         let Some(own_host) = &self.own_host else {
             return;
         };
+        // A sample from `compute-ha send-sample` is not a host's. It only advances the last arrival of a known path.
         let is_host = may_be_host(host);
-        // A reading counts as delayed if it has waited for longer than its polling interval, a third of its timeout.
-        if is_host && now - at > timeout / 3 {
-            self.unusable.insert(host.to_owned(), (now, "delayed"));
-        }
-        if is_host && !self.paths.contains_key(path) && self.paths.len() < PATHS_MAX {
-            self.paths
-                .insert(path.to_owned(), PathLog::new(at, timeout));
+        if is_host {
+            let is_delayed = now - at > polling_interval(timeout);
+            if is_delayed {
+                self.unusable.insert(host.to_owned(), (now, "delayed"));
+            }
+            if !self.paths.contains_key(path) && self.paths.len() < PATHS_MAX {
+                self.paths
+                    .insert(path.to_owned(), PathLog::new(at, timeout));
+            }
         }
         let Some(log) = self.paths.get_mut(path) else {
             return;
@@ -267,21 +281,22 @@ impl Receptions {
     }
 
     /// When a host last sent a message that was refused or delayed, and why.
-    pub(crate) fn unusable(&self, host: &str) -> Option<(i64, &'static str)> {
+    pub(crate) fn last_unusable_message(&self, host: &str) -> Option<(i64, &'static str)> {
         self.unusable.get(host).copied()
     }
 
     /// Whether a reading that a host sent over a UDP path at time `at` reached another collector, even though this
     /// collector was receiving on that path. DNS or a load balancer can spread one URL over several collectors.
-    pub(crate) fn went_elsewhere(&self, host: &str, path: &str, at: i64) -> bool {
+    pub(crate) fn reached_another_collector(&self, host: &str, path: &str, at: i64) -> bool {
         if is_broker(path) {
             return false;
         }
         let Some(log) = self.paths.get(path) else {
             return false;
         };
-        let was_missed = at > log.began_at && !log.served.contains(host);
-        // The collector's own machine is never recorded in `served`.
+        let was_receiving = at > log.began_at;
+        let was_missed = was_receiving && !log.hosts_ever_seen.contains(host);
+        // The collector's own machine is never recorded in `hosts_ever_seen`.
         was_missed && !self.is_own_host(host)
     }
 
@@ -292,16 +307,16 @@ impl Receptions {
     }
 
     /// Forgets what has expired, and returns the traffic on each path.
-    pub(crate) fn summarize(&mut self, now: i64) -> BTreeMap<String, Traffic> {
+    pub(crate) fn prune_and_summarize(&mut self, now: i64) -> BTreeMap<String, Traffic> {
         self.unusable
             .retain(|_, (at, _)| (0..UNUSABLE_MICROS).contains(&(now - *at)));
         // Arrivals in the future mean that the database's clock was set back.
-        let horizon = now + HEARTBEAT_GAP_MICROS;
+        let latest_plausible = now + HEARTBEAT_GAP_MICROS;
         self.paths
-            .retain(|_, log| log.traffic.received_at <= horizon);
+            .retain(|_, log| log.traffic.received_at <= latest_plausible);
         self.paths
             .iter_mut()
-            .map(|(path, log)| (path.clone(), log.summarize()))
+            .map(|(path, log)| (path.clone(), log.prune_and_summarize()))
             .collect()
     }
 
@@ -350,7 +365,7 @@ impl PathLog {
             traffic,
             began_at: at,
             hosts: HashMap::default(),
-            served: HashSet::default(),
+            hosts_ever_seen: HashSet::default(),
         }
     }
 
@@ -371,37 +386,48 @@ impl PathLog {
                 until: at,
             },
         });
+        self.record_host(host, at, timeout);
+    }
+
+    /// Records a host as a user of the path, with its latest arrival and its timeout.
+    fn record_host(&mut self, host: &str, at: i64, timeout: i64) {
         let Some(log) = self.hosts.get_mut(host) else {
             let log = HostLog {
                 received_at: at,
                 timeout,
-                timeout_at: at,
+                timeout_seen_at: at,
             };
             self.hosts.insert(host.to_owned(), log);
-            if self.served.len() < SERVED_MAX {
-                self.served.insert(host.to_owned());
+            if self.hosts_ever_seen.len() < HOSTS_PER_PATH_MAX {
+                self.hosts_ever_seen.insert(host.to_owned());
             }
             return;
         };
         log.received_at = log.received_at.max(at);
         // A longer timeout applies only once the host's fastest source has stopped reporting.
-        if timeout <= log.timeout || at - log.timeout_at > ACTIVE_HOST_MICROS {
+        let has_fastest_source_stopped = at - log.timeout_seen_at > ACTIVE_HOST_MICROS;
+        if timeout <= log.timeout || has_fastest_source_stopped {
             log.timeout = timeout;
-            log.timeout_at = at;
+            log.timeout_seen_at = at;
         }
     }
 
     /// Forgets the hosts that no longer use the path, and returns the traffic with the count and the shortest timeout
     /// of the others. Inactivity is measured from the path's latest witness, so a path that fails keeps its hosts.
-    fn summarize(&mut self) -> Traffic {
-        let last = self.traffic.witnessed.map_or(0, |period| period.until);
+    fn prune_and_summarize(&mut self) -> Traffic {
+        let last_witness_at = self.traffic.witnessed.map_or(0, |period| period.until);
         self.hosts
-            .retain(|_, log| log.received_at > last - ACTIVE_HOST_MICROS);
+            .retain(|_, log| log.received_at > last_witness_at - ACTIVE_HOST_MICROS);
         let timeouts = self.hosts.values().map(|log| log.timeout);
         self.traffic.timeout = timeouts.min().unwrap_or(self.traffic.timeout);
         self.traffic.hosts = i64::try_from(self.hosts.len()).unwrap_or(i64::MAX);
         self.traffic
     }
+}
+
+/// Estimates a host's polling interval from its timeout, which is three intervals.
+pub(super) fn polling_interval(timeout: i64) -> i64 {
+    timeout / 3
 }
 
 /// Whether a path leads through RabbitMQ.

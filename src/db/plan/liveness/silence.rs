@@ -14,10 +14,13 @@
 
 use std::cmp::Reverse;
 
-use super::listening::Period;
+use super::listening::{Period, polling_interval};
 
 /// How long a collector's heartbeat, and with it a proof of silence, remains valid.
 pub(crate) const VALID_MICROS: i64 = 5_000_000;
+
+/// A stored proof that would stay valid for longer than this is ignored. No heartbeat grants that much time.
+const REMAINING_MICROS_MAX: i64 = 2 * VALID_MICROS;
 
 /// A renewal must extend a proof by more than this. Several collectors then renew it no more often than one does.
 const RENEWAL_MICROS: i64 = 600_000;
@@ -52,16 +55,16 @@ impl OverdueHost {
         sent_at: i64,
         stored_through: i64,
     ) -> Option<Silence> {
-        let valid = self.valid_proof(sent_at);
-        let must_outlast = match valid {
+        let existing = self.valid_proof(sent_at);
+        // A proof is worth storing only if it is still valid now, or extends the existing one noticeably.
+        let must_outlast = match existing {
             Some(proof) => proof.until + RENEWAL_MICROS,
             None => sent_at,
         };
         periods
-            .filter_map(|period| {
-                let since = self.silent_since(period, valid, stored_through)?;
-                let until = sent_at.min(period.until + self.timeout) + VALID_MICROS;
-                Some(Silence { since, until })
+            .filter_map(|period| match existing {
+                Some(proof) => self.renewed_proof(proof, period, sent_at),
+                None => self.new_proof(period, sent_at, stored_through),
             })
             .filter(|proof| proof.until > must_outlast)
             // Prefer the proof that begins first, and among those the one that lasts longest.
@@ -71,28 +74,41 @@ impl OverdueHost {
     /// The stored proof, unless a later message has voided it, it has lapsed, or it ends implausibly far ahead.
     fn valid_proof(&self, sent_at: i64) -> Option<Silence> {
         let proof = self.proof?;
-        let is_unbroken = proof.since >= self.last_seen;
-        let is_current = (0..=2 * VALID_MICROS).contains(&(proof.until - sent_at));
-        (is_unbroken && is_current).then_some(proof)
+        let has_reported_since = self.last_seen > proof.since;
+        let remaining = proof.until - sent_at;
+        if has_reported_since || !(0..=REMAINING_MICROS_MAX).contains(&remaining) {
+            return None;
+        }
+        Some(proof)
     }
 
-    /// Since when a listening period shows the host to be silent. None if the period is too short.
-    fn silent_since(
-        &self,
-        period: Period,
-        valid: Option<Silence>,
-        stored_through: i64,
-    ) -> Option<i64> {
-        let start = period.since.max(self.last_seen);
-        if let Some(proof) = valid {
-            // Renew the existing proof after one interval of listening, because a recovered host would have reported
-            // within that time.
-            let has_missed_poll = period.until - start >= self.timeout / 3;
-            return has_missed_poll.then_some(proof.since);
-        }
+    /// A first proof, if the collector has listened in vain for longer than the host's timeout.
+    fn new_proof(&self, period: Period, sent_at: i64, stored_through: i64) -> Option<Silence> {
+        let since = period.since.max(self.last_seen);
         // After `stored_through`, another collector may have received a message that it has not stored yet.
-        let end = period.until.min(stored_through);
-        let has_timed_out = end - start > self.timeout;
-        has_timed_out.then_some(start)
+        let silent_for = period.until.min(stored_through) - since;
+        if silent_for <= self.timeout {
+            return None;
+        }
+        let until = self.proof_expiry(period, sent_at);
+        Some(Silence { since, until })
+    }
+
+    /// Extends a proof, if the collector has listened in vain for one polling interval. That suffices, because a
+    /// recovered host would have reported within that time.
+    fn renewed_proof(&self, proof: Silence, period: Period, sent_at: i64) -> Option<Silence> {
+        let silent_for = period.until - period.since.max(self.last_seen);
+        if silent_for < polling_interval(self.timeout) {
+            return None;
+        }
+        let until = self.proof_expiry(period, sent_at);
+        Some(Silence { until, ..proof })
+    }
+
+    /// When a proof lapses. Its validity counts from the heartbeat, but from no later than one timeout after the end of
+    /// the listening period, so that a path that has stopped working cannot keep renewing it.
+    fn proof_expiry(&self, period: Period, sent_at: i64) -> i64 {
+        let valid_from = sent_at.min(period.until + self.timeout);
+        valid_from + VALID_MICROS
     }
 }

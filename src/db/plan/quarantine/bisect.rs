@@ -44,7 +44,8 @@ impl BatchParts {
         is_foreign_key_error: bool,
         error: &str,
     ) -> bool {
-        if part.rejection.is_some() {
+        let was_for_quarantine = part.rejection.is_some();
+        if was_for_quarantine {
             return false;
         }
         if is_foreign_key_error && !part.is_second_try {

@@ -13,6 +13,10 @@ use crate::session::SqlColumn;
 /// much more. A longer message is truncated and marked as such.
 pub(crate) const QUARANTINE_MESSAGE_BYTES_MAX: usize = 65_000;
 
+/// How much of an oversized message is kept. The message is ASCII, so quoting it as a JSON string at most doubles its
+/// size. Subtracting 64 leaves room for the object around that string.
+const HEAD_CHARS_MAX: usize = QUARANTINE_MESSAGE_BYTES_MAX / 2 - 64;
+
 /// The maximum length of the engine's error message, in characters. It names a column and a value; anything longer is
 /// truncated.
 const DETAIL_CHARS_MAX: usize = 1024;
@@ -130,13 +134,13 @@ fn write_json_object(entries: Vec<(&str, Value)>) -> String {
 }
 
 /// Replaces an oversized message by a JSON object that holds the original length and the start of the message as a
-/// string. The JSON is ASCII, so quoting it again at most doubles its size.
+/// string.
 fn limit_json_size(message_json: String) -> String {
     if message_json.len() <= QUARANTINE_MESSAGE_BYTES_MAX {
         return message_json;
     }
     let length = i128::try_from(message_json.len()).unwrap_or(i128::MAX);
-    let head = truncate_chars(&message_json, QUARANTINE_MESSAGE_BYTES_MAX / 2 - 64);
+    let head = truncate_chars(&message_json, HEAD_CHARS_MAX);
     write_json_object(vec![
         ("cut_from_bytes", Value::Int(length)),
         ("head", Value::Text(head)),

@@ -5,9 +5,9 @@
 //! *registration* records in the database that the base keeps being repeated, so that the repeats need not be stored.
 //! It follows a *watermark*, one row with the last arrival time of many registrations.
 //!
-//! The receiver hands each frame to [`Host::keep`]. About once a second, a transaction called a *publication* records
-//! the arrivals of the kept frames, which are then *accounted for*. It calls [`Host::advance`], [`Host::register`] and
-//! [`Host::update_paths`], and ends with [`Host::confirm`] or [`Host::abandon`].
+//! The receiver hands each frame to [`Host::keep_or_forward`]. A frame that stays in memory is *pending*. About once a
+//! second, a transaction called a *publication* records the arrival of the pending frames, and then discards them. Its
+//! steps are listed in [`super::QuietFrames`].
 //!
 //! Pure: no I/O and no clock.
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use ha_model::{Received, UtcTime};
 use ha_wire::RepeatedFrame;
 
-use super::series::{KeptFrame, Poll, Series, Timing};
+use super::series::{FrameSummary, KeptFrame, Series, Timing};
 use super::state_set::Interruption;
 use super::stored::{NewRegistration, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
@@ -52,7 +52,7 @@ impl Arrival {
             received_at: self.received_at,
             unbroken_since: None,
             interval: self.timing.interval,
-            believed_for: self.timing.believed_for,
+            believed_for: self.timing.timeout,
         }
     }
 }
@@ -70,6 +70,32 @@ pub(crate) struct DueSamples {
     pub(crate) seqs: SeqSet,
 }
 
+impl DueSamples {
+    /// Adds a frame's sequence numbers, and returns whether any was new. If none was, the frame has already arrived on
+    /// another path. Whatever is due for another epoch is discarded.
+    fn add_seqs(&mut self, epoch: i64, frame: &RepeatedFrame) -> bool {
+        if self.epoch != epoch {
+            *self = DueSamples {
+                epoch,
+                ..DueSamples::default()
+            };
+        }
+        let mut is_new = false;
+        for seq in seqs_of(frame) {
+            is_new |= self.seqs.insert(seq);
+        }
+        self.seqs.close_gaps(MAX_GAPS);
+        is_new
+    }
+
+    fn add_sample(&mut self, frame: &Arc<RepeatedFrame>, received_at: i64) {
+        if self.frames.is_empty() {
+            self.since = received_at;
+        }
+        self.frames.push(Arc::clone(frame));
+    }
+}
+
 /// What a collector keeps in memory about one host.
 #[derive(Debug, Default)]
 pub(super) struct Host {
@@ -77,9 +103,9 @@ pub(super) struct Host {
     /// The registrations that record when anything last arrived from the host, one for each path and epoch. Each
     /// follows the watermark with the shortest timeout among the path's series. A watermark with a longer timeout would
     /// keep reporting that a dead host may have been seen.
-    paths: Vec<Registration>,
+    path_registrations: Vec<Registration>,
     /// The registrations whose rows are still to be closed.
-    ended: Vec<Registration>,
+    ended_registrations: Vec<Registration>,
     /// The history samples and sequence numbers that must still be stored.
     due: DueSamples,
     /// Whether the open transaction has taken `due`, which must then be cleared once that transaction has committed.
@@ -89,25 +115,14 @@ pub(super) struct Host {
 impl Host {
     /// Hands a frame to its series, which keeps at most `pending_max` frames. The frames that must be stored are added
     /// to `to_store`, oldest first.
-    pub(super) fn keep(
+    pub(super) fn keep_or_forward(
         &mut self,
         frame: RepeatedFrame,
         downsampling: Downsampling,
         pending_max: usize,
         to_store: &mut Vec<RepeatedFrame>,
     ) {
-        // A host with two paths sends each frame about its instances twice. The second copy would only show that its
-        // path works, so it is dropped if another series on that path already shows this.
-        let is_path_proven = self
-            .series
-            .iter()
-            .any(|series| series.proves_path_delivers(&frame.path));
-        if is_path_proven
-            && let Some(series) = self
-                .series
-                .iter_mut()
-                .find(|series| series.has_copy_of(&frame))
-        {
+        if let Some(series) = self.series_with_original_of(&frame) {
             series.dropped.copies += frame.measurements.len();
             return;
         }
@@ -115,40 +130,66 @@ impl Host {
             to_store.push(frame);
             return;
         };
-        self.ended
-            .extend(series.keep(frame, downsampling, pending_max, to_store));
+        let ended = series.keep_or_forward(frame, downsampling, pending_max, to_store);
+        self.ended_registrations.extend(ended);
 
-        // A frame that begins a new run interrupts the other series that report one of its states. The frames that
-        // those series have kept are older, so they must be stored before it.
-        if let Some(last) = to_store.last()
-            && let Some(interruption) = series.interruption(&last.observer)
-        {
-            let frame = to_store.pop();
+        // A forwarded frame is the last in `to_store`. If it begins a new run, it interrupts the other series that
+        // report one of its states. Their pending frames are older, so they are inserted before it.
+        let Some(forwarded) = to_store.pop() else {
+            return;
+        };
+        if let Some(interruption) = series.new_run_as_interruption(&forwarded.observer) {
             self.interrupt(&interruption, to_store);
-            to_store.extend(frame);
         }
+        to_store.push(forwarded);
+    }
+
+    /// If the frame is a redundant copy, returns the series that has received it on another path.
+    ///
+    /// A host with two paths sends each frame about its instances twice. The second copy would only show that its path
+    /// works, so it is redundant if another series on that path already shows this.
+    fn series_with_original_of(&mut self, frame: &RepeatedFrame) -> Option<&mut Series> {
+        let is_path_working = self
+            .series
+            .iter()
+            .any(|series| series.shows_path_works(&frame.path));
+        if !is_path_working {
+            return None;
+        }
+        self.series
+            .iter_mut()
+            .find(|series| series.has_copy_of(frame))
     }
 
     /// Interrupts the series that the frame `by` supersedes, and adds their kept frames to `to_store`.
     pub(super) fn interrupt(&mut self, by: &Interruption, to_store: &mut Vec<RepeatedFrame>) {
         for series in &mut self.series {
-            self.ended.extend(series.interrupt(by, to_store));
+            self.ended_registrations
+                .extend(series.interrupt(by, to_store));
         }
     }
 
-    /// See [`Series::unbroken_since`].
-    pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
+    /// When a reading's run of unchanged frames began, if some of those frames were dropped from memory.
+    pub(super) fn start_of_unchanged_run(
+        &self,
+        message: &Received,
+        order: ReadingOrder,
+    ) -> Option<i64> {
         self.series
             .iter()
-            .find_map(|series| series.unbroken_since(message, order))
+            .find_map(|series| series.start_of_unchanged_run(message, order))
     }
 
-    /// The newest [`Series::period_start`] among all series.
-    pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
+    /// The latest frame that reports the message's state and began a history period before the reading `next`.
+    pub(super) fn first_frame_of_period(
+        &self,
+        message: &Received,
+        next: ReadingOrder,
+    ) -> Option<FrameSummary> {
         self.series
             .iter()
-            .filter_map(|series| series.period_start(message, next))
-            .max_by_key(|poll| poll.last_seq)
+            .filter_map(|series| series.first_frame_of_period(message, next))
+            .max_by_key(|summary| summary.last_seq)
     }
 
     pub(super) fn series_count(&self) -> usize {
@@ -156,7 +197,7 @@ impl Host {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.series.is_empty() || !self.paths.is_empty()
+        !self.series.is_empty() || !self.path_registrations.is_empty()
     }
 
     pub(super) fn pending_readings(&self) -> usize {
@@ -164,27 +205,31 @@ impl Host {
     }
 
     /// Moves all kept frames to `to`, to be stored as usual.
-    pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
+    pub(super) fn forward_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
         for series in &mut self.series {
-            series.return_pending(to);
+            series.forward_pending(to);
         }
     }
 
     pub(super) fn into_pending(mut self) -> Vec<RepeatedFrame> {
         let mut frames = Vec::new();
-        self.return_pending(&mut frames);
+        self.forward_pending(&mut frames);
         frames
     }
 
     /// Drops all registrations without a write, because it is uncertain what the database holds.
-    pub(super) fn abandon(&mut self) {
-        self.paths = Vec::new();
-        self.ended = Vec::new();
+    pub(super) fn forget_registrations(&mut self) {
+        self.path_registrations = Vec::new();
+        self.ended_registrations = Vec::new();
         self.is_due_being_stored = false;
         // Rebuild `due`. Its sequence numbers must include those of every due sample, or another collector would store
         // that sample too. They must not include a frame that is pending again, because that frame would then be
         // dropped as a duplicate.
-        for pending in self.series.iter_mut().filter_map(Series::abandon) {
+        for pending in self
+            .series
+            .iter_mut()
+            .filter_map(Series::forget_registration)
+        {
             self.due
                 .frames
                 .retain(|frame| seqs_of(frame).ne(seqs_of(&pending)));
@@ -195,13 +240,18 @@ impl Host {
         }
     }
 
-    /// Records that the latest publication is committed. Returns whether the host must still be remembered.
-    pub(super) fn confirm(&mut self) -> bool {
-        self.series.iter_mut().for_each(Series::confirm);
-        if std::mem::take(&mut self.is_due_being_stored) {
+    /// Discards what the latest publication has written, now that it is committed.
+    pub(super) fn on_commit(&mut self) {
+        self.series.iter_mut().for_each(Series::on_commit);
+        if self.is_due_being_stored {
             self.due = DueSamples::default();
+            self.is_due_being_stored = false;
         }
-        self.has_work() || !self.ended.is_empty()
+    }
+
+    /// Whether the host has no series and no registrations left.
+    pub(super) fn is_empty(&self) -> bool {
+        !self.has_work() && self.ended_registrations.is_empty()
     }
 
     /// The keys of all registrations, including those that have ended but are not closed yet.
@@ -211,8 +261,8 @@ impl Host {
             .iter()
             .filter_map(|series| series.registration.as_ref());
         of_series
-            .chain(&self.paths)
-            .chain(&self.ended)
+            .chain(&self.path_registrations)
+            .chain(&self.ended_registrations)
             .map(move |registration| registration.key(name))
     }
 
@@ -222,7 +272,7 @@ impl Host {
             .series
             .iter_mut()
             .filter_map(|series| series.registration.as_mut());
-        of_series.chain(&mut self.paths)
+        of_series.chain(&mut self.path_registrations)
     }
 
     /// Drops a registration without closing its rows, because another transaction has ended it.
@@ -232,15 +282,15 @@ impl Host {
             .series
             .iter_mut()
             .filter_map(|series| series.registration.take_if(has_key));
-        let of_paths = self.paths.extract_if(.., has_key);
-        let ended = self.ended.extract_if(.., has_key);
+        let of_paths = self.path_registrations.extract_if(.., has_key);
+        let ended = self.ended_registrations.extract_if(.., has_key);
         for registration in of_series.chain(of_paths).chain(ended) {
-            watermarks.remove(&registration);
+            watermarks.subtract_open_rows(&registration);
         }
     }
 
     /// Accounts for the kept frames of registered series, and closes the registrations that are over.
-    pub(super) fn advance(
+    pub(super) fn record_arrivals(
         &mut self,
         name: &str,
         clock: Clock,
@@ -256,18 +306,27 @@ impl Host {
             let ended = series
                 .registration
                 .take_if(|registration| is_checkpoint_due || watermarks.is_overdue(registration));
-            self.ended.extend(ended);
+            self.ended_registrations.extend(ended);
         }
-        for registration in self.ended.drain(..) {
+        self.close_ended_registrations(name, watermarks, out);
+        self.series.retain(|series| !series.can_be_forgotten(clock));
+    }
+
+    fn close_ended_registrations(
+        &mut self,
+        name: &str,
+        watermarks: &mut Watermarks,
+        out: &mut Publication,
+    ) {
+        for registration in self.ended_registrations.drain(..) {
             // The last arrival of an ended series is also an arrival on its path.
-            for path in &mut self.paths {
-                if watermarks.share_path(path, &registration) {
+            for path in &mut self.path_registrations {
+                if watermarks.have_same_path(path, &registration) {
                     path.received_at = path.received_at.max(registration.received_at);
                 }
             }
             watermarks.close(name, registration, out);
         }
-        self.series.retain(|series| !series.is_over(clock));
     }
 
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
@@ -298,7 +357,8 @@ impl Host {
             } else {
                 None
             };
-            if !series.register(stored, clock, &mut *watermark) {
+            let has_found_base = series.register(stored, clock, &mut *watermark);
+            if !has_found_base {
                 continue;
             }
             publish_covered_frames(series, clock, &mut self.due, out);
@@ -313,38 +373,31 @@ impl Host {
         registered
     }
 
-    /// Adds the new arrivals of the host's series to the registrations of their paths.
-    pub(super) fn update_paths(
+    /// Copies the new arrivals of the host's series to the registrations of their paths, and closes the registrations
+    /// of the paths on which nothing has arrived within the timeout.
+    pub(super) fn update_path_registrations(
         &mut self,
         name: &str,
         watermarks: &mut Watermarks,
         out: &mut Publication,
     ) {
         for series in &mut self.series {
-            let Some(at) = series.completed_at.take() else {
-                continue;
-            };
-            let Some(series_registration) = &series.registration else {
-                continue;
-            };
-            let mut new_path =
-                Registration::of_path(series_registration.watermark, series_registration.epoch);
-            let mut paths = self.paths.iter_mut();
-            let Some(path) = paths.find(|path| watermarks.share_path(path, series_registration))
-            else {
-                new_path.received_at = at;
-                self.paths.push(new_path);
-                continue;
-            };
-            path.received_at = path.received_at.max(at);
-            // A path follows the watermark with the shortest timeout.
-            if watermarks.timeout(series_registration) < watermarks.timeout(path) {
-                new_path.received_at = path.received_at;
-                watermarks.close(name, std::mem::replace(path, new_path), out);
+            if let Some(arrived_at) = series.new_arrival.take()
+                && let Some(registration) = &series.registration
+            {
+                let replaced = record_path_arrival(
+                    &mut self.path_registrations,
+                    registration,
+                    arrived_at,
+                    watermarks,
+                );
+                if let Some(replaced) = replaced {
+                    watermarks.close(name, replaced, out);
+                }
             }
         }
         let overdue: Vec<Registration> = self
-            .paths
+            .path_registrations
             .extract_if(.., |path| watermarks.is_overdue(path))
             .collect();
         for path in overdue {
@@ -353,8 +406,8 @@ impl Host {
     }
 
     /// The IDs of the watermarks that the host's path registrations of this epoch follow. Late paths follow none.
-    pub(super) fn punctual_paths(&self, epoch: i64) -> impl Iterator<Item = i64> {
-        self.paths
+    pub(super) fn followed_watermarks(&self, epoch: i64) -> impl Iterator<Item = i64> {
+        self.path_registrations
             .iter()
             .filter(move |path| path.epoch == epoch && path.is_following())
             .map(|path| path.watermark)
@@ -366,20 +419,25 @@ impl Host {
 
     /// Whether the sequence numbers of some kept frames are still to be recorded in `ha_seen`.
     pub(super) fn has_unrecorded_frames(&self) -> bool {
+        // `last` is 0 only for an empty set, because no kept frame has the sequence number 0.
         self.due.seqs.last() > 0
     }
 
-    /// Returns the due samples, unless `is_deferred` postpones them. They are cleared once the transaction is
-    /// confirmed.
-    pub(super) fn take_samples(
+    /// Hands a copy of the due samples to the open transaction, unless `is_deferred` postpones them. The original stays
+    /// here until [`Self::on_commit`], because the transaction may fail.
+    pub(super) fn claim_due_samples(
         &mut self,
         is_deferred: impl Fn(&DueSamples) -> bool,
     ) -> Option<DueSamples> {
-        self.is_due_being_stored = !is_deferred(&self.due);
-        self.is_due_being_stored.then(|| self.due.clone())
+        if is_deferred(&self.due) {
+            self.is_due_being_stored = false;
+            return None;
+        }
+        self.is_due_being_stored = true;
+        Some(self.due.clone())
     }
 
-    /// The latest [`Series::repeat_before`] among all series.
+    /// How often, and until when, any series has seen the reading `stored` repeated before the reading `next`.
     pub(super) fn repeat_before(
         &self,
         stored: ReadingOrder,
@@ -391,6 +449,35 @@ impl Host {
             .filter_map(|series| series.repeat_before(stored, next, clock))
             .reduce(Repeated::max)
     }
+}
+
+/// Records the arrival of a series' frame in the registration of its path, which is added if it is missing.
+///
+/// A path follows the watermark with the shortest timeout. If the series has a shorter one, the path's registration is
+/// replaced, and the old one is returned to be closed.
+fn record_path_arrival(
+    paths: &mut Vec<Registration>,
+    series: &Registration,
+    arrived_at: i64,
+    watermarks: &Watermarks,
+) -> Option<Registration> {
+    let existing = paths
+        .iter_mut()
+        .find(|path| watermarks.have_same_path(path, series));
+    let Some(path) = existing else {
+        paths.push(Registration::of_path(
+            series.watermark,
+            series.epoch,
+            arrived_at,
+        ));
+        return None;
+    };
+    path.received_at = path.received_at.max(arrived_at);
+    if watermarks.timeout(series) >= watermarks.timeout(path) {
+        return None;
+    }
+    let replacement = Registration::of_path(series.watermark, series.epoch, path.received_at);
+    Some(std::mem::replace(path, replacement))
 }
 
 /// Finds or adds the series of a frame. None if the host has too many.
@@ -408,6 +495,7 @@ fn find_or_add_series<'s>(
     if all.len() >= SERIES_MAX {
         return None;
     }
+    // Grow by one series only, since `push` would reserve room for more on every host.
     all.reserve_exact(1);
     all.push(Series::new(frame, downsampling));
     all.last_mut()
@@ -433,38 +521,22 @@ fn publish_covered_frames(
     for kept in series.take_covered_frames(clock) {
         let KeptFrame {
             frame,
-            poll,
+            summary,
             begins_period,
         } = kept;
-        if due.epoch != epoch {
-            *due = DueSamples {
-                epoch,
-                ..DueSamples::default()
-            };
-        }
-        // A frame without a new sequence number has already arrived on another path.
-        let mut is_copy = true;
-        for seq in seqs_of(&frame) {
-            if due.seqs.insert(seq) {
-                is_copy = false;
-            }
-        }
-        due.seqs.close_gaps(MAX_GAPS);
-        let received_at = clock.convert(poll.completed_at);
-        if begins_period && !is_copy {
-            if due.frames.is_empty() {
-                due.since = received_at;
-            }
-            due.frames.push(Arc::clone(&frame));
+        let is_new = due.add_seqs(epoch, &frame);
+        let received_at = clock.to_database_time(summary.last_arrival);
+        if begins_period && is_new {
+            due.add_sample(&frame, received_at);
         }
         out.arrivals.push(Arrival {
             frame,
-            is_copy,
+            is_copy: !is_new,
             order: ReadingOrder {
                 epoch,
-                seq: poll.last_seq,
+                seq: summary.last_seq,
             },
-            observed_at: poll.observed_at,
+            observed_at: summary.observed_at,
             received_at,
             timing,
         });

@@ -20,9 +20,8 @@
 //! The receiver hands frames in as they arrive, so a slow or unavailable database interrupts no series.
 //!
 //! A *registration* is a collector's record in `ha_steady` that it keeps receiving a base. A *publication* is one
-//! transaction that writes the registrations and advances the watermarks. A frame is *accounted for* once a publication
-//! has recorded its arrival. A publication calls these methods of [`QuietFrames`] in order: `pause`, `advance`,
-//! `register`, `publish`, `take_samples`, then `confirm` after its commit or `abandon` after a failure, and `resume`.
+//! transaction that writes the registrations and advances the watermarks. A frame in memory is *pending* until a
+//! publication has recorded its arrival, and is then *accounted for*.
 //!
 //! A registration names readings, not states. It no longer applies to a state once a newer reading of that state is
 //! stored, so a collector that missed a change cannot keep the old value current. Every collector accounts for what it
@@ -47,7 +46,9 @@ use ha_wire::RepeatedFrame;
 use self::host::Host;
 pub(crate) use self::host::{Arrival, DueSamples};
 pub(crate) use self::state_set::Interruption;
-pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
+pub(crate) use self::stored::{
+    Repeated, StoredHost, StoredReadings, StoredRegistration, repeats_of,
+};
 use self::watermark::Watermarks;
 pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark, WatermarkState};
 use super::history::downsampling::Downsampling;
@@ -60,6 +61,12 @@ pub(crate) const BLOCK_READINGS: i64 = 64;
 /// The block number that marks the registration of a whole path. Such a registration has no base, and records only when
 /// anything last arrived from the host on that path.
 pub(crate) const PATH_BLOCK: i64 = -1;
+
+/// The first and last sequence number in the row of such a registration. No frame with this number is registered.
+const WHOLE_PATH_SEQ: i64 = 0;
+
+/// A reading's timeout is this many polling intervals.
+const INTERVALS_PER_TIMEOUT: i64 = 3;
 
 /// How many frames all series together keep while the database is slow or unavailable, at about 1 kB each.
 const PENDING_MAX: usize = 32_768;
@@ -82,7 +89,7 @@ pub(crate) struct Clock {
 
 impl Clock {
     /// Converts a time from this machine's clock to the database's, capped at `now`.
-    fn convert(self, local: i64) -> i64 {
+    fn to_database_time(self, local: i64) -> i64 {
         local.saturating_add(self.ahead).min(self.now)
     }
 }
@@ -122,24 +129,34 @@ pub(crate) struct Publication {
 
 /// An input that arrived during a publication. It is applied afterwards, because the series must not change meanwhile.
 #[derive(Debug)]
-enum Held {
+enum Input {
     Frame(RepeatedFrame),
     Interruption(Interruption),
 }
 
 /// The frames that one collector does not store.
+///
+/// The receiver calls [`Self::keep_or_forward`] for each frame. About once a second, the writer runs a publication:
+///
+/// 1. [`Self::pause`] freezes the series.
+/// 2. [`Self::record_arrivals`] accounts for the pending frames of the registered series.
+/// 3. [`Self::register`] registers the series that have found a base.
+/// 4. [`Self::advance_watermarks`] computes the remaining rows to write.
+/// 5. [`Self::claim_due_samples`] supplies the samples for history.
+/// 6. [`Self::on_commit`] follows a commit, and [`Self::forget_registrations`] a failure.
+/// 7. [`Self::resume`] applies what has arrived meanwhile.
 #[derive(Debug, Default)]
 pub(crate) struct QuietFrames {
     /// None while every frame must be stored.
     downsampling: Option<Downsampling>,
     hosts: HashMap<String, Host>,
     /// The total number of series of all hosts.
-    series: usize,
+    series_count: usize,
     watermarks: Watermarks,
-    /// Frames that were kept at first, but must now be stored as usual, for example because their series found no base.
-    returned: Vec<RepeatedFrame>,
-    /// During a publication, the frames that have arrived since it began.
-    held: Option<Vec<Held>>,
+    /// Frames that were pending, but must now be stored as usual, for example because their series found no base.
+    frames_to_store: Vec<RepeatedFrame>,
+    /// During a publication, the inputs that have arrived since it began. None between publications.
+    paused_inputs: Option<Vec<Input>>,
     dropped: Dropped,
     /// The time of the latest publication.
     published_at: i64,
@@ -147,187 +164,80 @@ pub(crate) struct QuietFrames {
     is_closing: bool,
 }
 
+/// Taking frames in.
 impl QuietFrames {
     /// Starts keeping frames with this downsampling, or stops if it is None. When the setting changes, all series are
-    /// forgotten, and their kept frames are handed to [`Self::take_returned`].
+    /// forgotten, and their kept frames are handed to [`Self::take_frames_to_store`].
     pub(crate) fn configure(&mut self, downsampling: Option<Downsampling>) {
         if self.downsampling != downsampling {
             self.downsampling = downsampling;
-            self.abandon();
+            self.forget_registrations();
             for (_, host) in self.hosts.drain() {
-                self.returned.extend(host.into_pending());
+                self.frames_to_store.extend(host.into_pending());
             }
         }
     }
 
-    /// Keeps a frame if it may need no storing. Returns the frames to store, which may include earlier ones of its
-    /// host.
-    pub(crate) fn keep(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
+    /// Either keeps a frame in memory, or forwards it. Returns the forwarded frames, which the caller must store. They
+    /// may include earlier frames of the same host, oldest first.
+    pub(crate) fn keep_or_forward(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         let mut to_store = Vec::new();
         let Some(downsampling) = self.downsampling else {
             to_store.push(frame);
             return to_store;
         };
         // The series must not change during a publication.
-        if let Some(held) = &mut self.held {
-            if held.len() < HELD_MAX {
-                held.push(Held::Frame(frame));
+        if let Some(queue) = &mut self.paused_inputs {
+            if queue.len() < HELD_MAX {
+                queue.push(Input::Frame(frame));
             } else {
                 to_store.push(frame);
             }
             return to_store;
         }
-        let pending_max = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
+        let pending_max = PENDING_PER_SERIES.max(PENDING_MAX / self.series_count.max(1));
         // Look the host up first, because `entry` needs a copy of its name.
         let host = match self.hosts.get_mut(&frame.observer) {
             Some(host) => host,
             None => self.hosts.entry(frame.observer.clone()).or_default(),
         };
         let series_before = host.series_count();
-        host.keep(frame, downsampling, pending_max, &mut to_store);
-        self.series += host.series_count() - series_before;
+        host.keep_or_forward(frame, downsampling, pending_max, &mut to_store);
+        self.series_count += host.series_count() - series_before;
         to_store
     }
 
-    /// Handles a frame that is stored without passing through [`Self::keep`], such as one that reports a change. The
-    /// runs of older series that report one of its states on the same path end. Returns their kept frames, which must
-    /// be stored before that frame to keep the host's readings in order.
+    /// Handles a frame that is stored without passing through [`Self::keep_or_forward`], such as one that reports a
+    /// change. The runs of older series that report one of its states on the same path end. Returns their kept frames,
+    /// which must be stored before that frame to keep the host's readings in order.
     pub(crate) fn interrupt(&mut self, by: Interruption) -> Vec<RepeatedFrame> {
         let mut to_store = Vec::new();
-        if let Some(held) = &mut self.held {
-            if held.len() < HELD_MAX {
-                held.push(Held::Interruption(by));
+        if let Some(queue) = &mut self.paused_inputs {
+            if queue.len() < HELD_MAX {
+                queue.push(Input::Interruption(by));
             }
         } else if let Some(host) = self.hosts.get_mut(&by.observer) {
             host.interrupt(&by, &mut to_store);
         }
         to_store
     }
+}
 
-    /// Since when a reading's value has arrived without a gap, if the frames that show this were dropped.
-    pub(crate) fn unbroken_since(
-        &self,
-        message: &Received,
-        reading: &AgentReading<'_>,
-        clock: Clock,
-    ) -> Option<i64> {
-        let since = self
-            .hosts
-            .get(reading.observer)?
-            .unbroken_since(message, reading.order)?;
-        Some(clock.convert(since))
-    }
-
-    /// The sequence numbers of the unchanged frame that began a reading's history period.
-    pub(crate) fn first_of_period(
-        &self,
-        message: &Received,
-        reading: &AgentReading<'_>,
-    ) -> Option<RangeInclusive<i64>> {
-        let poll = self
-            .hosts
-            .get(reading.observer)?
-            .period_start(message, reading.order)?;
-        let is_earlier = self.downsampling?.differ_in_period(
-            reading.observer,
-            poll.observed_at,
-            reading.observed_at.unix_micros(),
-        );
-        // The frame is of no use if it began an earlier period, or if a range cannot describe its sequence numbers.
-        if is_earlier || !poll.is_consecutive {
-            return None;
-        }
-        Some(poll.seqs())
-    }
-
+/// The steps of a publication, in order.
+impl QuietFrames {
     /// Begins a publication. The series do not change until [`Self::resume`], so that its steps see the same frames.
     pub(crate) fn pause(&mut self) {
-        self.held.get_or_insert_default();
-    }
-
-    /// Takes in the frames that have arrived during a publication.
-    pub(crate) fn resume(&mut self) {
-        for held in self.held.take().unwrap_or_default() {
-            let to_store = match held {
-                Held::Frame(frame) => self.keep(frame),
-                Held::Interruption(by) => self.interrupt(by),
-            };
-            self.returned.extend(to_store);
-        }
-        // The returned frames are not taken while publications fail, so their number must be bounded.
-        let excess = self.returned.len().saturating_sub(HELD_MAX);
-        for frame in self.returned.drain(..excess) {
-            self.dropped.samples += frame.measurements.len();
-        }
-    }
-
-    /// The number of hosts that send unchanged frames.
-    pub(crate) fn hosts(&self) -> usize {
-        self.hosts.len()
-    }
-
-    /// Whether a publication could write or return anything.
-    pub(crate) fn has_work(&self) -> bool {
-        !self.returned.is_empty() || self.hosts.values().any(Host::has_work)
-    }
-
-    /// The number of kept readings that no row accounts for yet.
-    pub(crate) fn pending_readings(&self) -> usize {
-        let returned: usize = self
-            .returned
-            .iter()
-            .map(|frame| frame.measurements.len())
-            .sum();
-        let kept: usize = self.hosts.values().map(Host::pending_readings).sum();
-        returned + kept
-    }
-
-    /// Takes the frames that must be stored after all.
-    pub(crate) fn take_returned(&mut self) -> Vec<RepeatedFrame> {
-        std::mem::take(&mut self.returned)
-    }
-
-    /// Forgets all watermarks and registrations, because it is uncertain what the database holds, as after a failed
-    /// transaction. Their rows need no cleanup: they stop advancing, and so claim only arrivals that did happen. Each
-    /// series then registers again.
-    pub(crate) fn abandon(&mut self) {
-        self.watermarks = Watermarks::default();
-        self.hosts.values_mut().for_each(Host::abandon);
-    }
-
-    /// Records that the latest publication is committed.
-    pub(crate) fn confirm(&mut self) {
-        self.hosts.retain(|_, host| host.confirm());
-        self.series = self.hosts.values().map(Host::series_count).sum();
-    }
-
-    /// The watermarks that the database should hold. None if its clock was set back.
-    pub(crate) fn expected(&self, clock: Clock) -> Option<Vec<WatermarkState>> {
-        let is_continuous = clock.now >= self.published_at - CLOCK_SLACK_MICROS;
-        is_continuous.then(|| self.watermarks.expected())
-    }
-
-    /// Ends a registration whose rows another transaction has closed or deleted.
-    pub(crate) fn revoke(&mut self, key: &RowKey) {
-        if let Some(host) = self.hosts.get_mut(&key.observer) {
-            host.revoke(key, &mut self.watermarks);
-        }
-    }
-
-    /// The registrations on one watermark.
-    pub(crate) fn registrations(&self, watermark: i64) -> Vec<RowKey> {
-        let keys = self.hosts.iter().flat_map(|(name, host)| host.keys(name));
-        keys.filter(|key| key.watermark == watermark).collect()
+        self.paused_inputs.get_or_insert_default();
     }
 
     /// Accounts for the kept frames of registered series, and ends the registrations that are over. Returns the hosts
     /// that need a base.
-    pub(crate) fn advance(&mut self, clock: Clock, out: &mut Publication) -> Vec<String> {
+    pub(crate) fn record_arrivals(&mut self, clock: Clock, out: &mut Publication) -> Vec<String> {
         self.published_at = clock.now;
         out.dropped.take_from(&mut self.dropped);
         let mut needing_base = Vec::new();
         for (name, host) in &mut self.hosts {
-            host.advance(name, clock, &mut self.watermarks, out);
+            host.record_arrivals(name, clock, &mut self.watermarks, out);
             if host.wants_base(clock) {
                 needing_base.push(name.clone());
             }
@@ -356,11 +266,11 @@ impl QuietFrames {
     }
 
     /// Advances the watermarks, and rewrites the registrations that have become late or are on time again. Kept frames
-    /// that no registration accounts for are handed to [`Self::take_returned`], to be stored as usual.
-    pub(crate) fn publish(&mut self, clock: Clock, out: &mut Publication) {
+    /// that no registration accounts for are handed to [`Self::take_frames_to_store`], to be stored as usual.
+    pub(crate) fn advance_watermarks(&mut self, clock: Clock, out: &mut Publication) {
         for (name, host) in &mut self.hosts {
-            host.return_pending(&mut self.returned);
-            host.update_paths(name, &mut self.watermarks, out);
+            host.forward_pending(&mut self.frames_to_store);
+            host.update_path_registrations(name, &mut self.watermarks, out);
         }
         let registrations = self.hosts.iter_mut().flat_map(|(name, host)| {
             host.registrations()
@@ -370,14 +280,8 @@ impl QuietFrames {
             .publish(registrations.collect(), clock.now, out);
     }
 
-    /// Announces the last publication before the collector stops. That publication records the sequence numbers of all
-    /// kept frames in `ha_seen`, so that a later collector recognises a replay of any of them as a duplicate.
-    pub(crate) fn close(&mut self) {
-        self.is_closing = true;
-    }
-
     /// The hosts whose kept frames include a history sample, or whose sequence numbers must be recorded.
-    pub(crate) fn sampled_hosts(&self) -> Vec<String> {
+    pub(crate) fn hosts_with_due_samples(&self) -> Vec<String> {
         let hosts = self.hosts.iter().filter(|(_, host)| {
             host.has_due_samples() || (self.is_closing && host.has_unrecorded_frames())
         });
@@ -386,12 +290,143 @@ impl QuietFrames {
 
     /// Returns the history samples that are due for a host, unless `is_deferred` postpones them. The returned samples
     /// count as stored once the publication is confirmed.
-    pub(crate) fn take_samples(
+    pub(crate) fn claim_due_samples(
         &mut self,
         host: &str,
         is_deferred: impl Fn(&DueSamples) -> bool,
     ) -> Option<DueSamples> {
-        self.hosts.get_mut(host)?.take_samples(is_deferred)
+        self.hosts.get_mut(host)?.claim_due_samples(is_deferred)
+    }
+
+    /// Discards what the committed publication has written, and forgets the hosts of which nothing remains.
+    pub(crate) fn on_commit(&mut self) {
+        self.hosts.retain(|_, host| {
+            host.on_commit();
+            !host.is_empty()
+        });
+        self.series_count = self.hosts.values().map(Host::series_count).sum();
+    }
+
+    /// Forgets all watermarks and registrations, because it is uncertain what the database holds, as after a failed
+    /// transaction. Their rows need no cleanup: they stop advancing, and so claim only arrivals that did happen. Each
+    /// series then registers again.
+    pub(crate) fn forget_registrations(&mut self) {
+        self.watermarks = Watermarks::default();
+        self.hosts.values_mut().for_each(Host::forget_registrations);
+    }
+
+    /// Takes in the frames that have arrived during a publication.
+    pub(crate) fn resume(&mut self) {
+        for input in self.paused_inputs.take().unwrap_or_default() {
+            let to_store = match input {
+                Input::Frame(frame) => self.keep_or_forward(frame),
+                Input::Interruption(by) => self.interrupt(by),
+            };
+            self.frames_to_store.extend(to_store);
+        }
+        // The writer fetches no frames while its publications fail, so drop the oldest beyond the limit.
+        let excess = self.frames_to_store.len().saturating_sub(HELD_MAX);
+        for frame in self.frames_to_store.drain(..excess) {
+            self.dropped.samples += frame.measurements.len();
+        }
+    }
+
+    /// Takes the frames that must be stored after all.
+    pub(crate) fn take_frames_to_store(&mut self) -> Vec<RepeatedFrame> {
+        std::mem::take(&mut self.frames_to_store)
+    }
+
+    /// Announces the last publication before the collector stops. That publication records the sequence numbers of all
+    /// kept frames in `ha_seen`, so that a later collector recognises a replay of any of them as a duplicate.
+    pub(crate) fn announce_last_publication(&mut self) {
+        self.is_closing = true;
+    }
+}
+
+/// Comparing the registrations in memory with those in the database.
+impl QuietFrames {
+    /// The watermarks that the database should hold. None if its clock was set back.
+    pub(crate) fn expected_watermarks(&self, clock: Clock) -> Option<Vec<WatermarkState>> {
+        let was_clock_set_back = clock.now < self.published_at - CLOCK_SLACK_MICROS;
+        if was_clock_set_back {
+            return None;
+        }
+        Some(self.watermarks.written_states())
+    }
+
+    /// The registrations on one watermark.
+    pub(crate) fn registration_keys(&self, watermark: i64) -> Vec<RowKey> {
+        let keys = self.hosts.iter().flat_map(|(name, host)| host.keys(name));
+        keys.filter(|key| key.watermark == watermark).collect()
+    }
+
+    /// Ends a registration whose rows another transaction has closed or deleted.
+    pub(crate) fn revoke(&mut self, key: &RowKey) {
+        if let Some(host) = self.hosts.get_mut(&key.observer) {
+            host.revoke(key, &mut self.watermarks);
+        }
+    }
+}
+
+/// Queries of the writer, which cannot see the frames in memory in any table.
+impl QuietFrames {
+    /// The number of hosts that send unchanged frames.
+    pub(crate) fn host_count(&self) -> usize {
+        self.hosts.len()
+    }
+
+    /// Whether a publication could write anything, or yield frames to store.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.frames_to_store.is_empty() || self.hosts.values().any(Host::has_work)
+    }
+
+    /// The number of kept readings that no row accounts for yet.
+    pub(crate) fn pending_readings(&self) -> usize {
+        let forwarded: usize = self
+            .frames_to_store
+            .iter()
+            .map(|frame| frame.measurements.len())
+            .sum();
+        let kept: usize = self.hosts.values().map(Host::pending_readings).sum();
+        forwarded + kept
+    }
+
+    /// When a reading's run of unchanged frames began. None unless some of those frames were dropped from memory while
+    /// the database was slow. Without this time, the writer would take the missing frames for an outage of the host.
+    pub(crate) fn start_of_unchanged_run(
+        &self,
+        message: &Received,
+        reading: &AgentReading<'_>,
+        clock: Clock,
+    ) -> Option<i64> {
+        let since = self
+            .hosts
+            .get(reading.observer)?
+            .start_of_unchanged_run(message, reading.order)?;
+        Some(clock.to_database_time(since))
+    }
+
+    /// History stores the first frame of each period. If that frame was an unchanged one, returns its sequence numbers,
+    /// so that the writer does not store `reading` as a second sample of the same period.
+    pub(crate) fn first_frame_of_period(
+        &self,
+        message: &Received,
+        reading: &AgentReading<'_>,
+    ) -> Option<RangeInclusive<i64>> {
+        let summary = self
+            .hosts
+            .get(reading.observer)?
+            .first_frame_of_period(message, reading.order)?;
+        let is_earlier = self.downsampling?.differ_in_period(
+            reading.observer,
+            summary.observed_at,
+            reading.observed_at.unix_micros(),
+        );
+        // The frame is of no use if it began an earlier period, or if a range cannot describe its sequence numbers.
+        if is_earlier || !summary.is_consecutive {
+            return None;
+        }
+        Some(summary.seqs())
     }
 
     /// The latest repeat of a stored reading that this collector received before the reading `next`.
@@ -406,15 +441,16 @@ impl QuietFrames {
             .repeat_before(stored, next.order, clock)
     }
 
-    /// Whether a watermark already shows that the reading's host uses this path, so that `ha_path` need not be written.
-    /// The watermark must have a shorter timeout than the reading, which means that it follows more frequent readings.
-    pub(crate) fn covers_path(&self, path: &str, reading: &AgentReading<'_>) -> bool {
-        let is_faster = |id| {
-            self.watermarks.get(id).is_some_and(|watermark| {
-                watermark.path == path && watermark.believed_for < reading.believed_for
-            })
+    /// Whether the writer can skip recording in `ha_path` that a reading arrived over this path.
+    ///
+    /// It can if a watermark already records more frequent arrivals of the same host on that path. For example, a poll
+    /// every 30 s adds nothing to a heartbeat every second. A shorter timeout means more frequent arrivals.
+    pub(crate) fn is_path_already_recorded(&self, path: &str, reading: &AgentReading<'_>) -> bool {
+        let Some(host) = self.hosts.get(reading.observer) else {
+            return false;
         };
-        let host = self.hosts.get(reading.observer);
-        host.is_some_and(|host| host.punctual_paths(reading.order.epoch).any(is_faster))
+        host.followed_watermarks(reading.order.epoch)
+            .filter_map(|id| self.watermarks.get(id))
+            .any(|watermark| watermark.path == path && watermark.timeout < reading.believed_for)
     }
 }

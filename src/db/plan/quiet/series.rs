@@ -23,26 +23,27 @@ use ha_wire::RepeatedFrame;
 use super::state_set::{Interruption, StateSet};
 use super::stored::{Repeated, StoredReadings};
 use super::watermark::Registration;
-use super::{Clock, Dropped};
+use super::{Clock, Dropped, WHOLE_PATH_SEQ};
 use crate::plan::history::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
 use crate::plan::rounds;
 use crate::plan::rows::{self, ReadingOrder};
 
-/// Frames are stored as usual until their run has lasted this long and has had [`SETTLED_POLLS`] repeats. The polls
+/// Frames are stored as usual until their run has lasted this long and has had [`SETTLED_REPEATS`] repeats. The polls
 /// that confirm a failure are therefore stored exactly, and at once.
 const SETTLED_MICROS: i64 = 3_000_000;
 /// How often a run's first frame must be repeated before frames are kept in memory; see [`SETTLED_MICROS`].
-const SETTLED_POLLS: i64 = 3;
+const SETTLED_REPEATS: i64 = 3;
 
 /// How many of the latest frames are remembered as possible bases.
-const RECENT_POLLS: usize = 8;
+const RECENT_FRAMES: usize = 8;
 
-/// How often a series may look for a base in each period of [`PERIOD_MICROS`]. The search can fail again and again
-/// while something else keeps storing newer readings of the same states, as when they also arrive through RabbitMQ.
-const ATTEMPTS_MAX: u8 = 4;
+/// How often a series may look for a base in each period of [`SEARCH_PERIOD_MICROS`]. The search can fail again and
+/// again while something else keeps storing newer readings of the same states, as when they also arrive through
+/// RabbitMQ.
+const SEARCHES_MAX: u8 = 4;
 /// The length of the periods in which searches for a base are counted. Periods follow the host's timestamps, so all
 /// collectors start their searches at the same frame, and stop storing the series together.
-const PERIOD_MICROS: i64 = 30_000_000;
+const SEARCH_PERIOD_MICROS: i64 = 30_000_000;
 
 /// How much the arrival time that the database holds for a frame may differ from the time at which this collector
 /// received it. A larger difference means that one of the two was a replay, or that a clock was set, so the frame is
@@ -64,8 +65,8 @@ const IDLE_RETENTION_MICROS: i64 = 200_000_000;
 pub(super) struct Timing {
     /// The polling interval in microseconds, if the readings declare one.
     pub(super) interval: Option<i64>,
-    /// The timeout: how long a reading remains valid after its arrival, in microseconds.
-    pub(super) believed_for: i64,
+    /// How long a reading remains valid after its arrival, in microseconds.
+    pub(super) timeout: i64,
 }
 
 /// What all frames of a series have in common.
@@ -98,7 +99,7 @@ impl Shape {
             has_same_interval && rounds::may_share(meter) && *meter != meters::SHUTDOWN.name
         });
         // Without downsampling, history needs every reading anyway.
-        let is_downsampled = downsampling.thins(first.interval);
+        let is_downsampled = downsampling.omits_readings(first.interval);
         let can_be_kept = are_all_valid && may_all_stay_in_memory && is_downsampled;
         if !can_be_kept {
             return None;
@@ -106,7 +107,7 @@ impl Shape {
         Some(Shape {
             timing: Timing {
                 interval: first.interval,
-                believed_for: first.believed_for,
+                timeout: first.believed_for,
             },
             is_volatile: readings
                 .iter()
@@ -134,7 +135,7 @@ impl Shape {
 
 /// A summary of one frame.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Poll {
+pub(super) struct FrameSummary {
     first_seq: i64,
     pub(super) last_seq: i64,
     /// Whether the frame has every sequence number from `first_seq` to `last_seq`. Only such a frame can be a base,
@@ -143,18 +144,18 @@ pub(super) struct Poll {
     /// The latest timestamp, by the host's clock.
     pub(super) observed_at: i64,
     /// The earliest arrival of the frame's readings, by this machine's clock.
-    arrived_at: i64,
+    first_arrival: i64,
     /// The latest arrival of the frame's readings, by this machine's clock.
-    pub(super) completed_at: i64,
+    pub(super) last_arrival: i64,
     /// The frame's position in its run of unchanged frames, from 0.
-    number: i64,
-    /// The number of the period of [`PERIOD_MICROS`] in which the frame was taken.
-    period: i64,
+    index_in_run: i64,
+    /// The number of the period of [`SEARCH_PERIOD_MICROS`] in which the frame was taken.
+    search_period: i64,
     /// The number of the period of [`CHECKPOINT_MICROS`] in which the frame was taken.
-    checkpoint: i64,
+    checkpoint_period: i64,
 }
 
-impl Poll {
+impl FrameSummary {
     /// Summarises a frame. Returns None if it is empty, or if a registration could not hold its sequence numbers.
     fn of(frame: &RepeatedFrame) -> Option<Self> {
         let measurements = || {
@@ -167,31 +168,32 @@ impl Poll {
         let arrivals = || frame.measurements.iter().map(|(_, at)| at.unix_micros());
         let first_seq = i64::try_from(seqs().min()?).ok()?;
         let last_seq = i64::try_from(seqs().max()?).ok()?;
-        // `ha_steady` reserves the first sequence number 0 for the registration of a whole path.
-        if first_seq == 0 {
+        // `ha_steady` reserves this number, so it cannot name a frame.
+        if first_seq == WHOLE_PATH_SEQ {
             return None;
         }
         let observed_at = measurements()
             .map(|measurement| measurement.observed_at.unix_micros())
             .max()?;
-        let number = |period| downsampling::period_number(&frame.observer, observed_at, period);
-        Some(Poll {
+        let period_number =
+            |period| downsampling::period_number(&frame.observer, observed_at, period);
+        Some(FrameSummary {
             first_seq,
             last_seq,
             is_consecutive: usize::try_from(last_seq - first_seq)
                 == Ok(frame.measurements.len() - 1),
             observed_at,
-            arrived_at: arrivals().min()?,
-            completed_at: arrivals().max()?,
-            number: 0,
-            period: number(PERIOD_MICROS),
-            checkpoint: number(CHECKPOINT_MICROS),
+            first_arrival: arrivals().min()?,
+            last_arrival: arrivals().max()?,
+            index_in_run: 0,
+            search_period: period_number(SEARCH_PERIOD_MICROS),
+            checkpoint_period: period_number(CHECKPOINT_MICROS),
         })
     }
 
     /// The frame's arrival time minus its timestamp.
     fn clock_offset(&self) -> i64 {
-        self.completed_at - self.observed_at
+        self.last_arrival - self.observed_at
     }
 
     pub(super) fn seqs(&self) -> RangeInclusive<i64> {
@@ -203,9 +205,9 @@ impl Poll {
 #[derive(Debug, Clone)]
 pub(super) struct KeptFrame {
     pub(super) frame: Arc<RepeatedFrame>,
-    pub(super) poll: Poll,
-    /// Whether this is the first frame of a new downsampling period or of a new period of [`PERIOD_MICROS`]. Such a
-    /// frame may be due as a history sample, and prompts the recording of the kept frames' sequence numbers in
+    pub(super) summary: FrameSummary,
+    /// Whether this is the first frame of a new downsampling period or of a new period of [`SEARCH_PERIOD_MICROS`].
+    /// Such a frame may be due as a history sample, and prompts the recording of the kept frames' sequence numbers in
     /// `ha_seen`.
     pub(super) begins_period: bool,
 }
@@ -222,12 +224,12 @@ struct ThinnedRun {
 
 /// How often a series has looked for a base in the latest period in which it did.
 #[derive(Debug, Default)]
-struct Attempts {
+struct BaseSearches {
     period: i64,
     count: u8,
 }
 
-impl Attempts {
+impl BaseSearches {
     fn made_in(&self, period: i64) -> u8 {
         if self.period == period { self.count } else { 0 }
     }
@@ -235,6 +237,43 @@ impl Attempts {
     fn record(&mut self, period: i64) {
         self.count = self.made_in(period) + 1;
         self.period = period;
+    }
+}
+
+/// A stretch of a series in which the values stay the same and every frame arrives in time.
+#[derive(Debug, Default)]
+struct Run {
+    /// The [`Shape::hash_values`] of all its frames.
+    values_hash: u64,
+    /// When the first frame arrived, by this machine's clock.
+    began_at: i64,
+    /// The host's clock offset at the first frame.
+    clock_offset: i64,
+    /// The latest frames, oldest first, and at most [`RECENT_FRAMES`] of them.
+    recent: VecDeque<FrameSummary>,
+    /// The frame that was found to be the stored current state.
+    base: Option<FrameSummary>,
+    /// The latest frame that was forwarded to be stored. It stays a possible base however far the writer lags.
+    last_forwarded: Option<FrameSummary>,
+    /// Whether a frame of another series has reported one of the same states, which ends the run.
+    is_interrupted: bool,
+    /// Whether a frame was dropped because too many were pending.
+    has_dropped_frames: bool,
+}
+
+impl Run {
+    /// Begins a run with a frame that is forwarded to be stored.
+    fn starting_with(first: FrameSummary, values_hash: u64) -> Self {
+        Run {
+            values_hash,
+            began_at: first.first_arrival,
+            clock_offset: first.clock_offset(),
+            recent: VecDeque::from([first]),
+            base: None,
+            last_forwarded: Some(first),
+            is_interrupted: false,
+            has_dropped_frames: false,
+        }
     }
 }
 
@@ -250,44 +289,30 @@ pub(super) struct Series {
     shape: Option<Shape>,
     /// The states that the frames report.
     states: StateSet,
-    /// Whether none of the frame's meters may share a round, as in a frame about instances.
+    /// Whether the frames are of a kind that is stored reading by reading, such as the states of a host's instances.
     is_of_instances: bool,
-    /// Whether a frame of another kind has reported one of this series' states since the series' latest frame.
-    is_interrupted: bool,
-    /// The host's clock offset at the first of the unchanged frames.
-    clock_offset: i64,
-    /// Whether one of those frames was dropped.
-    has_dropped_frames: bool,
+    run: Run,
+    /// The latest ranges of frames that were forwarded with some frames dropped, newest first.
     thinned_runs: VecDeque<ThinnedRun>,
     /// The latest frames that began a history period, newest first.
-    period_starts: VecDeque<Poll>,
+    period_starts: VecDeque<FrameSummary>,
     /// The first sequence number of the latest frame.
     latest_seq: Option<i64>,
-    /// The [`Shape::hash_values`] that all frames of the current run have.
-    values_hash: u64,
-    /// The latest frames of the current run, oldest first, and at most [`RECENT_POLLS`] of them.
-    recent: VecDeque<Poll>,
-    /// When the first frame of the current run arrived, by this machine's clock.
-    began_at: i64,
     /// When the latest frame arrived, changed or not, by this machine's clock.
     seen_at: i64,
-    /// The frame of the current run that was found to be the stored current state.
-    base: Option<Poll>,
-    /// The latest frame that was passed on to be stored. It stays a possible base however far the writer lags.
-    last_forwarded: Option<Poll>,
     /// The series' record in `ha_steady`. None until a base is found, and again after the registration has ended.
     pub(super) registration: Option<Registration>,
-    /// When the newest frame that the registration accounts for arrived, by the database's clock. The host takes this
-    /// value to update the registration of the whole path, which leaves None here.
-    pub(super) completed_at: Option<i64>,
+    /// When the newest frame that the registration accounts for arrived, by the database's clock. None once that time
+    /// has been copied to the host's registration for the whole path.
+    pub(super) new_arrival: Option<i64>,
     /// The frames that are kept in memory and whose arrival no publication has recorded yet, oldest first.
     pending: Vec<KeptFrame>,
     /// The readings of the frames that were dropped from `pending`.
     pub(super) dropped: Dropped,
     /// The newest frame that the latest publication accounted for, until that transaction is known to have committed.
-    /// If the transaction fails, [`Self::abandon`] makes the frame pending again.
+    /// If the transaction fails, [`Self::forget_registration`] makes the frame pending again.
     unconfirmed: Option<KeptFrame>,
-    attempts: Attempts,
+    base_searches: BaseSearches,
 }
 
 impl Series {
@@ -308,24 +333,17 @@ impl Series {
                 .iter()
                 .any(|reading| rounds::may_share(&reading.meter.name)),
             states: StateSet::of(&readings),
-            is_interrupted: false,
-            clock_offset: 0,
-            has_dropped_frames: false,
+            run: Run::default(),
             thinned_runs: VecDeque::new(),
             period_starts: VecDeque::new(),
             latest_seq: None,
-            values_hash: 0,
-            recent: VecDeque::new(),
-            began_at: 0,
             seen_at: 0,
-            base: None,
-            last_forwarded: None,
             registration: None,
-            completed_at: None,
+            new_arrival: None,
             pending: Vec::new(),
             dropped: Dropped::default(),
             unconfirmed: None,
-            attempts: Attempts::default(),
+            base_searches: BaseSearches::default(),
         }
     }
 
@@ -345,104 +363,127 @@ impl Series {
             self.layout == frame.layout && u64::try_from(self.epoch) == Ok(frame.epoch);
         is_same_kind
             && self.path != frame.path
-            && Poll::of(frame).is_some_and(|poll| Some(poll.first_seq) == self.latest_seq)
+            && FrameSummary::of(frame)
+                .is_some_and(|summary| Some(summary.first_seq) == self.latest_seq)
     }
 
     /// Whether this series uses `path`, and its frames can be kept in memory. Their arrivals already show that the path
     /// works, so a redundant copy of another frame is not needed to show it.
-    pub(super) fn proves_path_delivers(&self, path: &str) -> bool {
+    pub(super) fn shows_path_works(&self, path: &str) -> bool {
         self.shape.is_some() && self.path == path
     }
 
-    /// Keeps a frame, or adds it to `to_store`. At most `pending_max` frames are kept. Returns the registration that
-    /// the frame has ended, if any.
-    pub(super) fn keep(
+    /// Adds a frame to `pending`, which holds at most `pending_max`, or forwards it to `to_store`. If the frame begins
+    /// a new run, returns the old run's registration, which the caller must close.
+    pub(super) fn keep_or_forward(
         &mut self,
         frame: RepeatedFrame,
         downsampling: Downsampling,
         pending_max: usize,
         to_store: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
-        let poll = Poll::of(&frame);
-        let latest = self.recent.back().copied();
-        self.seen_at = poll.map_or(self.seen_at, |poll| poll.arrived_at);
-        self.latest_seq = poll.map(|poll| poll.first_seq);
-
-        // A duplicate or a late frame is stored as usual, and leaves the run as it is.
-        let newer =
-            poll.filter(|poll| latest.is_none_or(|latest| poll.first_seq > latest.last_seq));
-        let (Some(shape), Some(mut poll)) = (&self.shape, newer) else {
+        let summary = FrameSummary::of(&frame);
+        self.latest_seq = summary.map(|summary| summary.first_seq);
+        let Some(summary) = summary else {
             to_store.push(frame);
             return None;
         };
-        let values_hash = shape.hash_values(&frame);
-        // A frame that does not continue the run begins a new one. The kept frames of the old run are older, so they
-        // are stored first, and the old run's registration ends.
-        let Some(previous) = latest.filter(|latest| self.continues_run(&poll, values_hash, latest))
-        else {
-            self.return_pending(to_store);
-            self.begin_run(poll, values_hash);
+        self.seen_at = summary.first_arrival;
+        let Some(shape) = &self.shape else {
             to_store.push(frame);
-            return self.registration.take();
+            return None;
         };
 
-        poll.number = previous.number + 1;
-        let begins_period = poll.period != previous.period
+        let previous = self.run.recent.back().copied();
+        let is_duplicate_or_late =
+            previous.is_some_and(|previous| summary.first_seq <= previous.last_seq);
+        if is_duplicate_or_late {
+            to_store.push(frame);
+            return None;
+        }
+
+        let values_hash = shape.hash_values(&frame);
+        if let Some(previous) = previous
+            && self.continues_run(&summary, values_hash, &previous)
+        {
+            self.add_repeat(
+                frame,
+                summary,
+                &previous,
+                downsampling,
+                pending_max,
+                to_store,
+            );
+            return None;
+        }
+
+        // The frame begins a new run. The pending frames of the old run are older, so they are stored first.
+        self.forward_pending(to_store);
+        self.run = Run::starting_with(summary, values_hash);
+        to_store.push(frame);
+        self.registration.take()
+    }
+
+    /// Adds an unchanged frame to the current run, after the frame `previous`.
+    fn add_repeat(
+        &mut self,
+        frame: RepeatedFrame,
+        mut summary: FrameSummary,
+        previous: &FrameSummary,
+        downsampling: Downsampling,
+        pending_max: usize,
+        to_store: &mut Vec<RepeatedFrame>,
+    ) {
+        summary.index_in_run = previous.index_in_run + 1;
+        let begins_period = summary.search_period != previous.search_period
             || downsampling.differ_in_period(
                 &frame.observer,
                 previous.observed_at,
-                poll.observed_at,
+                summary.observed_at,
             );
-        self.extend_run(poll, begins_period);
+        self.remember_frame(summary, begins_period);
         // Keep the frame if the next publication can account for it, through an existing registration or a new one.
         if self.registration.is_some() || self.may_look_for_base() {
             self.make_room(pending_max);
             self.pending.push(KeptFrame {
                 frame: Arc::new(frame),
-                poll,
+                summary,
                 begins_period,
             });
         } else {
-            self.return_pending(to_store);
+            self.forward_pending(to_store);
             to_store.push(frame);
-            self.last_forwarded = Some(poll);
+            self.run.last_forwarded = Some(summary);
         }
-        None
     }
 
     /// Whether a frame belongs to the same run as `latest`, the frame before it. It must have the same values and about
     /// the same clock offset, and must arrive before the readings of `latest` expire.
-    fn continues_run(&self, poll: &Poll, values_hash: u64, latest: &Poll) -> bool {
-        if self.is_interrupted || values_hash != self.values_hash {
+    fn continues_run(
+        &self,
+        summary: &FrameSummary,
+        values_hash: u64,
+        latest: &FrameSummary,
+    ) -> bool {
+        if self.run.is_interrupted || values_hash != self.run.values_hash {
             return false;
         }
-        let is_clock_steady = (poll.clock_offset() - self.clock_offset).abs() <= CLOCK_STEP_MICROS;
+        let is_clock_steady =
+            (summary.clock_offset() - self.run.clock_offset).abs() <= CLOCK_STEP_MICROS;
         // The gap may be slightly negative, because arrival times are only compared to within `SAME_ARRIVAL_MICROS`.
-        let allowed_gap = -SAME_ARRIVAL_MICROS..=self.timing().believed_for;
-        is_clock_steady && allowed_gap.contains(&(poll.completed_at - latest.arrived_at))
+        let allowed_gap = -SAME_ARRIVAL_MICROS..=self.timing().timeout;
+        is_clock_steady && allowed_gap.contains(&(summary.last_arrival - latest.first_arrival))
     }
 
-    /// Begins a run with a frame that is passed on to be stored.
-    fn begin_run(&mut self, poll: Poll, values_hash: u64) {
-        self.values_hash = values_hash;
-        self.began_at = poll.arrived_at;
-        self.base = None;
-        self.is_interrupted = false;
-        self.has_dropped_frames = false;
-        self.clock_offset = poll.clock_offset();
-        self.recent = VecDeque::from([poll]);
-        self.last_forwarded = Some(poll);
-    }
-
-    /// Adds an unchanged frame to the current run.
-    fn extend_run(&mut self, poll: Poll, begins_period: bool) {
-        if self.recent.len() == RECENT_POLLS {
-            self.recent.pop_front();
+    /// Remembers a frame as a possible base and, if it begins a period, as that period's sample.
+    fn remember_frame(&mut self, summary: FrameSummary, begins_period: bool) {
+        if self.run.recent.len() == RECENT_FRAMES {
+            self.run.recent.pop_front();
         }
-        self.recent.push_back(poll);
+        self.run.recent.push_back(summary);
         if begins_period {
-            self.period_starts.truncate(RECENT_POLLS - 1);
-            self.period_starts.push_front(poll);
+            self.period_starts.truncate(RECENT_FRAMES - 1);
+            self.period_starts.push_front(summary);
         }
     }
 
@@ -455,12 +496,15 @@ impl Series {
     }
 
     /// If the series' latest frame has begun a new run, describes that frame as an interruption of other series.
-    pub(super) fn interruption(&self, observer: &str) -> Option<Interruption> {
-        let poll = self.recent.back().filter(|poll| poll.number == 0)?;
+    pub(super) fn new_run_as_interruption(&self, observer: &str) -> Option<Interruption> {
+        let summary = self.run.recent.back()?;
+        if summary.index_in_run != 0 {
+            return None;
+        }
         Some(Interruption {
             observer: observer.to_owned(),
             path: self.path.clone(),
-            order: self.order(poll.first_seq),
+            order: self.order(summary.first_seq),
             states: self.states.clone(),
         })
     }
@@ -472,18 +516,24 @@ impl Series {
         by: &Interruption,
         to_store: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
-        let latest = self.order(self.recent.back()?.last_seq);
-        if latest >= by.order || self.path != by.path || !self.states.overlaps(&by.states) {
+        let latest = self.order(self.run.recent.back()?.last_seq);
+        let is_superseded =
+            by.order > latest && by.path == self.path && self.states.overlaps(&by.states);
+        if !is_superseded {
             return None;
         }
-        self.is_interrupted = true;
-        self.return_pending(to_store);
+        self.run.is_interrupted = true;
+        self.forward_pending(to_store);
         self.registration.take()
     }
 
     /// If the reading belongs to a [`ThinnedRun`], returns when that run began, by this machine's clock. The writer
     /// uses that time to see that the state did not expire while the dropped frames arrived.
-    pub(super) fn unbroken_since(&self, message: &Received, order: ReadingOrder) -> Option<i64> {
+    pub(super) fn start_of_unchanged_run(
+        &self,
+        message: &Received,
+        order: ReadingOrder,
+    ) -> Option<i64> {
         let run = self
             .thinned_runs
             .iter()
@@ -496,9 +546,9 @@ impl Series {
     /// oldest first. A frame that begins a period may be a history sample, so it is dropped only if no other is left.
     fn make_room(&mut self, pending_max: usize) {
         while self.pending.len() >= pending_max.max(1) {
-            let repeat = self.pending.iter().position(|kept| !kept.begins_period);
-            let dropped = self.pending.remove(repeat.unwrap_or(0));
-            self.has_dropped_frames = true;
+            let oldest_repeat = self.pending.iter().position(|kept| !kept.begins_period);
+            let dropped = self.pending.remove(oldest_repeat.unwrap_or(0));
+            self.run.has_dropped_frames = true;
             let readings = dropped.frame.measurements.len();
             if dropped.begins_period {
                 self.dropped.samples += readings;
@@ -508,27 +558,27 @@ impl Series {
         }
     }
 
-    /// Whether the run has been unchanged for long enough, and attempts to find a base are left in this period.
+    /// Whether the run has been unchanged for long enough, and searches for a base are left in this period.
     fn may_look_for_base(&self) -> bool {
-        let Some(latest) = self.recent.back() else {
+        let Some(latest) = self.run.recent.back() else {
             return false;
         };
-        let is_settled =
-            latest.number >= SETTLED_POLLS && latest.arrived_at - self.began_at >= SETTLED_MICROS;
-        let has_attempts_left = self.attempts.made_in(latest.period) < ATTEMPTS_MAX;
-        is_settled && has_attempts_left && !self.is_interrupted
+        let is_settled = latest.index_in_run >= SETTLED_REPEATS
+            && latest.first_arrival - self.run.began_at >= SETTLED_MICROS;
+        let has_searches_left = self.base_searches.made_in(latest.search_period) < SEARCHES_MAX;
+        is_settled && has_searches_left && !self.run.is_interrupted
     }
 
     /// Whether the series should look for a base now. It must lack a registration, be settled, and either have received
     /// a frame within its timeout or still have pending frames.
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
-        let is_current = self.seen_at + clock.ahead >= clock.now - self.timing().believed_for;
-        let is_active = is_current || !self.pending.is_empty();
+        let has_recent_frame = self.idle_micros(clock) <= self.timing().timeout;
+        let is_active = has_recent_frame || !self.pending.is_empty();
         self.registration.is_none() && is_active && self.may_look_for_base()
     }
 
     /// Registers the series if one of its frames is the stored current state, and returns whether it did. Each call
-    /// counts as one attempt to find a base.
+    /// counts as one search for a base.
     ///
     /// `stored` has the host's current readings in the database, and is None if the database has another epoch as the
     /// host's current one. `watermark` returns the ID of the watermark for a path and a timeout, or None if the
@@ -539,77 +589,89 @@ impl Series {
         clock: Clock,
         watermark: impl FnOnce(&str, i64) -> Option<i64>,
     ) -> bool {
-        let Some(&latest) = self.recent.back() else {
+        let Some(&latest) = self.run.recent.back() else {
             return false;
         };
-        self.attempts.record(latest.period);
-        let Some(base) = stored.and_then(|stored| self.find_base(stored, &latest, clock)) else {
+        self.base_searches.record(latest.search_period);
+        let Some(stored) = stored else {
             return false;
         };
-        let Some(id) = watermark(&self.path, self.timing().believed_for) else {
+        let Some(base) = self.find_base(stored, &latest, clock) else {
             return false;
         };
-        self.base = Some(base);
+        let Some(id) = watermark(&self.path, self.timing().timeout) else {
+            return false;
+        };
+        self.run.base = Some(base);
         self.registration = Some(Registration::of_base(id, self.epoch, base.seqs()));
-        self.advance_to(latest, clock);
+        self.advance_registration_to(latest, clock);
         true
     }
 
     /// Finds a frame of this run whose readings are all the stored current state.
-    fn find_base(&self, stored: &StoredReadings, latest: &Poll, clock: Clock) -> Option<Poll> {
+    fn find_base(
+        &self,
+        stored: &StoredReadings,
+        latest: &FrameSummary,
+        clock: Clock,
+    ) -> Option<FrameSummary> {
         // Every reading of the frame must be stored, with about the arrival time that this collector saw. Subtracting
         // `clock.ahead` converts the stored time to this machine's clock.
-        let is_stored = |poll: &Poll| {
-            let plausible =
-                poll.arrived_at - SAME_ARRIVAL_MICROS..=poll.completed_at + SAME_ARRIVAL_MICROS;
-            poll.seqs().all(|seq| {
+        let is_stored = |summary: &FrameSummary| {
+            let plausible = summary.first_arrival - SAME_ARRIVAL_MICROS
+                ..=summary.last_arrival + SAME_ARRIVAL_MICROS;
+            summary.seqs().all(|seq| {
                 let arrival = stored.get(&self.order(seq));
                 arrival.is_some_and(|at| plausible.contains(&(at - clock.ahead)))
             })
         };
-        let pending = self.pending.iter().map(|kept| &kept.poll);
+        let pending = self.pending.iter().map(|kept| &kept.summary);
         let mut candidates = self
+            .run
             .recent
             .iter()
-            .chain(&self.base)
-            .chain(&self.last_forwarded)
+            .chain(&self.run.base)
+            .chain(&self.run.last_forwarded)
             .chain(pending);
         // A registration names a range of sequence numbers, and lasts only until the next checkpoint.
         candidates
-            .find(|poll| {
-                poll.is_consecutive && poll.checkpoint == latest.checkpoint && is_stored(poll)
+            .find(|summary| {
+                summary.is_consecutive
+                    && summary.checkpoint_period == latest.checkpoint_period
+                    && is_stored(summary)
             })
             .copied()
     }
 
     /// Updates the registration's last arrival and number of repeats to those of this frame.
-    fn advance_to(&mut self, poll: Poll, clock: Clock) {
+    fn advance_registration_to(&mut self, summary: FrameSummary, clock: Clock) {
         if let Some(registration) = &mut self.registration
-            && let Some(base) = self.base
+            && let Some(base) = self.run.base
         {
-            registration.received_at = clock.convert(poll.arrived_at);
-            registration.polls = poll.number - base.number;
-            self.completed_at = Some(clock.convert(poll.completed_at));
+            registration.received_at = clock.to_database_time(summary.first_arrival);
+            registration.polls = summary.index_in_run - base.index_in_run;
+            self.new_arrival = Some(clock.to_database_time(summary.last_arrival));
         }
     }
 
     /// Removes and returns the pending frames that the registration accounts for, and advances the registration to the
     /// last of them. Frames that were taken after the base's next checkpoint stay pending, because they must be stored.
     pub(super) fn take_covered_frames(&mut self, clock: Clock) -> Drain<'_, KeptFrame> {
-        let covered = self.covered_frames();
+        let covered = self.count_covered_frames();
         if let Some(last) = self.pending.iter().take(covered).next_back().cloned() {
-            self.advance_to(last.poll, clock);
+            self.advance_registration_to(last.summary, clock);
             self.unconfirmed = Some(last);
         }
         self.pending.drain(..covered)
     }
 
     /// How many of the oldest pending frames the registration can account for.
-    fn covered_frames(&self) -> usize {
+    fn count_covered_frames(&self) -> usize {
         if self.registration.is_some()
-            && let Some(base) = self.base
+            && let Some(base) = self.run.base
         {
-            let is_covered = |kept: &KeptFrame| kept.poll.checkpoint == base.checkpoint;
+            let is_covered =
+                |kept: &KeptFrame| kept.summary.checkpoint_period == base.checkpoint_period;
             self.pending
                 .iter()
                 .rposition(is_covered)
@@ -626,21 +688,21 @@ impl Series {
             .sum()
     }
 
-    /// Gives up the kept frames, which must then be stored as usual.
-    pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
+    /// Moves the pending frames to `to`, to be stored as usual.
+    pub(super) fn forward_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
         // Remember that the frames missing between these did arrive, so that the writer sees no expiry.
-        if self.has_dropped_frames
+        if self.run.has_dropped_frames
             && let Some(first) = self.pending.first()
             && let Some(last) = self.pending.last()
         {
             self.thinned_runs.push_front(ThinnedRun {
-                seqs: first.poll.first_seq..=last.poll.last_seq,
-                began_at: self.began_at,
+                seqs: first.summary.first_seq..=last.summary.last_seq,
+                began_at: self.run.began_at,
             });
             self.thinned_runs.truncate(THINNED_RUNS);
         }
         if let Some(last) = self.pending.last() {
-            self.last_forwarded = Some(last.poll);
+            self.run.last_forwarded = Some(last.summary);
         }
         let frames = self.pending.drain(..).map(|kept| kept.frame);
         to.extend(frames.map(Arc::unwrap_or_clone));
@@ -648,33 +710,41 @@ impl Series {
 
     /// Forgets the registration without closing its rows, because it is uncertain what the database holds. If the
     /// latest publication is unconfirmed, its newest frame becomes pending again, and is also returned.
-    pub(super) fn abandon(&mut self) -> Option<Arc<RepeatedFrame>> {
+    pub(super) fn forget_registration(&mut self) -> Option<Arc<RepeatedFrame>> {
         self.registration = None;
-        self.attempts = Attempts::default();
+        self.base_searches = BaseSearches::default();
         let kept = self.unconfirmed.take()?;
         self.pending.insert(0, kept.clone());
         Some(kept.frame)
     }
 
     /// Records that the latest publication has committed, so that its newest frame is no longer needed.
-    pub(super) fn confirm(&mut self) {
+    pub(super) fn on_commit(&mut self) {
         self.unconfirmed = None;
     }
 
     /// Whether the series can be forgotten: it has no registration, no pending frames, and has long received nothing.
-    pub(super) fn is_over(&self, clock: Clock) -> bool {
-        // The difference is negative if this machine's clock was set back, hence the `abs` below.
-        let idle = clock.now - clock.ahead - self.seen_at;
-        self.registration.is_none() && self.pending.is_empty() && idle.abs() > IDLE_RETENTION_MICROS
+    pub(super) fn can_be_forgotten(&self, clock: Clock) -> bool {
+        let is_long_idle = self.idle_micros(clock).abs() > IDLE_RETENTION_MICROS;
+        self.registration.is_none() && self.pending.is_empty() && is_long_idle
+    }
+
+    /// The time since the latest frame arrived. It is negative if this machine's clock was set back.
+    fn idle_micros(&self, clock: Clock) -> i64 {
+        clock.now - clock.ahead - self.seen_at
     }
 
     /// The latest frame with this state that began a history period before the reading `next`.
-    pub(super) fn period_start(&self, message: &Received, next: ReadingOrder) -> Option<Poll> {
-        let poll = self
+    pub(super) fn first_frame_of_period(
+        &self,
+        message: &Received,
+        next: ReadingOrder,
+    ) -> Option<FrameSummary> {
+        let summary = self
             .period_starts
             .iter()
-            .find(|poll| self.epoch == next.epoch && poll.last_seq < next.seq)?;
-        self.states.contains(message).then_some(*poll)
+            .find(|summary| self.epoch == next.epoch && summary.last_seq < next.seq)?;
+        self.states.contains(message).then_some(*summary)
     }
 
     /// Returns how often, and until when, the stored reading `stored` was repeated before the newer reading `next`.
@@ -687,21 +757,22 @@ impl Series {
         next: ReadingOrder,
         clock: Clock,
     ) -> Option<Repeated> {
-        let base = self.base?;
+        let base = self.run.base?;
         if stored.epoch != self.epoch || !base.seqs().contains(&stored.seq) {
             return None;
         }
         let latest = self
+            .run
             .recent
             .iter()
-            .rfind(|poll| self.order(poll.last_seq) < next)?;
-        let received_at = latest.arrived_at + clock.ahead;
-        if latest.number <= base.number || received_at > clock.now {
+            .rfind(|summary| self.order(summary.last_seq) < next)?;
+        let received_at = latest.first_arrival + clock.ahead;
+        if latest.index_in_run <= base.index_in_run || received_at > clock.now {
             return None;
         }
         Some(Repeated {
             received_at,
-            polls: latest.number - base.number,
+            polls: latest.index_in_run - base.index_in_run,
         })
     }
 }

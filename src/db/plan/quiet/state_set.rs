@@ -8,7 +8,7 @@ use ha_model::Received;
 
 use crate::plan::rows::ReadingOrder;
 
-/// The sorted hashes of some meters and resources of one observer.
+/// A set of one host's states, each a pair of meter and resource. It holds only their hashes, sorted for binary search.
 #[derive(Debug, Clone)]
 pub(super) struct StateSet(Box<[u64]>);
 
@@ -34,7 +34,8 @@ fn state_hash(reading: &Received) -> u64 {
     foldhash::quality::FixedState::default().hash_one((&reading.meter.name, &reading.resource_id))
 }
 
-/// A frame that is being stored. It ends each older series of its path that reports one of its states.
+/// A frame that is being stored, and so supersedes older frames that report one of its states on the same path. The
+/// series of those frames must stop keeping them in memory.
 #[derive(Debug)]
 pub(crate) struct Interruption {
     pub(super) observer: String,
@@ -44,7 +45,8 @@ pub(crate) struct Interruption {
 }
 
 impl Interruption {
-    /// None unless the readings come from an agent.
+    /// Describes the frame that has these readings. None if it is empty, or lacks a path or an agent's sequence
+    /// numbers.
     pub(crate) fn by(readings: &[Received]) -> Option<Self> {
         let first = readings.first()?;
         let identity = first.identity.as_ref()?;

@@ -1,7 +1,7 @@
 //! Interprets the registrations that the database holds about a host, from any collector.
 //!
 //! They answer three questions: until when a stored reading was repeated ([`repeats_of`]), whether a new reading is a
-//! replay of such a repeat ([`StoredHost::first_arrival`]), and which registrations can be deleted.
+//! replay of such a repeat ([`StoredHost::original_arrival_of_replay`]), and which registrations can be deleted.
 //!
 //! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives. An
 //! *epoch* is one run of a host's agent, in which its readings have increasing sequence numbers.
@@ -16,28 +16,29 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::watermark::{self, RowKey};
+use super::{INTERVALS_PER_TIMEOUT, WHOLE_PATH_SEQ};
 use crate::plan::batch::KnownState;
 use crate::plan::rows::{AgentReading, ReadingOrder};
 
 /// A host has stopped repeating itself if no collector has accounted for it for this long.
 const STOPPED_MICROS: i64 = 2_000_000;
 
-/// How exactly a timestamp and a host's stored clock offset predict an arrival.
-const PREDICTION_MICROS: i64 = 250_000;
+/// How far a reading's arrival may be from its timestamp plus the host's stored clock offset.
+const ARRIVAL_JITTER_MICROS: i64 = 250_000;
 
 /// The arrival of each reading that is a host's stored current state.
 pub(crate) type StoredReadings = BTreeMap<ReadingOrder, i64>;
 
 /// A registration in `ha_steady`, with its watermark applied.
 #[derive(Debug, Clone)]
-pub(crate) struct StoredRow {
+pub(crate) struct StoredRegistration {
     pub(crate) key: RowKey,
     pub(crate) last_seq: i64,
     /// False once the registration was closed, for example because a newer reading has replaced one of the frame's.
     pub(crate) is_open: bool,
     pub(crate) path: String,
     /// How long the frame's readings stay valid after an arrival, in microseconds.
-    pub(crate) believed_for: i64,
+    pub(crate) timeout: i64,
     /// The earliest and the latest time at which the last repeat can have arrived.
     pub(crate) earliest: i64,
     pub(crate) latest: i64,
@@ -45,10 +46,10 @@ pub(crate) struct StoredRow {
     pub(crate) polls: i64,
 }
 
-impl StoredRow {
+impl StoredRegistration {
     /// Whether the registration covers everything that the host sends on a path, instead of one frame.
-    pub(crate) fn is_of_path(&self) -> bool {
-        self.key.first_seq == 0
+    pub(crate) fn is_for_whole_path(&self) -> bool {
+        self.key.first_seq == WHOLE_PATH_SEQ
     }
 
     pub(crate) fn blocks(&self) -> RangeInclusive<i64> {
@@ -57,7 +58,7 @@ impl StoredRow {
 
     /// Whether the registered frame includes this reading.
     pub(crate) fn covers(&self, order: ReadingOrder) -> bool {
-        !self.is_of_path()
+        !self.is_for_whole_path()
             && self.key.epoch == order.epoch
             && (self.key.first_seq..=self.last_seq).contains(&order.seq)
     }
@@ -79,6 +80,24 @@ impl StoredRow {
         readings.range(first..=last).next().is_some()
     }
 
+    /// The frame's polling interval. Only its timeout is stored, so the interval is taken from `reading` if that has
+    /// the same timeout, and is otherwise estimated.
+    fn polling_interval(&self, reading: &AgentReading<'_>) -> i64 {
+        match reading.interval {
+            Some(interval) if reading.believed_for == self.timeout => interval,
+            _ => self.timeout / INTERVALS_PER_TIMEOUT,
+        }
+    }
+
+    /// The maximum number of readings that the frame's repeats can have delivered from the time `since` on.
+    fn readings_max_since(&self, since: i64, interval: i64) -> i64 {
+        let elapsed_micros = self.latest + ARRIVAL_JITTER_MICROS - since;
+        // A span of n whole intervals can hold n + 1 polls, one at each end.
+        let polls = elapsed_micros.div_euclid(interval.max(1)) + 1;
+        let readings_per_poll = self.last_seq - self.key.first_seq + 1;
+        polls.saturating_mul(readings_per_poll)
+    }
+
     /// Whether a fresh registration states at least as much, on another watermark of the same path.
     fn is_replaced_by(&self, fresh: &NewRegistration) -> bool {
         let is_successor = fresh.path == self.path
@@ -86,7 +105,7 @@ impl StoredRow {
             && fresh.received_at >= self.latest;
         let has_same_base =
             fresh.key.epoch == self.key.epoch && fresh.key.first_seq == self.key.first_seq;
-        is_successor && (self.is_of_path() || has_same_base)
+        is_successor && (self.is_for_whole_path() || has_same_base)
     }
 }
 
@@ -100,7 +119,7 @@ pub(crate) struct StoredHost {
     /// That reading's sequence number and timestamp.
     pub(crate) seq: i64,
     pub(crate) observed_at: i64,
-    pub(crate) rows: Vec<StoredRow>,
+    pub(crate) rows: Vec<StoredRegistration>,
 }
 
 /// A registration that has just been made.
@@ -118,30 +137,27 @@ impl StoredHost {
         fresh: &[NewRegistration],
         now: i64,
     ) -> Vec<RowKey> {
-        let is_obsolete = |row: &&StoredRow| {
-            let is_needed = if row.is_of_path() {
+        let mut obsolete = Vec::new();
+        for row in &self.rows {
+            let describes_current_state = if row.is_for_whole_path() {
                 self.epoch == Some(row.key.epoch)
             } else {
                 row.covers_any(readings)
             };
-            if !is_needed {
-                return true;
+            let is_expired = row.latest < now - row.timeout;
+            let is_replaced = is_expired && fresh.iter().any(|fresh| row.is_replaced_by(fresh));
+            if !describes_current_state || is_replaced {
+                obsolete.push(row.key.clone());
             }
-            let is_expired = row.latest < now - row.believed_for;
-            is_expired && fresh.iter().any(|fresh| row.is_replaced_by(fresh))
-        };
-        self.rows
-            .iter()
-            .filter(is_obsolete)
-            .map(|row| row.key.clone())
-            .collect()
+        }
+        obsolete
     }
 
     /// When a reading arrived first, if it is a replay of a frame that a collector has accounted for.
     ///
     /// The sequence numbers of such frames are recorded only every half minute, and a restarted collector does not know
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
-    pub(crate) fn first_arrival(&self, reading: &AgentReading<'_>) -> Option<i64> {
+    pub(crate) fn original_arrival_of_replay(&self, reading: &AgentReading<'_>) -> Option<i64> {
         let epoch = reading.order.epoch;
         if self.epoch != Some(epoch) {
             return None;
@@ -153,44 +169,46 @@ impl StoredHost {
         if is_set_back {
             return None;
         }
-        let until = self
-            .rows
-            .iter()
-            .filter(|row| row.is_of_path() && row.key.epoch == epoch)
-            .map(|row| row.latest)
-            .max()?;
-        // `predicted` is when a reading with this timestamp would normally have arrived, and `until` is the host's last
-        // recorded arrival. The reading is a replay if the host has since stopped, and both its timestamp and its
-        // sequence number lie before that stop.
-        let predicted = observed_at.saturating_add(self.clock_offset);
-        let has_stopped = until < reading.received_at - STOPPED_MICROS;
+        let last_arrival = self.last_recorded_arrival(epoch)?;
+
+        // A replay arrives after the host has stopped, but its timestamp and its sequence number lie before that stop.
+        let has_stopped = last_arrival < reading.received_at - STOPPED_MICROS;
+        let expected_arrival = observed_at.saturating_add(self.clock_offset);
+        let was_taken_before_stop = expected_arrival <= last_arrival + ARRIVAL_JITTER_MICROS;
         let is_replay = has_stopped
-            && predicted <= until + PREDICTION_MICROS
+            && was_taken_before_stop
             && reading.order.seq <= self.last_accounted_seq(reading);
-        is_replay.then_some(predicted)
+        is_replay.then_some(expected_arrival)
     }
 
-    /// The highest sequence number that the registered frames can have reached since the newest stored reading.
+    /// The latest time at which anything of this epoch can have arrived on any path, according to the registrations.
+    fn last_recorded_arrival(&self, epoch: i64) -> Option<i64> {
+        self.rows
+            .iter()
+            .filter(|row| row.is_for_whole_path() && row.key.epoch == epoch)
+            .map(|row| row.latest)
+            .max()
+    }
+
+    /// The highest sequence number that the host can have reached by repeating its registered frames.
+    ///
+    /// For example, if the stored sequence number is 100, and a frame of 4 readings can have arrived 5 times since, the
+    /// result is 120.
     fn last_accounted_seq(&self, reading: &AgentReading<'_>) -> i64 {
         let stored_at = self.observed_at.saturating_add(self.clock_offset);
-        // Several collectors register the same frame.
-        let mut by_frame: BTreeMap<i64, i64> = BTreeMap::new();
+        // Several collectors register the same frame, so count each frame once, by its first sequence number.
+        let mut readings_by_frame: BTreeMap<i64, i64> = BTreeMap::new();
         for row in &self.rows {
-            if row.is_of_path() || row.key.epoch != reading.order.epoch {
+            if row.is_for_whole_path() || row.key.epoch != reading.order.epoch {
                 continue;
             }
-            // Only a registration's timeout is stored, which is three polling intervals.
-            let interval = match reading.interval {
-                Some(interval) if reading.believed_for == row.believed_for => interval,
-                _ => row.believed_for / 3,
-            };
-            let polls =
-                (row.latest + PREDICTION_MICROS - stored_at).div_euclid(interval.max(1)) + 1;
-            let readings = polls.saturating_mul(row.last_seq - row.key.first_seq + 1);
-            let max_readings = by_frame.entry(row.key.first_seq).or_default();
-            *max_readings = readings.max(*max_readings);
+            let readings = row.readings_max_since(stored_at, row.polling_interval(reading));
+            let readings_max = readings_by_frame.entry(row.key.first_seq).or_default();
+            *readings_max = readings.max(*readings_max);
         }
-        by_frame.into_values().fold(self.seq, i64::saturating_add)
+        readings_by_frame
+            .into_values()
+            .fold(self.seq, i64::saturating_add)
     }
 }
 
@@ -202,6 +220,7 @@ pub(crate) struct Repeated {
 }
 
 impl Repeated {
+    /// Combines what two sources know about the same reading. Each gives a lower bound, so the higher values hold.
     pub(crate) fn max(self, other: Self) -> Self {
         Repeated {
             received_at: self.received_at.max(other.received_at),
@@ -210,40 +229,53 @@ impl Repeated {
     }
 
     /// Whether a reading with the same value is older than the last repeat, and so adds nothing to the state.
-    pub(crate) fn includes(self, reading: &AgentReading<'_>, now: i64) -> bool {
-        let margin = reading.interval.unwrap_or(reading.believed_for) / 2;
-        // A repeat in the future predates a step of the database's clock.
-        reading.received_at + margin < self.received_at && self.received_at <= now
+    pub(crate) fn already_counts(self, reading: &AgentReading<'_>, now: i64) -> bool {
+        // A repeat can lie in the future only if the database's clock was set back, so its time proves nothing.
+        if self.received_at > now {
+            return false;
+        }
+        // Arrivals within half an interval of each other may be copies of the same poll.
+        let half_interval = interval_or_timeout(reading) / 2;
+        reading.received_at + half_interval < self.received_at
     }
 
     /// The state as it would be had the repeats before the reading `next` been stored.
     pub(crate) fn apply(self, mut state: KnownState, next: &AgentReading<'_>) -> KnownState {
-        // Another collector may already have accounted for frames that follow `next`.
-        let received_at = self.received_at.min(next.received_at);
-        let interval = next.interval.unwrap_or(next.believed_for).max(1);
-        // Count the repeats that must not be added: those after `next`, rounded to whole intervals, and `next` itself
-        // if a watermark has already counted it.
-        let mut later_polls = (self.received_at - received_at + interval / 2) / interval;
-        let includes_next = self.received_at > next.received_at - interval / 2;
-        if includes_next {
-            later_polls += 1;
-        }
-        state.run.received_at = state.run.received_at.max(received_at);
-        state.run.rounds += (self.polls - later_polls).max(0);
+        let interval = interval_or_timeout(next).max(1);
+        // Another collector may already have accounted for frames that follow `next`. Those must not be applied.
+        let last_repeat_at = self.received_at.min(next.received_at);
+        let polls_before_next = (self.polls - self.polls_from(next, interval)).max(0);
+        state.run.received_at = state.run.received_at.max(last_repeat_at);
+        state.run.rounds += polls_before_next;
+
         // The history periods that the repeats covered already have their samples, so advance the time of the newest
         // sample. Half an interval is subtracted, so that jitter cannot make a period appear sampled that is not.
-        let sampled_at = next.observed_at.unix_micros()
-            - (next.received_at - received_at).max(interval)
-            - interval / 2;
         if let Some(sample) = &mut state.in_history {
-            sample.at = sample.at.max(sampled_at);
+            let gap_before_next = (next.received_at - last_repeat_at).max(interval);
+            let last_repeat_timestamp = next.observed_at.unix_micros() - gap_before_next;
+            sample.at = sample.at.max(last_repeat_timestamp - interval / 2);
         }
         state
     }
+
+    /// How many of the counted repeats are `next` itself or follow it. Times are rounded to whole intervals: with one
+    /// poll a second, a last repeat 2.1 s after `next` gives 3, one 0.1 s before it gives 1, and one 0.9 s before it 0.
+    fn polls_from(self, next: &AgentReading<'_>, interval: i64) -> i64 {
+        let half_interval = interval / 2;
+        let micros_after_next = (self.received_at - next.received_at).max(0);
+        let polls_after_next = (micros_after_next + half_interval) / interval;
+        let counts_next = self.received_at > next.received_at - half_interval;
+        polls_after_next + i64::from(counts_next)
+    }
+}
+
+/// A reading's polling interval in microseconds, or its timeout if it declares no interval.
+fn interval_or_timeout(reading: &AgentReading<'_>) -> i64 {
+    reading.interval.unwrap_or(reading.believed_for)
 }
 
 /// The repeats of a stored reading, according to these registrations.
-pub(crate) fn repeats_of(rows: &[StoredRow], stored: ReadingOrder) -> Option<Repeated> {
+pub(crate) fn repeats_of(rows: &[StoredRegistration], stored: ReadingOrder) -> Option<Repeated> {
     rows.iter()
         .filter(|row| row.covers(stored))
         .map(|row| Repeated {

@@ -11,7 +11,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{BLOCK_READINGS, PATH_BLOCK, Publication};
+use super::{BLOCK_READINGS, INTERVALS_PER_TIMEOUT, PATH_BLOCK, Publication, WHOLE_PATH_SEQ};
 
 /// The maximum number of watermarks of one collector, which needs one for each path and timeout. Further series are
 /// stored as usual.
@@ -28,7 +28,7 @@ const QUEUED_MICROS: i64 = 400_000;
 const MASS_LATENESS_THRESHOLD: usize = 64;
 
 /// Replaces [`QUEUED_MICROS`] while most registrations are late; see [`MASS_LATENESS_THRESHOLD`].
-const WAIT_MICROS: i64 = 10_000_000;
+const MASS_LATENESS_WAIT_MICROS: i64 = 10_000_000;
 
 /// What a watermark states about the registrations that follow it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,14 +47,14 @@ pub(crate) struct Bounds {
 pub(crate) struct Watermark {
     pub(crate) id: i64,
     pub(crate) path: String,
-    /// The timeout of the readings on this watermark: how long each remains valid, in microseconds.
-    pub(crate) believed_for: i64,
+    /// How long each reading on this watermark remains valid, in microseconds.
+    pub(crate) timeout: i64,
     /// None until the row is written.
     pub(crate) bounds: Option<Bounds>,
     /// The number of open rows in `ha_steady`.
     open_rows: usize,
-    /// The reference time from which the latest publication measured lateness; see [`judging_time`].
-    judged_at: i64,
+    /// The reference time from which the latest publication measured lateness; see [`reference_time_for_lateness`].
+    reference_time: i64,
 }
 
 /// What is compared between a watermark in the database and in this collector's memory. Another `newest` reveals a
@@ -71,7 +71,7 @@ pub(crate) struct WatermarkState {
 pub(crate) struct RowKey {
     pub(crate) observer: String,
     pub(crate) epoch: i64,
-    /// The base's first sequence number; 0 for a whole path.
+    /// The base's first sequence number, or [`WHOLE_PATH_SEQ`].
     pub(crate) first_seq: i64,
     pub(crate) watermark: i64,
 }
@@ -90,11 +90,11 @@ pub(crate) struct RegistrationRow {
     pub(crate) is_open: bool,
 }
 
-/// The blocks in which a registration has rows. For example, the sequence numbers 60 to 70 touch blocks 0 and 1. A
-/// `first_seq` of 0 stands for the registration of a whole path, which has a single row.
+/// The blocks in which a registration has rows. For example, the sequence numbers 60 to 70 touch blocks 0 and 1. The
+/// registration of a whole path has a single row.
 pub(super) fn blocks(first_seq: i64, last_seq: i64) -> RangeInclusive<i64> {
     match first_seq {
-        0 => PATH_BLOCK..=PATH_BLOCK,
+        WHOLE_PATH_SEQ => PATH_BLOCK..=PATH_BLOCK,
         _ => first_seq / BLOCK_READINGS..=last_seq / BLOCK_READINGS,
     }
 }
@@ -103,10 +103,11 @@ pub(super) fn blocks(first_seq: i64, last_seq: i64) -> RangeInclusive<i64> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RowState {
     /// No row has been written yet.
-    Nothing,
-    /// The registration is on time, so the watermark supplies its arrival time. The value is an offset: adding the
-    /// watermark's count of polls to it gives a lower bound of the registration's repeats.
-    Following(i64),
+    Unwritten,
+    /// The registration is on time, so the watermark supplies its arrival time. Adding `poll_offset` to the
+    /// watermark's count of polls gives a lower bound of the registration's repeats. For example, an offset of -90 on a
+    /// watermark that has counted 100 polls means at least 10 repeats.
+    Following { poll_offset: i64 },
     /// The registration is late or closed, and its rows hold this arrival time.
     OwnArrival(i64),
 }
@@ -133,8 +134,11 @@ impl Registration {
     }
 
     /// The registration of everything that a host sends on a path.
-    pub(super) fn of_path(watermark: i64, epoch: i64) -> Self {
-        Registration::new(watermark, epoch, None)
+    pub(super) fn of_path(watermark: i64, epoch: i64, received_at: i64) -> Self {
+        Registration {
+            received_at,
+            ..Registration::new(watermark, epoch, None)
+        }
     }
 
     fn new(watermark: i64, epoch: i64, seqs: Option<RangeInclusive<i64>>) -> Self {
@@ -144,12 +148,12 @@ impl Registration {
             seqs,
             received_at: 0,
             polls: 0,
-            written: RowState::Nothing,
+            written: RowState::Unwritten,
         }
     }
 
     pub(super) fn is_following(&self) -> bool {
-        matches!(self.written, RowState::Following(_))
+        matches!(self.written, RowState::Following { .. })
     }
 
     pub(super) fn key(&self, observer: &str) -> RowKey {
@@ -168,7 +172,9 @@ impl Registration {
     }
 
     fn first_seq(&self) -> i64 {
-        self.seqs.as_ref().map_or(0, |seqs| *seqs.start())
+        self.seqs
+            .as_ref()
+            .map_or(WHOLE_PATH_SEQ, |seqs| *seqs.start())
     }
 
     fn blocks(&self) -> RangeInclusive<i64> {
@@ -176,27 +182,47 @@ impl Registration {
     }
 
     fn last_seq(&self) -> i64 {
-        self.seqs.as_ref().map_or(0, |seqs| *seqs.end())
+        self.seqs
+            .as_ref()
+            .map_or(WHOLE_PATH_SEQ, |seqs| *seqs.end())
     }
 
     /// The number of its open rows.
     fn open_rows(&self) -> usize {
         match self.written {
-            RowState::Nothing => 0,
-            RowState::Following(_) | RowState::OwnArrival(_) => self.blocks().count(),
+            RowState::Unwritten => 0,
+            RowState::Following { .. } | RowState::OwnArrival(_) => self.blocks().count(),
         }
     }
 
-    fn is_of_path(&self) -> bool {
+    fn is_for_whole_path(&self) -> bool {
         self.seqs.is_none()
     }
 
     /// The highest number of polls that the watermark can state without overstating this registration's repeats. None
     /// if the registration is for a whole path, or does not follow the watermark.
-    fn watermark_polls(&self) -> Option<i64> {
+    fn shared_polls_max(&self) -> Option<i64> {
         match self.written {
-            RowState::Following(offset) if !self.is_of_path() => Some(self.polls - offset),
+            RowState::Following { poll_offset } if !self.is_for_whole_path() => {
+                Some(self.polls - poll_offset)
+            }
             _ => None,
+        }
+    }
+
+    /// What the rows must hold, given the earliest arrival that is on time and the watermark's count of polls.
+    fn next_row_state(&self, on_time_from: i64, shared_polls: i64) -> RowState {
+        if self.received_at < on_time_from {
+            return RowState::OwnArrival(self.received_at);
+        }
+        if self.is_following() {
+            return self.written;
+        }
+        // The watermark's count is the minimum over its registrations. Understate a new registration by one poll, so
+        // that a steady stream of new ones cannot keep that count from rising.
+        let understated_polls = self.polls - 1;
+        RowState::Following {
+            poll_offset: understated_polls - shared_polls,
         }
     }
 
@@ -204,8 +230,8 @@ impl Registration {
     fn write(&mut self, observer: &str, written: RowState, is_open: bool, out: &mut Publication) {
         self.written = written;
         let (received_at, polls) = match written {
-            RowState::Following(offset) => (None, offset),
-            RowState::OwnArrival(_) | RowState::Nothing => (Some(self.received_at), self.polls),
+            RowState::Following { poll_offset } => (None, poll_offset),
+            RowState::OwnArrival(_) | RowState::Unwritten => (Some(self.received_at), self.polls),
         };
         out.rows.extend(self.blocks().map(|block| RegistrationRow {
             key: self.key(observer),
@@ -231,13 +257,13 @@ impl Watermarks {
     pub(super) fn find_or_add(
         &mut self,
         path: &str,
-        believed_for: i64,
+        timeout: i64,
         new_id: impl FnOnce() -> i64,
     ) -> Option<i64> {
         let known = self
             .0
             .iter()
-            .find(|watermark| watermark.path == path && watermark.believed_for == believed_for);
+            .find(|watermark| watermark.path == path && watermark.timeout == timeout);
         if let Some(known) = known {
             return Some(known.id);
         }
@@ -248,16 +274,16 @@ impl Watermarks {
         self.0.push(Watermark {
             id,
             path: path.to_owned(),
-            believed_for,
+            timeout,
             bounds: None,
             open_rows: 0,
-            judged_at: 0,
+            reference_time: 0,
         });
         Some(id)
     }
 
     /// Whether two registrations are about the same path and epoch.
-    pub(super) fn share_path(&self, first: &Registration, second: &Registration) -> bool {
+    pub(super) fn have_same_path(&self, first: &Registration, second: &Registration) -> bool {
         let path = |id| self.get(id).map(|watermark| &watermark.path);
         first.epoch == second.epoch
             && (first.watermark == second.watermark
@@ -266,11 +292,11 @@ impl Watermarks {
 
     pub(super) fn timeout(&self, registration: &Registration) -> Option<i64> {
         self.get(registration.watermark)
-            .map(|watermark| watermark.believed_for)
+            .map(|watermark| watermark.timeout)
     }
 
     /// Describes the watermarks that have been written.
-    pub(super) fn expected(&self) -> Vec<WatermarkState> {
+    pub(super) fn written_states(&self) -> Vec<WatermarkState> {
         self.0
             .iter()
             .filter_map(|watermark| {
@@ -283,16 +309,16 @@ impl Watermarks {
             .collect()
     }
 
-    /// Whether a registration's readings had expired at the previous publication.
+    /// Whether a registration's readings had expired at the previous publication, or its watermark is unknown.
     pub(super) fn is_overdue(&self, registration: &Registration) -> bool {
         let Some(watermark) = self.get(registration.watermark) else {
             return true;
         };
-        registration.received_at < watermark.judged_at - watermark.believed_for
+        registration.received_at < watermark.reference_time - watermark.timeout
     }
 
     /// Subtracts a registration's rows from its watermark's count of open rows, after the registration has ended.
-    pub(super) fn remove(&mut self, registration: &Registration) {
+    pub(super) fn subtract_open_rows(&mut self, registration: &Registration) {
         let id = registration.watermark;
         if let Some(watermark) = self.0.iter_mut().find(|watermark| watermark.id == id) {
             watermark.open_rows = watermark.open_rows.saturating_sub(registration.open_rows());
@@ -306,7 +332,7 @@ impl Watermarks {
         mut registration: Registration,
         out: &mut Publication,
     ) {
-        self.remove(&registration);
+        self.subtract_open_rows(&registration);
         let is_open = false;
         registration.write(
             observer,
@@ -316,7 +342,7 @@ impl Watermarks {
         );
     }
 
-    /// Advances each watermark to the arrivals of its punctual registrations. Late registrations get their own arrival
+    /// Advances each watermark to the arrivals of its on-time registrations. Late registrations get their own arrival
     /// time in their rows.
     pub(super) fn publish(
         &mut self,
@@ -334,29 +360,20 @@ impl Watermarks {
 }
 
 impl Watermark {
+    /// Advances this watermark, and adds its row and the changed rows of its registrations to `out`.
     fn publish(
         &mut self,
         mut registrations: Vec<(&str, &mut Registration)>,
         now: i64,
         out: &mut Publication,
     ) {
-        // A registration is late after one and a quarter polling intervals. The timeout is three intervals, hence 5/12
-        // of it.
-        let late_after = self.believed_for * 5 / 12;
-        self.judged_at = judging_time(&registrations, now, late_after);
-        let punctual_from = self.judged_at - late_after;
-        let bounds = self.next_bounds(&registrations, punctual_from, now);
+        let late_after = self.late_after_micros();
+        self.reference_time = reference_time_for_lateness(&registrations, now, late_after);
+        let on_time_from = self.reference_time - late_after;
+        let bounds = self.next_bounds(&registrations, on_time_from, now);
 
         for (observer, registration) in &mut registrations {
-            let next_state = if registration.received_at < punctual_from {
-                RowState::OwnArrival(registration.received_at)
-            } else if registration.is_following() {
-                continue;
-            } else {
-                // The watermark's count is the minimum over its registrations. Understate a new registration by one
-                // poll, so that a steady stream of new ones cannot keep that count from rising.
-                RowState::Following(registration.polls - bounds.polls - 1)
-            };
+            let next_state = registration.next_row_state(on_time_from, bounds.polls);
             if next_state != registration.written {
                 let is_open = true;
                 registration.write(observer, next_state, is_open, out);
@@ -374,21 +391,26 @@ impl Watermark {
         }
     }
 
-    /// Computes the bounds that hold for all registrations whose last arrival is `punctual_from` or later.
+    /// How long after its last arrival a registration is late: one and a quarter polling intervals.
+    fn late_after_micros(&self) -> i64 {
+        self.timeout * 5 / 4 / INTERVALS_PER_TIMEOUT
+    }
+
+    /// Computes the bounds that hold for all registrations whose last arrival is `on_time_from` or later.
     fn next_bounds(
         &self,
         registrations: &[(&str, &mut Registration)],
-        punctual_from: i64,
+        on_time_from: i64,
         now: i64,
     ) -> Bounds {
-        let punctual = || {
+        let on_time = || {
             registrations
                 .iter()
                 .map(|(_, registration)| &**registration)
-                .filter(|registration| registration.received_at >= punctual_from)
+                .filter(|registration| registration.received_at >= on_time_from)
         };
-        let arrivals = || punctual().map(|registration| registration.received_at);
-        let polls = punctual().filter_map(Registration::watermark_polls).min();
+        let arrivals = || on_time().map(|registration| registration.received_at);
+        let polls = on_time().filter_map(Registration::shared_polls_max).min();
         let before = self.bounds.unwrap_or(Bounds {
             oldest: now,
             newest: now,
@@ -402,11 +424,12 @@ impl Watermark {
         let Some(written) = self.bounds else {
             return current;
         };
-        // Keep the written bounds, and so save a write, if they would advance by less than half a polling interval,
-        // which is a sixth of the timeout. This does not apply if the registration of a whole path follows the
-        // watermark, because that registration decides when a host was last seen.
-        let lags_little = (0..self.believed_for / 6).contains(&(current.oldest - written.oldest));
-        if lags_little && !punctual().any(Registration::is_of_path) {
+        // Keep the written bounds, and so save a write, if they would advance by less than half a polling interval.
+        // This does not apply if the registration of a whole path follows the watermark, because that registration
+        // decides when a host was last seen.
+        let half_interval = self.timeout / INTERVALS_PER_TIMEOUT / 2;
+        let lags_little = (0..half_interval).contains(&(current.oldest - written.oldest));
+        if lags_little && !on_time().any(Registration::is_for_whole_path) {
             written
         } else {
             current
@@ -415,19 +438,24 @@ impl Watermark {
 }
 
 /// The reference time from which lateness is measured. It is the newest arrival among the registrations, but no earlier
-/// than [`QUEUED_MICROS`] before `now`, or [`WAIT_MICROS`] if most of them are late together.
-fn judging_time(registrations: &[(&str, &mut Registration)], now: i64, late_after: i64) -> i64 {
+/// than [`QUEUED_MICROS`] before `now`, or [`MASS_LATENESS_WAIT_MICROS`] if most of them are late together.
+fn reference_time_for_lateness(
+    registrations: &[(&str, &mut Registration)],
+    now: i64,
+    late_after: i64,
+) -> i64 {
     let arrivals = || {
         registrations
             .iter()
             .map(|(_, registration)| registration.received_at)
     };
     let late = arrivals().filter(|at| *at < now - late_after).count();
-    let are_late_together = late > MASS_LATENESS_THRESHOLD && 2 * late > registrations.len();
-    let wait = if are_late_together {
-        WAIT_MICROS
+    let is_majority_late = 2 * late > registrations.len();
+    let lag_max = if is_majority_late && late > MASS_LATENESS_THRESHOLD {
+        MASS_LATENESS_WAIT_MICROS
     } else {
         QUEUED_MICROS
     };
-    arrivals().max().unwrap_or(now).max(now - wait)
+    let newest_arrival = arrivals().max().unwrap_or(now);
+    newest_arrival.max(now - lag_max)
 }

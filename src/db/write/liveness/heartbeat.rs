@@ -366,7 +366,7 @@ impl Transaction {
         }
         let remaining = |end: i64| Duration::from_micros((end - self.now).try_into().unwrap_or(0));
         collector.silence_due_in = receptions.imminent_timeout(self.now).map(remaining);
-        receptions.summarize(self.now)
+        receptions.prune_and_summarize(self.now)
     }
 
     /// Writes the collector's row in `ha_collector`.

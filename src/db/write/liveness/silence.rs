@@ -122,9 +122,11 @@ impl Transaction {
             // Listening on a path proves nothing about a host whose readings on it went to another collector.
             let periods = paths
                 .iter()
-                .filter(|row| !receptions.went_elsewhere(name, &row.path, row.delivered_at))
+                .filter(|row| {
+                    !receptions.reached_another_collector(name, &row.path, row.delivered_at)
+                })
                 .filter_map(|row| period(name, &row.path));
-            if let Some((at, reason)) = receptions.unusable(name)
+            if let Some((at, reason)) = receptions.last_unusable_message(name)
                 && at > host.last_seen
             {
                 unusable_rows.push(vec![

@@ -49,13 +49,13 @@ pub struct QuietRoute(pub(crate) Arc<Mutex<QuietFrames>>);
 impl QuietRoute {
     /// Announces that the watermarks are about to advance for the last time.
     pub fn close(&self) {
-        self.0.lock().close();
+        self.0.lock().announce_last_publication();
     }
 
     /// Keeps a frame if it may need no storing, and returns the frames of its host that must be stored. It never waits
     /// for the database, so the receiver's thread calls it.
     pub fn offer(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
-        self.0.lock().keep(frame)
+        self.0.lock().keep_or_forward(frame)
     }
 
     /// Announces the readings of a frame that is stored without being offered. Returns the frames to store before it.
@@ -88,7 +88,7 @@ impl Transaction {
     }
 
     /// Records the arrival of all frames that are kept in memory, and pauses [`QuietFrames`] to do so. The caller must
-    /// call `resume` afterwards, and before that `abandon` if the transaction failed.
+    /// call `resume` afterwards, and before that `forget_registrations` if the transaction failed.
     pub(super) async fn advance_watermarks(&mut self) -> Result<WatermarkReport, StoreError> {
         // Pause before reading the clock, so that no frame in this publication has arrived later than `self.now`.
         self.quiet_frames.lock().pause();
@@ -96,11 +96,16 @@ impl Transaction {
         let clock = self.clock();
         let mut publication = Publication::default();
         self.reconcile_registrations().await?;
-        let hosts_to_register = self.quiet_frames.lock().advance(clock, &mut publication);
+        let hosts_to_register = self
+            .quiet_frames
+            .lock()
+            .record_arrivals(clock, &mut publication);
         for hosts in hosts_to_register.chunks(LOOKUPS_MAX) {
             self.register(hosts, &mut publication).await?;
         }
-        self.quiet_frames.lock().publish(clock, &mut publication);
+        self.quiet_frames
+            .lock()
+            .advance_watermarks(clock, &mut publication);
         self.put_publication(&publication).await?;
 
         for arrival in &publication.arrivals {
@@ -128,14 +133,14 @@ impl Transaction {
     async fn reconcile_registrations(&mut self) -> Result<(), StoreError> {
         let Some(expected) = self.expected_watermarks() else {
             // The database's clock was set back.
-            self.quiet_frames.lock().abandon();
+            self.quiet_frames.lock().forget_registrations();
             return Ok(());
         };
         for watermark in expected {
             let stored = self.read_watermark_state(watermark.id).await?;
             let Some(stored) = stored.filter(|stored| stored.newest == watermark.newest) else {
                 // The database was restored, or has failed over to a replica that lags.
-                self.quiet_frames.lock().abandon();
+                self.quiet_frames.lock().forget_registrations();
                 return Ok(());
             };
             if stored.open_rows != watermark.open_rows {
@@ -167,7 +172,7 @@ impl Transaction {
             .into_iter()
             .collect();
         let mut quiet_frames = self.quiet_frames.lock();
-        for key in quiet_frames.registrations(watermark) {
+        for key in quiet_frames.registration_keys(watermark) {
             if !open.contains(&key) {
                 quiet_frames.revoke(&key);
             }
@@ -176,7 +181,7 @@ impl Transaction {
     }
 
     fn expected_watermarks(&self) -> Option<Vec<WatermarkState>> {
-        self.quiet_frames.lock().expected(self.clock())
+        self.quiet_frames.lock().expected_watermarks(self.clock())
     }
 
     /// Registers the series of these hosts, and deletes the rows that this makes useless.
@@ -207,7 +212,7 @@ impl Transaction {
     /// Stores the history of the kept frames, and records their sequence numbers and keys. Returns the number of
     /// samples. A host's owner does this, and another collector only if the owner has not.
     async fn put_due_samples(&mut self, report: &mut StoreReport) -> Result<usize, StoreError> {
-        let hosts = self.quiet_frames.lock().sampled_hosts();
+        let hosts = self.quiet_frames.lock().hosts_with_due_samples();
         let foreign = self
             .find_foreign_hosts(hosts.iter().map(String::as_str))
             .await?;
@@ -274,7 +279,7 @@ impl Transaction {
             let taken = self
                 .quiet_frames
                 .lock()
-                .take_samples(host, is_left_to_owner);
+                .claim_due_samples(host, is_left_to_owner);
             if let Some(samples) = taken
                 && !is_done(&samples)
             {
@@ -300,9 +305,12 @@ impl Transaction {
         // The budget always has room for this sample, so a sample that is due is never deferred.
         let mut budget = 1;
         let is_selected = !is_stored
-            && self
-                .downsampling
-                .selects(key.meter, reading, &mut state.in_history, &mut budget);
+            && self.downsampling.select_and_record(
+                key.meter,
+                reading,
+                &mut state.in_history,
+                &mut budget,
+            );
         // Only the cache records the sample. Another owner finds its sequence number in `ha_seen`.
         self.cache.set_state(key, state);
         is_selected

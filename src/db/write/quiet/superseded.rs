@@ -16,7 +16,7 @@ use ha_model::meter_properties::{self, History};
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
-use crate::plan::quiet::{Repeated, StoredHost, StoredRow, repeats_of};
+use crate::plan::quiet::{Repeated, StoredHost, StoredRegistration, repeats_of};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::schema::layout::Layout;
@@ -48,12 +48,13 @@ impl Transaction {
             let Some(reading) = &mut row.reading else {
                 continue;
             };
-            reading.unbroken_since =
-                self.quiet_frames
-                    .lock()
-                    .unbroken_since(row.received, reading, self.clock());
+            reading.unbroken_since = self.quiet_frames.lock().start_of_unchanged_run(
+                row.received,
+                reading,
+                self.clock(),
+            );
             if let Some(host) = registered.get(reading.observer)
-                && let Some(at) = host.first_arrival(reading)
+                && let Some(at) = host.original_arrival_of_replay(reading)
             {
                 reading.received_at = reading.received_at.min(at);
             }
@@ -86,7 +87,7 @@ impl Transaction {
             let is_copy = repeats_state
                 && !moved.contains(&key)
                 && repeats_of(&host.rows, state.run.order)
-                    .is_some_and(|repeated| repeated.includes(&reading, self.now));
+                    .is_some_and(|repeated| repeated.already_counts(&reading, self.now));
             if is_copy {
                 copies.insert(row.index);
             } else {
@@ -112,7 +113,7 @@ impl Transaction {
         let new = registered_rows(&deduplicated.new, registered);
         self.read_states(observers_of(&new)).await?;
 
-        let mut closed: Vec<&StoredRow> = Vec::new();
+        let mut closed: Vec<&StoredRegistration> = Vec::new();
         let mut visited = HashSet::default();
         let mut advanced = HashSet::default();
         for RegisteredRow { row, reading, host } in &new {
@@ -225,7 +226,7 @@ impl Transaction {
         let seqs = self
             .quiet_frames
             .lock()
-            .first_of_period(row.received, &reading)?;
+            .first_frame_of_period(row.received, &reading)?;
         Some(((reading.observer, reading.order.epoch), seqs))
     }
 
@@ -235,12 +236,12 @@ impl Transaction {
         &mut self,
         newest: &AgentReading<'_>,
         host: &'h StoredHost,
-    ) -> Result<Vec<&'h StoredRow>, StoreError> {
+    ) -> Result<Vec<&'h StoredRegistration>, StoreError> {
         let earlier = host
             .rows
             .iter()
             .filter(|row| row.key.epoch < newest.order.epoch);
-        let open: Vec<&StoredRow> = earlier.clone().filter(|row| row.is_open).collect();
+        let open: Vec<&StoredRegistration> = earlier.clone().filter(|row| row.is_open).collect();
         let has_just_ended = !open.is_empty() || host.epoch < Some(newest.order.epoch);
         if has_just_ended
             && let Some((epoch, at)) = earlier.map(|row| (row.key.epoch, row.latest)).max()

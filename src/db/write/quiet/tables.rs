@@ -9,8 +9,8 @@ use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
 use crate::plan::quiet::{
-    BLOCK_READINGS, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings, StoredRow,
-    WatermarkState,
+    BLOCK_READINGS, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings,
+    StoredRegistration, WatermarkState,
 };
 use crate::plan::rounds;
 use crate::plan::rows::ReadingOrder;
@@ -69,7 +69,7 @@ impl Transaction {
              WHERE steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
             registration_rows(self.engine)
         );
-        let rows: Vec<StoredRow> = self
+        let rows: Vec<StoredRegistration> = self
             .session
             .fetch_for(READ_OPERATION, &text, vec![], hosts)
             .await?;
@@ -169,7 +169,7 @@ impl Transaction {
     /// known to have repeated.
     pub(crate) async fn close_registrations(
         &mut self,
-        rows: &[&StoredRow],
+        rows: &[&StoredRegistration],
     ) -> Result<(), StoreError> {
         let rows = rows.iter().flat_map(|row| {
             row.blocks().map(|block| RegistrationRow {
@@ -191,10 +191,10 @@ impl Transaction {
         hosts: &[&str],
     ) -> Result<(), StoreError> {
         let stored = self.read_stored_hosts(hosts).await?;
-        let open: Vec<&StoredRow> = stored
+        let open: Vec<&StoredRegistration> = stored
             .values()
             .flat_map(|host| &host.rows)
-            .filter(|row| row.is_open && !row.is_of_path())
+            .filter(|row| row.is_open && !row.is_for_whole_path())
             .collect();
         self.close_registrations(&open).await
     }
@@ -248,7 +248,7 @@ impl Transaction {
                 ("id", watermark.id.into()),
                 ("collector", self.collector.as_str().into()),
                 ("path", watermark.path.as_str().into()),
-                ("believed_for", watermark.believed_for.into()),
+                ("believed_for", watermark.timeout.into()),
                 ("oldest", bounds.oldest.into()),
                 ("newest", bounds.newest.into()),
                 ("polls", bounds.polls.into()),
@@ -312,14 +312,14 @@ impl FromRow for RowKey {
     }
 }
 
-impl FromRow for StoredRow {
+impl FromRow for StoredRegistration {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        Ok(StoredRow {
+        Ok(StoredRegistration {
             key: RowKey::from_row(row)?,
             last_seq: row.read()?,
             is_open: row.read::<i64>()? != 0,
             path: row.read()?,
-            believed_for: row.read()?,
+            timeout: row.read()?,
             earliest: row.read()?,
             latest: row.read()?,
             polls: row.read()?,

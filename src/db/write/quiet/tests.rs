@@ -637,11 +637,11 @@ fn frames_that_arrive_during_a_publication_are_taken_in_after_it() {
     let frames = heartbeats(2);
     quiet_frames.pause();
     for frame in &frames {
-        assert_eq!(quiet_frames.keep(frame.clone()), []);
+        assert_eq!(quiet_frames.keep_or_forward(frame.clone()), []);
     }
     assert!(!quiet_frames.has_work());
     quiet_frames.resume();
-    assert_eq!(quiet_frames.take_returned(), frames);
+    assert_eq!(quiet_frames.take_frames_to_store(), frames);
 }
 
 #[test]
@@ -651,7 +651,7 @@ fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
         let mut quiet_frames = keeper();
         let stored: Vec<RepeatedFrame> = heartbeats(seconds)
             .into_iter()
-            .flat_map(|frame| quiet_frames.keep(frame))
+            .flat_map(|frame| quiet_frames.keep_or_forward(frame))
             .collect();
         let (base, arrived_at) = stored.last().unwrap().measurements[0];
         let order = ReadingOrder {
@@ -670,13 +670,13 @@ fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
         let mut out = Publication::default();
         quiet_frames.register("calm", &host, &readings, clock, &mut || 1, &mut out);
 
-        quiet_frames.abandon();
-        quiet_frames.publish(clock, &mut out);
-        let due = quiet_frames.take_samples("calm", |_| false).unwrap();
+        quiet_frames.forget_registrations();
+        quiet_frames.advance_watermarks(clock, &mut out);
+        let due = quiet_frames.claim_due_samples("calm", |_| false).unwrap();
         let is_recorded = |frame: &RepeatedFrame| due.seqs.contains(frame.measurements[0].0.seq);
         assert!(!due.frames.is_empty());
         assert!(due.frames.iter().all(|frame| is_recorded(frame)));
-        assert!(!is_recorded(&quiet_frames.take_returned()[0]));
+        assert!(!is_recorded(&quiet_frames.take_frames_to_store()[0]));
     }
 }
 
@@ -685,21 +685,21 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
     let mut quiet_frames = keeper();
     let frames = heartbeats(100);
     for host in 0..10_000 {
-        quiet_frames.keep(RepeatedFrame {
+        quiet_frames.keep_or_forward(RepeatedFrame {
             observer: host.to_string(),
             ..frames[0].clone()
         });
     }
     let stored = frames
         .iter()
-        .flat_map(|frame| quiet_frames.keep(frame.clone()))
+        .flat_map(|frame| quiet_frames.keep_or_forward(frame.clone()))
         .count();
     let kept = quiet_frames.pending_readings();
     let clock = Clock { now: 0, ahead: 0 };
     let mut out = Publication::default();
-    quiet_frames.advance(clock, &mut out);
-    quiet_frames.publish(clock, &mut out);
-    let returned = quiet_frames.take_returned();
+    quiet_frames.record_arrivals(clock, &mut out);
+    quiet_frames.advance_watermarks(clock, &mut out);
+    let returned = quiet_frames.take_frames_to_store();
     assert_eq!((kept, returned.last()), (4, frames.last()));
     let Dropped {
         repeats, samples, ..
@@ -715,7 +715,7 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
         now: i64::MAX,
         ahead: 0,
     };
-    let since = quiet_frames.unbroken_since(&readings[0], &rows[0].reading.unwrap(), clock);
+    let since = quiet_frames.start_of_unchanged_run(&readings[0], &rows[0].reading.unwrap(), clock);
     assert_eq!(since, Some(START_SECONDS * 1_000_000));
 }
 

@@ -12,7 +12,7 @@ use crate::error::StoreError;
 use crate::json;
 use crate::plan::batch::{KnownState, RoundPlace, StateKey, grouped};
 use crate::plan::history::downsampling::NewestSample;
-use crate::plan::instance_lists::{InstanceList, ListedState, concerns_list};
+use crate::plan::instance_lists::{InstanceList, ListedState, StoredRepeats, concerns_list};
 use crate::plan::rounds::{self, SharedRound};
 use crate::plan::rows::ReadingOrder;
 use crate::plan::state::instance_rounds::InstanceRound;
@@ -137,7 +137,9 @@ impl FromRow for ListedState {
             meter,
             resource_id,
             observed_at,
-            repeats: advance.zip(repeats),
+            repeats: advance
+                .zip(repeats)
+                .map(|(advance, count)| StoredRepeats { advance, count }),
             state: KnownState::from_row(row)?,
         })
     }

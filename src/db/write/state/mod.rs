@@ -279,7 +279,10 @@ impl Transaction {
     /// An empty selection for history, with the numbers of samples that this batch may write.
     fn history_budget(&self, deduplicated: &Deduplicated<'_>) -> HistorySelection {
         // The cache lacks the hosts that other collectors own, so also count the hosts whose frames are kept in memory.
-        let fleet_size = self.cache.hosts().max(self.quiet_frames.lock().hosts());
+        let fleet_size = self
+            .cache
+            .hosts()
+            .max(self.quiet_frames.lock().host_count());
         let first_sample_limit = self.first_samples.limit(fleet_size, deduplicated.new.len());
         HistorySelection::of(&deduplicated.new, self.downsampling, first_sample_limit)
     }
@@ -594,7 +597,7 @@ impl Transaction {
     ) -> impl Future<Output = Result<(), StoreError>> + Send {
         let quiet_frames = self.quiet_frames.lock();
         let rows: Vec<_> = newest
-            .filter(|(path, reading)| !quiet_frames.covers_path(path, reading))
+            .filter(|(path, reading)| !quiet_frames.is_path_already_recorded(path, reading))
             .map(|(path, reading)| path_row(path, reading))
             .collect();
         // The receiver's thread needs this lock, and must not wait for the database.
