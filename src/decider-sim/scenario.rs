@@ -90,6 +90,7 @@ impl Scenario {
     }
 
     pub fn parse(text: &str) -> Result<Self, ScenarioError> {
+        // An editor on Windows may have added a byte order mark and carriage returns.
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         let (head, log) = text.split_once("\nlog:\n").unwrap_or((&text, ""));
         let mut scenario = Scenario {
@@ -106,6 +107,7 @@ impl Scenario {
                 "cloud:" => section = Some(Section::Cloud),
                 "timeline:" => section = Some(Section::Timeline),
                 "expect:" => section = Some(Section::Expect),
+                // The split above misses this heading if it has a comment, or no newline after it.
                 "log:" => break,
                 other if is_heading(other) => return Err(ScenarioError::NoSection(number)),
                 _ => match section.ok_or(ScenarioError::NoSection(number))? {
@@ -211,13 +213,11 @@ fn refused_suggestions(world: &World) -> Vec<String> {
             continue;
         }
         let mut commands = incident.next_commands().into_iter();
-        let recover = commands.find(|command| matches!(command, NextCommand::Recover { .. }));
-        let Some(recover) = recover else {
-            continue;
-        };
-        let line = recover.line(incident.id, &incident.host);
-        if is_refused(world, &line) {
-            refusals.push(format!("the suggested `{line}` is refused"));
+        if let Some(recover) = commands.find(|next| matches!(next, NextCommand::Recover { .. })) {
+            let line = recover.line(incident.id, &incident.host);
+            if is_refused(world, &line) {
+                refusals.push(format!("the suggested `{line}` is refused"));
+            }
         }
     }
     refusals

@@ -1,4 +1,8 @@
 //! Checks that an expectation names a fact that a run could record. A misspelt `never` would otherwise always hold.
+//!
+//! A *fact* is a short line of words that a simulation records, such as `n1 power_off bmc`. A scenario's *expectation*,
+//! such as `never n1 power_off`, names its first words. [`Vocabulary::check`] reads them from left to right, and asks
+//! which words can follow those before.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -24,7 +28,17 @@ pub(crate) struct Vocabulary {
     instances: BTreeSet<String>,
 }
 
+/// What can follow the first words of a fact.
+enum NextWord {
+    OneOf(Vec<String>),
+    /// A number or another free value.
+    Any,
+    /// The fact is complete.
+    Nothing,
+}
+
 impl Vocabulary {
+    /// Adds the names of the hosts and instances that the world has now.
     pub(crate) fn learn(&mut self, world: &World) {
         let cloud = &world.cloud;
         self.hosts.extend(cloud.machines.keys().cloned());
@@ -37,55 +51,55 @@ impl Vocabulary {
         let words: Vec<&str> = fact.split(' ').collect();
         for (index, word) in words.iter().enumerate() {
             let earlier = &words[..index];
-            let Some(accepted) = self.words_after(earlier) else {
-                continue;
-            };
-            if accepted.is_empty() {
-                return Err(format!("nothing follows `{}`", earlier.join(" ")));
-            }
-            if !accepted.iter().any(|name| name == word) {
-                let accepted = accepted.join(", ");
-                return Err(format!("`{word}` is unknown here; use one of {accepted}"));
+            match self.next_word(earlier) {
+                NextWord::Any => {}
+                NextWord::Nothing => {
+                    return Err(format!("nothing follows `{}`", earlier.join(" ")));
+                }
+                NextWord::OneOf(accepted) => {
+                    if !accepted.iter().any(|name| name == word) {
+                        let accepted = accepted.join(", ");
+                        return Err(format!("`{word}` is unknown here; use one of {accepted}"));
+                    }
+                }
             }
         }
         Ok(())
     }
 
-    /// The words that can follow the beginning of a fact; None if that is a number or another free value.
-    fn words_after(&self, earlier: &[&str]) -> Option<Vec<String>> {
-        let accepted = match *earlier {
+    /// The grammar of facts. In the patterns, a leading `_` is a host or an instance.
+    fn next_word(&self, earlier: &[&str]) -> NextWord {
+        match *earlier {
             [] => {
-                let mut subjects = to_strings(self.hosts.iter().chain(&self.instances));
-                subjects.extend(to_strings(["command", "decider", "drain", "drill"]));
-                subjects
+                let names = self.hosts.iter().chain(&self.instances).map(String::as_str);
+                one_of(names.chain(["command", "decider", "drain", "drill"]))
             }
-            ["command"] => to_strings(["done", "refused", "explained"]),
-            ["decider"] => to_strings(["hand_over"]),
-            ["drain"] => to_strings(["refused"]),
-            [subject] if self.hosts.contains(subject) => to_strings(HOST_FACTS.split_whitespace()),
+            ["command"] => one_of(["done", "refused", "explained"]),
+            ["decider"] => one_of(["hand_over"]),
+            ["drain"] => one_of(["refused"]),
+            [subject] if self.hosts.contains(subject) => one_of(HOST_FACTS.split_whitespace()),
             [subject] if self.instances.contains(subject) => {
-                to_strings(INSTANCE_FACTS.split_whitespace())
+                one_of(INSTANCE_FACTS.split_whitespace())
             }
-            ["drill"] | [_, "row" | "plan"] | [_, "was", "down"] => return None,
-            ["drill", _] => to_strings(["ok", "failed"]),
-            [_, "power_off" | "power_on"] => to_strings(LEVELS),
-            [_, "verdict" | "opened"] => to_strings(Verdict::ALL),
-            [_, "gate"] => to_strings(Gate::ALL),
-            [_, "gate", _] => to_strings(Opener::ALL),
-            [_, "witness"] => to_strings(&self.hosts),
-            [_, "phase"] => to_strings(Phase::ALL),
-            [_, "fenced"] => to_strings(["off", "storage"]),
-            [_, "needs"] => to_strings(NeedCode::ALL),
-            [_, "closed"] => to_strings(Ending::ALL),
-            [_, "event"] => to_strings(EventKind::ALL),
-            [_, "is"] => to_strings(InstanceState::ALL),
-            [_, "was"] => to_strings(["down"]),
-            _ => Vec::new(),
-        };
-        Some(accepted)
+            ["drill"] | [_, "row" | "plan"] | [_, "was", "down"] => NextWord::Any,
+            ["drill", _] => one_of(["ok", "failed"]),
+            [_, "power_off" | "power_on"] => one_of(LEVELS),
+            [_, "verdict" | "opened"] => one_of(Verdict::ALL),
+            [_, "gate"] => one_of(Gate::ALL),
+            [_, "gate", _] => one_of(Opener::ALL),
+            [_, "witness"] => one_of(&self.hosts),
+            [_, "phase"] => one_of(Phase::ALL),
+            [_, "fenced"] => one_of(["off", "storage"]),
+            [_, "needs"] => one_of(NeedCode::ALL),
+            [_, "closed"] => one_of(Ending::ALL),
+            [_, "event"] => one_of(EventKind::ALL),
+            [_, "is"] => one_of(InstanceState::ALL),
+            [_, "was"] => one_of(["down"]),
+            _ => NextWord::Nothing,
+        }
     }
 }
 
-fn to_strings(values: impl IntoIterator<Item = impl Display>) -> Vec<String> {
-    values.into_iter().map(|value| value.to_string()).collect()
+fn one_of(words: impl IntoIterator<Item = impl Display>) -> NextWord {
+    NextWord::OneOf(words.into_iter().map(|word| word.to_string()).collect())
 }

@@ -27,8 +27,6 @@ const HOSTS: usize = 10_000;
 const STEP_LIMIT_MS: f64 = 10.0;
 /// The target for a step with more failed hosts.
 const MASS_OUTAGE_LIMIT_MS: f64 = 50.0;
-/// Number of situations, at the start of the list, that have at most 10 failed hosts. The others are mass outages.
-const SMALL_SITUATIONS: usize = 3;
 /// How many simulated seconds each situation is timed for.
 const SECONDS: usize = 90;
 
@@ -49,26 +47,28 @@ fn main() -> ExitCode {
 
 /// Returns whether all steps are within their limits.
 fn time_steps() -> bool {
-    let hosts = |count: usize| {
-        let names: Vec<String> = (0..count)
-            .map(|index| host(index * (HOSTS / count)))
-            .collect();
-        names.join(",")
-    };
+    // Each has a name, the script line that causes it, and the limit for a step.
     let situations = [
-        ("healthy", None),
-        ("10 hosts dead", Some(format!("{} frozen", hosts(10)))),
+        ("healthy", None, STEP_LIMIT_MS),
+        (
+            "10 hosts dead",
+            Some(format!("{} frozen", evenly_spaced_hosts(10))),
+            STEP_LIMIT_MS,
+        ),
         (
             "10 hosts lose storage",
-            Some(format!("{} storage-cut", hosts(10))),
+            Some(format!("{} storage-cut", evenly_spaced_hosts(10))),
+            STEP_LIMIT_MS,
         ),
         (
             "1,000 hosts cut off",
-            Some(format!("{} isolated", hosts(1000))),
+            Some(format!("{} isolated", evenly_spaced_hosts(1000))),
+            MASS_OUTAGE_LIMIT_MS,
         ),
         (
             "all hosts lose storage",
             Some("cloud storage-down".to_owned()),
+            MASS_OUTAGE_LIMIT_MS,
         ),
     ];
     let healthy = large_cloud();
@@ -80,17 +80,12 @@ fn time_steps() -> bool {
         "", "median", "with a listing", "maximum"
     );
     let mut is_fast = true;
-    for (index, (name, change)) in situations.into_iter().enumerate() {
+    for (name, change, limit) in situations {
         let mut world = healthy.clone();
         if let Some(line) = change {
             world.run_line(&line);
         }
         let maximum = time_situation(name, &mut world);
-        let limit = if index < SMALL_SITUATIONS {
-            STEP_LIMIT_MS
-        } else {
-            MASS_OUTAGE_LIMIT_MS
-        };
         is_fast &= maximum <= limit;
     }
     is_fast
@@ -118,6 +113,13 @@ fn time_situation(name: &str, world: &mut World) -> f64 {
     maximum
 }
 
+/// Returns the comma-separated names of `count` hosts from all over the cloud.
+fn evenly_spaced_hosts(count: usize) -> String {
+    let spacing = HOSTS / count;
+    let names: Vec<String> = (0..count).map(|index| host(index * spacing)).collect();
+    names.join(",")
+}
+
 fn host(index: usize) -> String {
     format!("compute-{index:05}.example.org")
 }
@@ -135,28 +137,31 @@ fn large_cloud() -> World {
     let mut trace = Trace::default();
     let mut world = World::new(lines.iter().map(String::as_str), &mut trace);
     world.is_thorough = false;
-    verify_all(&mut world);
+    mark_devices_as_checked(&mut world);
     world.run_until(60, &mut trace);
     world
 }
 
 /// Copies the result of the first host's fence device check to all hosts, with check times spread over the last hour.
 /// Running the checks would take most of that hour.
-fn verify_all(world: &mut World) {
+fn mark_devices_as_checked(world: &mut World) {
     let World {
         cloud,
         database,
         daemons,
         ..
     } = world;
-    let record = serde_json::to_string(&database.stored.hosts[&host(0)]).unwrap();
+    let first_record = serde_json::to_string(&database.stored.hosts[&host(0)]).unwrap();
     let uuid = |index| cloud.machines[&host(index)].system_uuid();
     for index in 0..HOSTS {
-        let mut record: HostRecord =
-            serde_json::from_str(&record.replace(&uuid(0), &uuid(index))).unwrap();
-        record.checked_at = Some(utc(0).before(3600.0 * (1.0 - index as f64 / HOSTS as f64)));
+        // The records differ only in the system UUID, which is easiest to replace in their JSON.
+        let json = first_record.replace(&uuid(0), &uuid(index));
+        let mut record: HostRecord = serde_json::from_str(&json).unwrap();
+        let age_seconds = 3600.0 * (1.0 - index as f64 / HOSTS as f64);
+        record.checked_at = Some(utc(0).before(age_seconds));
         database.stored.hosts.insert(host(index), record);
     }
+    // This makes the decider read its state from the database again.
     daemons[0].discard();
 }
 
@@ -206,7 +211,7 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     assert!(!sites.is_empty(), "SITE names no kind of cloud");
     // A small cloud gets more years than its size would give it, or it would have almost no failure.
     let weight = |site: &Site| site.hosts.max(5) as f64;
-    let weights: f64 = sites.iter().map(weight).sum();
+    let total_weight: f64 = sites.iter().map(weight).sum();
     let mut is_sound = true;
     if is_wanted("lone") {
         for site in &sites {
@@ -222,7 +227,7 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
         }
         for site in &sites {
             let start = Instant::now();
-            let tally = simulate(seed, *site, mix, years * weight(site) / weights);
+            let tally = simulate(seed, *site, mix, years * weight(site) / total_weight);
             println!("{tally}took {:.0?}\n", start.elapsed());
             is_sound &= tally.problems.is_empty();
         }

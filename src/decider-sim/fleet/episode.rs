@@ -8,21 +8,23 @@
 //! The results go into a [`Tally`]. A *problem* there is a mistake of the decider, and fails the test. Each method
 //! named `judge_…` looks for one kind of mistake.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use ha_decider_core::{Incident, Phase};
 
 use super::downtime::Downtime;
-use super::mix::Fault;
+use super::first_fences::{Circumstances, FirstFences};
+use super::mix::{Fault, find_real_failure};
 use super::operator::{self, Operator};
 use super::oracle::Oracle;
 use super::power_offs::PowerOffs;
 use super::tally::Tally;
+use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
 use crate::world::machine::{Machine, Run};
 use crate::world::trace::Trace;
-use crate::world::{Seconds, World, seconds};
+use crate::world::{Seconds, World};
 
 /// Time limit after the last fault has ended. By then, every guest must be running or an operator must have been
 /// alerted.
@@ -31,11 +33,6 @@ const RECOVERY_DEADLINE: Seconds = 1800;
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
 /// When the operator makes the first round of repairs. Further rounds follow every `operator::DELAY`.
 const FIRST_ROUND_AFTER: Seconds = 10;
-/// The minimum delay before the evidence shows the end of an outage.
-const DETECTION_LAG: Seconds = 3;
-/// A false crash entry in a BMC's log excuses an early fence only if it was written less than this long before the
-/// host's outage. The decider can tell that an older entry is false, because the host was still alive after it.
-const CRASH_LEAD: Seconds = 8;
 
 /// One burst of faults, from its first fault until the cloud is repaired.
 pub(super) struct Episode<'a> {
@@ -45,27 +42,11 @@ pub(super) struct Episode<'a> {
     operator: Operator,
     oracle: Oracle,
     power_offs: PowerOffs,
-    /// Each host's latest outage.
-    outages: BTreeMap<String, Outage>,
+    first_fences: FirstFences,
     /// The instances of each host that really failed. An entry is removed once all its instances run again.
     instances_of_failed_hosts: BTreeMap<String, Vec<String>>,
-    /// The incidents that have begun a fence.
-    fenced_incidents: BTreeSet<u64>,
     /// The number of problems that earlier episodes found.
     earlier_problem_count: usize,
-}
-
-/// A period in which a host's guests could not work.
-struct Outage {
-    first_second: Seconds,
-    last_second: Seconds,
-}
-
-impl Outage {
-    /// Whether the outage lasts, or has ended too recently for the evidence to show that.
-    fn seems_current(&self, now: Seconds) -> bool {
-        now - self.last_second <= DETECTION_LAG
-    }
 }
 
 impl<'a> Episode<'a> {
@@ -76,14 +57,7 @@ impl<'a> Episode<'a> {
                 world.schedule(at + line.delay, &line.text);
             }
             for host in &fault.failed_hosts {
-                let residents: Vec<String> = world
-                    .cloud
-                    .nova
-                    .instances
-                    .iter()
-                    .filter(|(_, instance)| instance.host() == host)
-                    .map(|(id, _)| id.clone())
-                    .collect();
+                let residents = instances_on(world, host);
                 if !residents.is_empty() {
                     instances_of_failed_hosts.insert(host.clone(), residents);
                 }
@@ -96,9 +70,8 @@ impl<'a> Episode<'a> {
             operator: Operator::default(),
             oracle: Oracle::default(),
             power_offs: PowerOffs::default(),
-            outages: BTreeMap::new(),
+            first_fences: FirstFences::default(),
             instances_of_failed_hosts,
-            fenced_incidents: BTreeSet::new(),
             earlier_problem_count: 0,
         }
     }
@@ -112,12 +85,14 @@ impl<'a> Episode<'a> {
             .faults
             .iter()
             .all(|(_, fault)| fault.failed_hosts.is_empty());
-        if is_transient && !self.operator.called.is_empty() {
+        if is_transient && !self.operator.first_alerts.is_empty() {
             tally.outages_referred += 1;
         }
-        self.operator.repair(self.world, rng);
+        self.operator.repair_hardware(self.world, rng);
         let mut is_repaired = self.await_repair(tally);
-        if is_repaired && Operator::restore(self.world) {
+        // If the operator has taken a backup, the decider must also cope with the restore of those outdated records.
+        if is_repaired && self.world.database.backup.is_some() {
+            operator::schedule_restore(self.world);
             tally.restores += 1;
             is_repaired = self.await_repair(tally);
         }
@@ -125,7 +100,7 @@ impl<'a> Episode<'a> {
             tally.problem(format!("{rule:?}: {problem}"), &self.trace);
         }
         self.world.auditor.end_episode();
-        Operator::settle(self.world);
+        operator::fix_unknown_intents(self.world);
         is_repaired && tally.problems.len() == self.earlier_problem_count
     }
 
@@ -134,11 +109,16 @@ impl<'a> Episode<'a> {
         self.world.tick(&mut self.trace);
         tally.steps += 1;
         self.oracle.observe(self.world);
-        self.observe_outages();
-        self.judge_fences(tally);
+        let circumstances = Circumstances {
+            world: self.world,
+            trace: &self.trace,
+            faults: &self.faults,
+            oracle: &self.oracle,
+        };
+        self.first_fences.observe(&circumstances, tally);
         self.power_offs.observe(self.world, &self.trace, tally);
         self.count_recoveries(tally);
-        self.operator.answer(self.world, &self.trace)
+        self.operator.answer_alerts(self.world, &self.trace)
     }
 
     /// Runs until the faults have ended and every guest runs. A guest that stays down must have caused an operator
@@ -148,7 +128,7 @@ impl<'a> Episode<'a> {
         // The time limit starts once the last fault has ended.
         loop {
             self.tick_and_measure(&mut downtime, tally);
-            if !self.is_disturbed() {
+            if !self.has_faults_pending() {
                 break;
             }
         }
@@ -170,7 +150,7 @@ impl<'a> Episode<'a> {
     /// Runs one second, and adds it to the guests' downtime.
     fn tick_and_measure(&mut self, downtime: &mut Downtime, tally: &mut Tally) {
         for host in self.tick(tally) {
-            downtime.note_person(self.world, &host);
+            downtime.note_operator_action(self.world, &host);
         }
         downtime.observe(self.world, &self.trace);
     }
@@ -178,14 +158,14 @@ impl<'a> Episode<'a> {
     /// Whether the faults are over, every guest is as its owner wants, and the decider has no evacuation or power-on
     /// left to finish.
     fn has_recovered(&self) -> bool {
-        if self.is_disturbed() {
+        if self.has_faults_pending() {
             return false;
         }
         let mut incidents = self.world.database.stored.incidents.values();
-        let is_busy =
+        let is_evacuating_unaided =
             |incident: &Incident| incident.phase == Phase::Evacuating && incident.needs.is_empty();
         self.are_guests_as_wanted()
-            && !incidents.any(is_busy)
+            && !incidents.any(is_evacuating_unaided)
             && self.host_awaiting_power_on().is_none()
     }
 
@@ -206,7 +186,7 @@ impl<'a> Episode<'a> {
 
     /// Reports a problem if a guest is not as its owner wants, and nobody has been told.
     fn judge_guests(&self, tally: &mut Tally) {
-        if let Some(problem) = self.oracle.problem(self.world, &self.trace) {
+        if let Some(problem) = self.oracle.find_problem(self.world, &self.trace) {
             tally.problem(problem, &self.trace);
         }
     }
@@ -251,17 +231,18 @@ impl<'a> Episode<'a> {
 
     /// Lets the operator correct the guests that are known to be wrong, and work on each host that is out of service.
     fn make_repair_round(&mut self) {
-        let is_known = |id: &str| {
-            self.oracle.is_known(self.world, &self.trace, id)
-                || self.oracle.has_died_unseen(self.world, id)
+        let is_known_to_operator = |id: &str| {
+            self.oracle
+                .is_known_to_operator(self.world, &self.trace, id)
+                || self.oracle.is_invisible_to_decider(self.world, id)
         };
-        let mut lines = operator::correct_guests(self.world, is_known);
+        let mut lines = operator::correct_guests(self.world, is_known_to_operator);
         lines.extend(operator::destroy_doubtful_copies(self.world, &self.trace));
-        Operator::bring_back(self.world, lines);
+        operator::work_on_hosts(self.world, lines);
     }
 
     /// Whether script lines are still to run, or a decider is still crashed or stalled.
-    fn is_disturbed(&self) -> bool {
+    fn has_faults_pending(&self) -> bool {
         let mut daemons = self.world.daemons.iter();
         !self.world.timeline.is_empty()
             || daemons.any(|daemon| daemon.idle_until > self.world.now())
@@ -280,7 +261,7 @@ impl<'a> Episode<'a> {
 
     /// Whether every host is in service, every wanted instance runs once, and the decider is idle.
     fn is_fully_repaired(&self) -> bool {
-        if self.is_disturbed() || !self.is_decider_idle() {
+        if self.has_faults_pending() || !self.is_decider_idle() {
             return false;
         }
         let cloud = &self.world.cloud;
@@ -288,17 +269,15 @@ impl<'a> Episode<'a> {
         if !hosts.all(|host| cloud.is_in_service(host)) || !cloud.nova.is_idle() {
             return false;
         }
-        let is_back_to_normal = |(host, machine): (&String, &Machine)| {
-            let is_foreign =
-                |id: &String| machine.may_run(id) && cloud.nova.host_of(id) != Some(host);
-            !machine.faults.has(HostFault::Maintenance) && !machine.guests.keys().any(is_foreign)
-        };
-        self.are_guests_as_wanted() && cloud.machines.iter().all(is_back_to_normal)
+        let mut machines = cloud.machines.iter();
+        self.are_guests_as_wanted()
+            && !machines.any(|(host, machine)| needs_cleanup(cloud, host, machine))
     }
 
     fn is_decider_idle(&self) -> bool {
         let world = &*self.world;
         let has_work = !world.calls.is_empty() || !world.database.stored.incidents.is_empty();
+        // `relied_on` lists the hosts whose evidence the decider is still watching.
         !has_work
             && world.leader().is_some()
             && world
@@ -307,132 +286,47 @@ impl<'a> Episode<'a> {
                 .all(|daemon| daemon.is_working(&world.cloud) && daemon.relied_on.is_empty())
     }
 
-    /// Returns the real failure that has hit a host so far, and its time.
-    fn real_failure_of(&self, host: &String) -> Option<&(Seconds, Fault)> {
-        let has_hit = |(at, fault): &&(Seconds, Fault)| {
-            at + fault.lines[0].delay <= self.world.now() && fault.failed_hosts.contains(host)
-        };
-        self.faults.iter().find(has_hit)
-    }
-
-    /// Starts or extends the outage of each host that is not working, or that is out of contact and runs no guest.
-    fn observe_outages(&mut self) {
-        let now = self.world.now();
-        for (host, machine) in &self.world.cloud.machines {
-            let is_lost = machine.is_compute && machine.is_lost_and_idle();
-            if machine.is_working() && !is_lost {
-                continue;
-            }
-            if let Some(outage) = self.outages.get_mut(host)
-                && outage.last_second + 1 >= now
-            {
-                outage.last_second = now;
-            } else {
-                let outage = Outage {
-                    first_second: now,
-                    last_second: now,
-                };
-                self.outages.insert(host.clone(), outage);
-            }
-        }
-    }
-
-    /// Checks that each incident's first power-off or blocklist entry came after the grace period that applies to the
-    /// host's outage.
-    fn judge_fences(&mut self, tally: &mut Tally) {
-        for (host, incident) in &self.world.database.stored.incidents {
-            let is_new = incident.phase == Phase::Fencing && incident.fenced_at.is_none();
-            let has_begun = !incident.levels_off.is_empty() || incident.blocklist.is_some();
-            if is_new && has_begun && self.fenced_incidents.insert(incident.id) {
-                self.judge_fence(host, incident, tally);
-            }
-        }
-    }
-
-    /// Counts a fence under the first reason that justifies it, or reports a problem.
-    fn judge_fence(&self, host: &String, incident: &Incident, tally: &mut Tally) {
-        let now = self.world.now();
-        let outage = self
-            .outages
-            .get(host)
-            .filter(|outage| outage.seems_current(now));
-        let is_shared = outage.is_some_and(|outage| self.is_shared_outage(host, outage));
-        let grace = if is_shared && incident.approval.is_none() {
-            self.world.policy.domain_grace
-        } else {
-            self.world.policy.grace
-        };
-        let has_outlasted_grace = |outage: &Outage| now + 1 - outage.first_second >= seconds(grace);
-        let was_off_at = self.world.cloud.machines[host].was_off_at;
-        let was_just_off = was_off_at.is_some_and(|at| now - at <= 20);
-
-        if self.real_failure_of(host).is_some() || was_just_off {
-            tally.fences_of_failed_hosts += 1;
-        } else if self.holds_a_duplicate(host) {
-            tally.fences_of_duplicates += 1;
-        } else if outage.is_some_and(has_outlasted_grace) {
-            tally.fences_in_long_outages += 1;
-        } else if outage.is_some_and(|outage| self.has_false_crash_entry(host, outage.first_second))
-        {
-            tally.fences_after_false_entries += 1;
-        } else {
-            let problem = format!("Grace: {host} was fenced within its grace period");
-            tally.problem(problem, &self.trace);
-        }
-    }
-
-    /// Whether another compute host's outage began in the same second as this host's, and still seems to last.
-    fn is_shared_outage(&self, host: &str, outage: &Outage) -> bool {
-        self.outages.iter().any(|(other, other_outage)| {
-            // The names of the compute hosts start with `n`, and those of the controllers with `c`.
-            let is_peer =
-                other != host && other.starts_with('n') && !self.oracle.was_in_maintenance(other);
-            is_peer
-                && other_outage.first_second == outage.first_second
-                && other_outage.seems_current(self.world.now())
-        })
-    }
-
-    /// Whether the host has a second copy of a guest: one that the test has started, or one under the host's blocklist.
-    fn holds_a_duplicate(&self, host: &str) -> bool {
-        let cloud = &self.world.cloud;
-        let machine = &cloud.machines[host];
-        // A blocklisted host keeps running its copies, and gets a new incident if the first was abandoned.
-        let is_copy = |id: &String| {
-            let has_left = cloud.nova.host_of(id).is_some_and(|home| home != host);
-            cloud.is_blocklisted(host) && machine.may_run(id) && has_left
-        };
-        let mut guests = machine.guests.keys();
-        guests.any(|id| self.world.auditor.duplicated.contains(id) || is_copy(id))
-    }
-
-    /// Whether the host's BMC has logged a crash so close to the start of an outage that it must be believed.
-    fn has_false_crash_entry(&self, host: &str, outage_began: Seconds) -> bool {
-        let crash_entry = format!("* {host} bmc-log panic");
-        self.trace
-            .log
-            .iter()
-            .any(|(at, line)| *line == crash_entry && outage_began - at < CRASH_LEAD)
-    }
-
-    /// Counts at most one failed host whose instances all work again, as recovered with or without an operator.
+    /// Tallies a failed host whose instances all work again. If there are several, the others follow in later seconds.
     fn count_recoveries(&mut self, tally: &mut Tally) {
-        let is_recovered = |(host, ids): &(&String, &Vec<String>)| {
-            self.real_failure_of(host).is_some() && ids.iter().all(|id| self.is_guest_working(id))
-        };
-        let Some((host, _)) = self.instances_of_failed_hosts.iter().find(is_recovered) else {
+        let Some(host) = self.find_recovered_host().cloned() else {
             return;
         };
-        let host = host.clone();
         self.instances_of_failed_hosts.remove(&host);
-        let (at, fault) = self.real_failure_of(&host).unwrap();
+        let now = self.world.now();
+        let (failed_at, fault) = find_real_failure(&self.faults, &host, now).unwrap();
         let kind = fault.kind.name;
-        match self.operator.called.get(&host) {
-            Some(need) => *tally.referred.entry((*need, kind)).or_default() += 1,
-            None => {
-                let duration = self.world.now() - at;
-                tally.recovered.entry(kind).or_default().push(duration);
-            }
+        match self.operator.first_alerts.get(&host) {
+            Some(alert) => *tally.referred.entry((*alert, kind)).or_default() += 1,
+            None => tally
+                .recovered
+                .entry(kind)
+                .or_default()
+                .push(now - failed_at),
         }
     }
+
+    fn find_recovered_host(&self) -> Option<&String> {
+        for (host, instances) in &self.instances_of_failed_hosts {
+            // The instances also work before the fault has struck.
+            let has_failed = find_real_failure(&self.faults, host, self.world.now()).is_some();
+            if has_failed && instances.iter().all(|id| self.is_guest_working(id)) {
+                return Some(host);
+            }
+        }
+        None
+    }
+}
+
+fn instances_on(world: &World, host: &str) -> Vec<String> {
+    let instances = world.cloud.nova.instances.iter();
+    instances
+        .filter(|(_, instance)| instance.host() == host)
+        .map(|(id, _)| id.clone())
+        .collect()
+}
+
+/// Whether a host is in maintenance, or runs a guest that Nova does not record there.
+fn needs_cleanup(cloud: &Cloud, host: &str, machine: &Machine) -> bool {
+    let is_foreign = |id: &String| machine.may_run(id) && cloud.nova.host_of(id) != Some(host);
+    machine.faults.has(HostFault::Maintenance) || machine.guests.keys().any(is_foreign)
 }

@@ -92,6 +92,19 @@ pub(super) struct Fault {
     pub failed_hosts: Vec<String>,
 }
 
+/// Returns the real failure among `faults` that has hit a host by `now`, with the time at which its script started.
+pub(super) fn find_real_failure<'a>(
+    faults: &'a [(Seconds, Fault)],
+    host: &str,
+    now: Seconds,
+) -> Option<&'a (Seconds, Fault)> {
+    faults.iter().find(|(started_at, fault)| {
+        // The first line of a real failure is the one that makes the hosts fail.
+        let has_struck = started_at + fault.lines[0].delay <= now;
+        has_struck && fault.failed_hosts.iter().any(|failed| failed == host)
+    })
+}
+
 /// A script line, and how many seconds from now or from the start of its fault it runs.
 pub(super) struct DelayedLine {
     pub delay: Seconds,
@@ -221,6 +234,7 @@ impl Mix {
         // `$GUEST` has no value if the host has no suitable guest. Its lines are then dropped.
         lines.retain(|line| !line.text.starts_with("$GUEST"));
 
+        // The first line of a real failure names the hosts that fail.
         let failed_hosts = if kind.is_real_failure {
             lines[0].subjects()
         } else {
@@ -317,7 +331,10 @@ fn draw_guest<'a>(rng: &mut Rng, cloud: &'a Cloud, host: &str) -> Option<&'a str
 /// short, and a few are very long.
 fn draw_duration(rng: &mut Rng, mean: f64) -> Seconds {
     let minimum = mean * (PARETO_SHAPE - 1.0) / PARETO_SHAPE;
-    whole_seconds((minimum / (1.0 - rng.f64()).powf(1.0 / PARETO_SHAPE)).min(OUTAGE_MAX))
+    // Inverse transform sampling turns a uniform number in (0, 1] into a Pareto-distributed one.
+    let uniform = 1.0 - rng.f64();
+    let duration = minimum / uniform.powf(1.0 / PARETO_SHAPE);
+    whole_seconds(duration.min(OUTAGE_MAX))
 }
 
 /// Rounds up, so that every outage affects at least one poll.

@@ -5,13 +5,19 @@
 //! replaced.
 
 mod downtime;
+mod downtime_rules;
 mod episode;
 mod excuses;
+mod fence_obstacles;
+mod first_fences;
+mod history;
 mod kinds;
 mod mix;
 mod operator;
 mod oracle;
 mod power_offs;
+mod runbook;
+mod second_writer;
 mod tally;
 mod truth;
 
@@ -47,7 +53,9 @@ pub struct Site {
 }
 
 impl Site {
+    /// Each host can be powered off through its BMC and through its PDU outlets.
     pub const OUTLETS: Site = Site::new("outlets", &["levels bmc,pdu"]);
+    /// The hosts can be fenced by Ceph's blocklist. They have a BMC, have a BMC and run Ceph too, or have no BMC.
     pub const WITH_BLOCKLIST: [Site; 3] = [
         Site::new("bmc-only", &["ceph-level", "ceph-login"]),
         Site::new(
@@ -105,9 +113,10 @@ pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     while tally.host_years < host_years {
         // Each burst has its own random generator, so that a seed gives the same faults after a change of the rules.
         let mut rng = rng.fork();
-        // The time between bursts has an exponential distribution.
+        // The time until the next burst has an exponential distribution.
         let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
         tally.host_years += years * site.hosts as f64;
+        // A mix with more failures fills Nova's records sooner.
         age += years * mix.failure_factor;
         world.skip(whole_seconds(years * YEAR));
         let faults = draw_burst(&mix, &mut rng, &hosts, &world);
@@ -152,6 +161,7 @@ fn draw_burst(mix: &Mix, rng: &mut Rng, hosts: &[String], world: &World) -> Vec<
         at += rng.i64(0..=span);
         faults.push((at, mix.draw(rng, hosts, &world.cloud)));
     }
+    // A kind that must occur alone replaces the whole burst.
     match faults
         .iter()
         .position(|(_, fault)| fault.kind.is_never_combined)

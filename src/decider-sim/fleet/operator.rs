@@ -1,10 +1,10 @@
 //! Simulates a human operator, who acts by scheduling script lines such as `n1 power-on`.
 //!
 //! While faults are active, the operator only answers the decider's alerts, ten minutes after each and as the runbook
-//! says ([`Operator::answer`]). Afterwards the operator repairs the hardware ([`Operator::repair`]), and works on the
-//! hosts until all are in service again ([`Operator::bring_back`]).
+//! says ([`Operator::answer_alerts`]). Afterwards the operator repairs the hardware ([`Operator::repair_hardware`]),
+//! and works on the hosts until all are in service again ([`work_on_hosts`]).
 //!
-//! - An incident's `needs` are its alerts, and its `ledger` lists the guests that the decider follows.
+//! - An *incident* is the decider's record of one failed host. Its `needs` are its alerts.
 //! - A host's *queue* holds the requests that Nova has sent to it while it was down. The operator deletes it
 //!   (`queue-purged`) so that the host does not start a guest that has since moved.
 //! - A *stray* is a guest that a failed migration has left on another host than Nova records.
@@ -16,6 +16,7 @@ use ha_decider_core::{Incident, NeedCode, Phase};
 
 use super::mix::DelayedLine;
 use super::oracle::Oracle;
+use super::runbook;
 use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
 use crate::world::machine::{Machine, Run};
@@ -25,6 +26,8 @@ use crate::world::{Seconds, World};
 
 /// The operator's delay before responding to an alert, and between repeated attempts.
 pub(super) const DELAY: Seconds = 600;
+/// How long after the repair of the cloud a backup is restored.
+const RESTORE_DELAY: Seconds = 120;
 
 /// The hardware faults that persist until the operator repairs them.
 const DEFECTS: [(HostFault, &str); 4] = [
@@ -39,18 +42,18 @@ pub(super) struct Operator {
     /// By incident ID and alert code, when the alert was raised or the operator last responded to it.
     alert_times: BTreeMap<(u64, NeedCode), Seconds>,
     /// The first alert about each host.
-    pub called: BTreeMap<String, NeedCode>,
+    pub first_alerts: BTreeMap<String, NeedCode>,
 }
 
 impl Operator {
     /// Follows the runbooks of the alerts that are due, and returns the hosts that they concern.
-    pub(super) fn answer(&mut self, world: &mut World, trace: &Trace) -> Vec<String> {
+    pub(super) fn answer_alerts(&mut self, world: &mut World, trace: &Trace) -> Vec<String> {
         let mut hosts = Vec::new();
         let now = world.now();
         let mut lines = requested_queue_purges(trace, now);
         for (host, incident) in &world.database.stored.incidents {
             for need in &incident.needs {
-                self.called.entry(host.clone()).or_insert(need.code);
+                self.first_alerts.entry(host.clone()).or_insert(need.code);
                 let waiting_since = self
                     .alert_times
                     .entry((incident.id, need.code))
@@ -59,7 +62,7 @@ impl Operator {
                     continue;
                 }
                 *waiting_since = now;
-                let steps = runbook_steps(world, incident, need.code);
+                let steps = runbook::steps(world, incident, need.code);
                 if !steps.is_empty() {
                     hosts.push(host.clone());
                 }
@@ -72,7 +75,7 @@ impl Operator {
 
     /// Repairs the hardware defects. At random, the operator may also take a backup first, or return the evacuated
     /// hosts to service manually instead of through the decider.
-    pub(super) fn repair(&mut self, world: &mut World, rng: &mut Rng) {
+    pub(super) fn repair_hardware(&mut self, world: &mut World, rng: &mut Rng) {
         let mut lines = Vec::new();
         for (host, machine) in &world.cloud.machines {
             lines.extend(repair_lines(host, machine).map(|line| DelayedLine::after(2, line)));
@@ -92,44 +95,45 @@ impl Operator {
         }
         schedule_all(world, lines);
     }
+}
 
-    /// Schedules `lines` for the next second, together with the steps that repair each host and bring it closer to
-    /// being in service.
-    pub(super) fn bring_back(world: &mut World, mut lines: Vec<String>) {
-        for (host, machine) in &world.cloud.machines {
-            lines.extend(repair_lines(host, machine));
-            lines.extend(steps_to_return(world, host, machine));
-        }
-        lines.extend(stray_correction_lines(world, None));
-        for line in lines {
-            world.schedule(world.now() + 1, &line);
+/// Schedules `lines` for the next second, together with the steps that repair each host and bring it closer to being in
+/// service.
+pub(super) fn work_on_hosts(world: &mut World, mut lines: Vec<String>) {
+    for (host, machine) in &world.cloud.machines {
+        lines.extend(repair_lines(host, machine));
+        lines.extend(steps_to_return(world, host, machine));
+    }
+    lines.extend(runbook::correct_strays(world, None));
+    for line in lines {
+        world.schedule(world.now() + 1, &line);
+    }
+}
+
+/// Schedules the restore of the database's backup.
+pub(super) fn schedule_restore(world: &mut World) {
+    world.schedule(world.now() + RESTORE_DELAY, "cloud restore");
+}
+
+/// Gives every instance a definite intent for the next burst of faults. `Intent::Either` means that the owner's wish
+/// cannot be known, so the guest may run or be off. From now on, the owner wants the state that the guest is in.
+pub(super) fn fix_unknown_intents(world: &mut World) {
+    let cloud = &mut world.cloud;
+    for (id, instance) in &mut cloud.nova.instances {
+        if instance.owner.intent == Intent::Either {
+            let is_running = cloud.machines[instance.host()].may_run(id);
+            instance.owner.intent = if is_running {
+                Intent::Runs
+            } else {
+                Intent::Off
+            };
         }
     }
+}
 
-    /// Restores the backup, if one was taken, and returns whether it did.
-    pub(super) fn restore(world: &mut World) -> bool {
-        let has_backup = world.database.backup.is_some();
-        if has_backup {
-            world.schedule(world.now() + 120, "cloud restore");
-        }
-        has_backup
-    }
-
-    /// Gives every instance a definite intent for the next episode. `Intent::Either` means that the owner's wish cannot
-    /// be known, so the guest may run or be off. From now on, the owner wants the state that the guest is in.
-    pub(super) fn settle(world: &mut World) {
-        let cloud = &mut world.cloud;
-        for (id, instance) in &mut cloud.nova.instances {
-            if instance.owner.intent == Intent::Either {
-                let is_running = cloud.machines[instance.host()].may_run(id);
-                instance.owner.intent = if is_running {
-                    Intent::Runs
-                } else {
-                    Intent::Off
-                };
-            }
-        }
-    }
+/// Whether the operator has taken a host over from the decider by abandoning its incident.
+pub(super) fn has_abandoned(trace: &Trace, host: &str) -> bool {
+    trace.has(&format!("{host} closed abandoned"))
 }
 
 fn schedule_all(world: &mut World, lines: Vec<DelayedLine>) {
@@ -176,37 +180,48 @@ fn repair_lines(host: &str, machine: &Machine) -> impl Iterator<Item = String> {
 
 /// Returns the script lines that bring a host a step closer to being in service.
 fn steps_to_return(world: &World, host: &str, machine: &Machine) -> Vec<String> {
-    let incident = world.database.stored.incidents.get(host);
-    if let Some(incident) = incident {
-        let has_needs = !incident.needs.is_empty();
-        let runs_blocklisted = world.cloud.is_blocklisted(host) && machine.runs_daemons();
-        match incident.phase {
-            // The decider does not power a drained host on.
-            Phase::Drained if machine.runs_daemons() => {
-                return vec![format!("operator recover {}", incident.id)];
-            }
-            Phase::Evacuated => return recovery_lines(incident),
-            Phase::Draining | Phase::Evacuating if has_needs => return recovery_lines(incident),
-            Phase::Fencing | Phase::Fenced | Phase::Evacuating => return Vec::new(),
-            Phase::Recovering if has_needs && runs_blocklisted => {
-                return vec![format!("{host} resets 60")];
-            }
-            _ => {}
+    let Some(incident) = world.database.stored.incidents.get(host) else {
+        return steps_without_incident(&world.cloud, host, machine);
+    };
+    let has_alert = !incident.needs.is_empty();
+    let runs_blocklisted = world.cloud.is_blocklisted(host) && machine.runs_daemons();
+    match incident.phase {
+        // The decider does not power a drained host on, so the last arm does that first.
+        Phase::Drained if machine.runs_daemons() => {
+            vec![format!("operator recover {}", incident.id)]
         }
+        Phase::Evacuated => recovery_lines(incident),
+        Phase::Draining | Phase::Evacuating if has_alert => recovery_lines(incident),
+        // The decider is still at work, and the host must stay off.
+        Phase::Fencing | Phase::Fenced | Phase::Evacuating => Vec::new(),
+        // A blocklisted host gets its disks back only after a reboot.
+        Phase::Recovering if has_alert && runs_blocklisted => vec![format!("{host} resets 60")],
+        _ => boot_line(host, machine).into_iter().collect(),
     }
-    if machine.run == Run::Off {
-        vec![format!("{host} power-on")]
-    } else if matches!(machine.run, Run::Up { .. }) && !machine.runs_daemons() {
-        vec![format!("{host} resets 60")]
-    } else if incident.is_none() && machine.is_compute && !world.cloud.is_in_service(host) {
-        // The incident was abandoned.
-        vec![
-            format!("{host} nova-compute-restarts"),
-            format!("{host} admin-unblocklists"),
-            format!("{host} admin-returns"),
-        ]
-    } else {
-        Vec::new()
+}
+
+/// Boots a host that has no incident. If it is up but out of service, its incident was abandoned, and the operator
+/// undoes the fence by hand.
+fn steps_without_incident(cloud: &Cloud, host: &str, machine: &Machine) -> Vec<String> {
+    if let Some(line) = boot_line(host, machine) {
+        return vec![line];
+    }
+    if !machine.is_compute || cloud.is_in_service(host) {
+        return Vec::new();
+    }
+    vec![
+        format!("{host} nova-compute-restarts"),
+        format!("{host} admin-unblocklists"),
+        format!("{host} admin-returns"),
+    ]
+}
+
+/// Powers a host on if it is off, or resets it if it is hung or frozen.
+fn boot_line(host: &str, machine: &Machine) -> Option<String> {
+    match machine.run {
+        Run::Off => Some(format!("{host} power-on")),
+        Run::Up { .. } if !machine.runs_daemons() => Some(format!("{host} resets 60")),
+        _ => None,
     }
 }
 
@@ -229,13 +244,13 @@ fn queue_purge_line(incident: &Incident) -> Option<String> {
 /// Starts or stops the guests that the operator knows to be wrong, on hosts that work and have no incident.
 pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> Vec<String> {
     let cloud = &world.cloud;
-    let is_due = |id: &&String| {
+    let can_correct = |id: &&String| {
         let host = cloud.nova.instances[*id].host();
         let is_host_ready =
             cloud.is_in_service(host) && !world.database.stored.incidents.contains_key(host);
         is_host_ready && !cloud.nova.is_moving(id) && is_known(id)
     };
-    let down: Vec<&String> = Oracle::down(world).filter(is_due).collect();
+    let down: Vec<&String> = Oracle::down(world).filter(can_correct).collect();
     let mut lines = Vec::new();
     for id in &down {
         lines.push(format!("{id} admin-reconnects"));
@@ -245,7 +260,7 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
             lines.push(format!("{id} admin-reboots"));
         }
     }
-    for id in Oracle::unwanted(world).filter(is_due) {
+    for id in Oracle::unwanted(world).filter(can_correct) {
         lines.push(format!("{id} owner-stops"));
     }
     lines
@@ -264,20 +279,23 @@ pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<Strin
     for (id, instance) in &cloud.nova.instances {
         let hosts = cloud.hosts_running(id);
         let is_alone = hosts.len() == 1;
+        // A stray that runs alone is the real guest, and `runbook::correct_strays` deals with it.
         let is_lone_stray = is_alone && world.auditor.strays.contains(id);
         if is_lone_stray || cloud.nova.is_moving(id) {
             continue;
         }
         for host in hosts.into_iter().filter(|host| *host != instance.host()) {
-            let is_in_doubt = may_have_migrated_to(cloud, id, host);
-            let was_notified = || trace.has(&format!("{host} event duplicate"));
-            if is_alone || (is_in_doubt && was_notified()) {
+            if is_alone {
                 lines.push(format!("{id} copy-on {host} is destroyed"));
-            }
-            let is_wanted =
-                instance.owner.intent == Intent::Runs && instance.server.task_state.is_none();
-            if is_alone && is_wanted && cloud.is_in_service(instance.host()) {
-                lines.push(format!("{id} admin-reboots"));
+                let is_wanted =
+                    instance.owner.intent == Intent::Runs && instance.server.task_state.is_none();
+                if is_wanted && cloud.is_in_service(instance.host()) {
+                    lines.push(format!("{id} admin-reboots"));
+                }
+            } else if may_have_migrated_to(cloud, id, host)
+                && trace.has(&format!("{host} event duplicate"))
+            {
+                lines.push(format!("{id} copy-on {host} is destroyed"));
             }
         }
     }
@@ -292,119 +310,4 @@ fn may_have_migrated_to(cloud: &Cloud, id: &str, host: &str) -> bool {
         row.instance == id && ends.contains(&Some(host))
     });
     latest.is_some_and(|row| !row.has_succeeded() || row.destination.as_deref() == Some(host))
-}
-
-/// Returns the script lines that correct Nova's record of the instances that a failed migration has left on another
-/// host. With `source`, only the instances that Nova records on that host are corrected.
-fn stray_correction_lines(world: &World, source: Option<&String>) -> Vec<String> {
-    let cloud = &world.cloud;
-    let correction_for = |id: &String| {
-        let instance = cloud.nova.instances.get(id)?;
-        let mut rows = cloud.nova.migrations.iter();
-        let failed = rows.rfind(|row| row.instance == *id && row.kind == "live-migration")?;
-        let host = failed.destination.as_ref()?;
-        let machine = &cloud.machines[host];
-        let has_strayed =
-            host != instance.host() && machine.is_connected() && machine.guests.contains_key(id);
-        let is_idle_in_error =
-            instance.server.vm_state == "error" && instance.server.task_state.is_none();
-        let is_from_source = source.is_none_or(|source| source == instance.host());
-        if has_strayed && is_idle_in_error && is_from_source {
-            Some(format!("{id} admin-assigns {host}"))
-        } else {
-            None
-        }
-    };
-    world
-        .auditor
-        .strays
-        .iter()
-        .filter_map(correction_for)
-        .collect()
-}
-
-/// Returns the script lines that respond to an alert, with their delays.
-fn runbook_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<DelayedLine> {
-    let id = incident.id;
-    let host = &incident.host;
-    let machine = &world.cloud.machines[host];
-    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
-    // A host that works again before its first fence needs no operator.
-    if is_unfenced && incident.fenced_at.is_none() && machine.is_working() {
-        return Vec::new();
-    }
-    match code {
-        NeedCode::QueuedRequest if incident.phase == Phase::Recovering => vec![
-            DelayedLine::after(1, format!("{host} queue-purged")),
-            DelayedLine::after(2, format!("operator recover {id} queue-purged")),
-        ],
-        // The queue is deleted once the host is repaired.
-        NeedCode::QueuedRequest => Vec::new(),
-        NeedCode::FenceFailed if incident.is_storage_fenced() => {
-            vec![DelayedLine::after(1, format!("{host} power-loss"))]
-        }
-        NeedCode::FenceFailed | NeedCode::NotFenced | NeedCode::Identity
-            if !machine.is_working() =>
-        {
-            vec![
-                DelayedLine::after(1, format!("{host} power-loss")),
-                DelayedLine::after(10, format!("operator confirm-off {id}")),
-            ]
-        }
-        _ => {
-            let lines = immediate_steps(world, incident, code);
-            lines
-                .into_iter()
-                .map(|line| DelayedLine::after(1, line))
-                .collect()
-        }
-    }
-}
-
-/// The part of the runbook whose lines all run in the next second.
-fn immediate_steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<String> {
-    let cloud = &world.cloud;
-    let host = &incident.host;
-    if code == NeedCode::InstanceBlocked {
-        let corrections = stray_correction_lines(world, Some(host));
-        if !corrections.is_empty() {
-            return corrections;
-        }
-    }
-    // The runbook allows a retry only once a failed target is off.
-    if incident.instances.keys().any(|id| cloud.nova.is_moving(id)) {
-        return incident
-            .instances
-            .values()
-            .filter_map(|instance| instance.destination.as_ref())
-            .filter(|target| !cloud.machines[*target].is_working())
-            .map(|target| format!("{target} resets 60"))
-            .collect();
-    }
-    let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
-    match code {
-        NeedCode::RecoveryStalled | NeedCode::NovaRefuses
-            if cloud.machines[host].is_connected() && !is_unfenced =>
-        {
-            vec![format!("{host} nova-compute-restarts")]
-        }
-        NeedCode::NotRunning => start_down_guests(cloud, incident),
-        _ => vec![format!("operator approve {}", incident.id)],
-    }
-}
-
-/// Reconnects and reboots the incident's guests that should run but do not.
-fn start_down_guests(cloud: &Cloud, incident: &Incident) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (id, instance) in &cloud.nova.instances {
-        if !incident.ledger.contains_key(id) || instance.owner.intent == Intent::Off {
-            continue;
-        }
-        let is_down = cloud.hosts_running(id).is_empty() && !cloud.nova.is_moving(id);
-        if is_down && cloud.nova.services[instance.host()].is_up(cloud.now) {
-            lines.push(format!("{id} admin-reconnects"));
-            lines.push(format!("{id} admin-reboots"));
-        }
-    }
-    lines
 }

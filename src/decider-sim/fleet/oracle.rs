@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::CRASH_AGE_MAX;
 
+use super::operator;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::Machine;
 use crate::world::tenant::Intent;
@@ -14,26 +15,26 @@ use crate::world::trace::Trace;
 use crate::world::{World, seconds};
 
 /// How many seconds a working decider may take to notice that a guest has crashed.
-const LISTED_WITHIN: u32 = 10;
+const NOTICE_TIME: u32 = 10;
 
 /// What the judgement needs to remember about the episode so far.
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
     /// The hosts that each instance has been on during the episode.
-    homes: BTreeMap<String, BTreeSet<String>>,
+    past_hosts: BTreeMap<String, BTreeSet<String>>,
     /// The hosts that have been in maintenance during the episode.
-    maintained: BTreeSet<String>,
+    hosts_in_maintenance: BTreeSet<String>,
     /// By instance, the crashes that happened while no decider could see their host.
-    hidden_crashes: BTreeMap<String, HiddenCrash>,
-    /// The instances whose crash no decider could see before it was too old, someone moved them or their host failed.
-    crashed_unseen: BTreeSet<String>,
+    crashes_in_outages: BTreeMap<String, CrashInOutage>,
+    /// The instances whose crash had left no trace by the time that a decider could look.
+    undetectable_crashes: BTreeSet<String>,
     /// The strays (guests that run on another host than Nova records) that an agent has reported as running.
     reported_strays: BTreeSet<String>,
 }
 
-/// A guest's crash that a decider may never get the chance to notice.
+/// A guest's crash during an outage of the decider or its evidence. The decider may never get the chance to notice it.
 #[derive(Debug)]
-struct HiddenCrash {
+struct CrashInOutage {
     host: String,
     /// For how many seconds a decider could see the host since.
     visible_for: u32,
@@ -44,19 +45,19 @@ impl Oracle {
     pub(super) fn observe(&mut self, world: &World) {
         for (id, instance) in &world.cloud.nova.instances {
             // Looking first saves two allocations for each instance in each second.
-            let homes = self.homes.get(id);
-            if !homes.is_some_and(|homes| homes.contains(instance.host())) {
-                let homes = self.homes.entry(id.clone()).or_default();
-                homes.insert(instance.host().to_owned());
+            let past_hosts = self.past_hosts.get(id);
+            if !past_hosts.is_some_and(|past_hosts| past_hosts.contains(instance.host())) {
+                let past_hosts = self.past_hosts.entry(id.clone()).or_default();
+                past_hosts.insert(instance.host().to_owned());
             }
         }
         for (host, machine) in &world.cloud.machines {
             if machine.faults.has(HostFault::Maintenance) {
-                self.maintained.insert(host.clone());
+                self.hosts_in_maintenance.insert(host.clone());
             }
         }
-        self.follow_hidden_crashes(world);
-        self.find_hidden_crashes(world);
+        self.find_undetectable_crashes(world);
+        self.note_crashes_in_outages(world);
         self.find_reported_strays(world);
     }
 
@@ -74,14 +75,14 @@ impl Oracle {
     }
 
     pub(super) fn was_in_maintenance(&self, host: &str) -> bool {
-        self.maintained.contains(host)
+        self.hosts_in_maintenance.contains(host)
     }
 
-    /// Counts the seconds in which a decider could see each hidden crash. If the crash goes out of sight before there
-    /// were enough of them, the decider is not to blame for missing it.
-    fn follow_hidden_crashes(&mut self, world: &World) {
+    /// Counts the seconds in which a decider could see each crash. If the traces of the crash vanish before there
+    /// were enough such seconds, the decider is not to blame for missing it.
+    fn find_undetectable_crashes(&mut self, world: &World) {
         let cloud = &world.cloud;
-        for (id, crash) in &mut self.hidden_crashes {
+        for (id, crash) in &mut self.crashes_in_outages {
             let machine = &cloud.machines[&crash.host];
             if can_decider_see(world, machine) {
                 crash.visible_for += 1;
@@ -92,35 +93,35 @@ impl Oracle {
                 .host_of(id)
                 .is_some_and(|home| home != crash.host);
             let is_too_old = crashed_at.is_some_and(|at| cloud.now - at > seconds(CRASH_AGE_MAX));
-            let is_out_of_sight = has_moved || is_too_old || !machine.runs_daemons();
-            if is_out_of_sight && crash.visible_for < LISTED_WITHIN {
-                self.crashed_unseen.insert(id.clone());
+            let have_traces_vanished = has_moved || is_too_old || !machine.runs_daemons();
+            if have_traces_vanished && crash.visible_for < NOTICE_TIME {
+                self.undetectable_crashes.insert(id.clone());
             }
         }
-        self.hidden_crashes
+        self.crashes_in_outages
             .retain(|id, crash| cloud.machines[&crash.host].crashed.contains_key(id));
     }
 
     /// Starts following the recent crashes on hosts that no decider can see now. The decider has had its chance to
     /// notice any other crash.
-    fn find_hidden_crashes(&mut self, world: &World) {
+    fn note_crashes_in_outages(&mut self, world: &World) {
         for (host, machine) in &world.cloud.machines {
             if machine.crashed.is_empty() || can_decider_see(world, machine) {
                 continue;
             }
             for (id, at) in &machine.crashed {
-                if world.now() - at < LISTED_WITHIN.into() {
-                    let crash = HiddenCrash {
+                if world.now() - at < NOTICE_TIME.into() {
+                    let crash = CrashInOutage {
                         host: host.clone(),
                         visible_for: 0,
                     };
-                    self.hidden_crashes.entry(id.clone()).or_insert(crash);
+                    self.crashes_in_outages.entry(id.clone()).or_insert(crash);
                 }
             }
         }
     }
 
-    /// The instances that should work but do not.
+    /// The instances that should work on the host that Nova records, but do not.
     pub(super) fn down(world: &World) -> impl Iterator<Item = &String> {
         let cloud = &world.cloud;
         cloud.nova.instances.iter().filter_map(|(id, instance)| {
@@ -144,67 +145,72 @@ impl Oracle {
     }
 
     /// Returns a guest that is not as its owner wants, and that nobody was told about.
-    pub(super) fn problem(&self, world: &World, trace: &Trace) -> Option<String> {
-        let cloud = &world.cloud;
-        let is_unnoticed = |id: &&String| !self.is_known(world, trace, id);
-        let mut down = Self::down(world)
-            .filter(|id| !self.has_died_unseen(world, id) && !works_on_any_host(world, id));
-        if let Some(id) = down.find(is_unnoticed) {
-            return Some(format!(
-                "Unnoticed: {id} is down, and no operator is called"
-            ));
+    pub(super) fn find_problem(&self, world: &World, trace: &Trace) -> Option<String> {
+        let is_unnoticed = |id: &str| !self.is_known_to_operator(world, trace, id);
+        for id in Self::down(world) {
+            let is_excused =
+                self.is_invisible_to_decider(world, id) || works_on_any_host(world, id);
+            if !is_excused && is_unnoticed(id) {
+                return Some(format!(
+                    "Unnoticed: {id} is down, and no operator is called"
+                ));
+            }
         }
-        if let Some(id) = Self::unwanted(world).find(is_unnoticed) {
-            return Some(format!("Unwanted: {id} runs against its owner's wish"));
+        for id in Self::unwanted(world) {
+            if is_unnoticed(id) {
+                return Some(format!("Unwanted: {id} runs against its owner's wish"));
+            }
         }
-        let id = cloud
-            .nova
-            .instances
-            .keys()
-            .filter(|id| cloud.hosts_writing(id).len() > 1)
-            .find(is_unnoticed)?;
-        Some(format!("Twice: {id} runs twice, and no operator is called"))
+        for id in world.cloud.nova.instances.keys() {
+            if world.cloud.hosts_writing(id).len() > 1 && is_unnoticed(id) {
+                return Some(format!("Twice: {id} runs twice, and no operator is called"));
+            }
+        }
+        None
     }
 
     /// Whether no decider could see the guest crash, or no agent has seen it run as a stray. Only its owner notices.
-    pub(super) fn has_died_unseen(&self, world: &World, id: &str) -> bool {
+    pub(super) fn is_invisible_to_decider(&self, world: &World, id: &str) -> bool {
         let is_unreported_stray =
             world.auditor.strays.contains(id) && !self.reported_strays.contains(id);
-        self.crashed_unseen.contains(id) || is_unreported_stray
+        self.undetectable_crashes.contains(id) || is_unreported_stray
     }
 
-    /// Whether an operator knows that the instance needs attention: an open alert or a crash notification concerns it,
-    /// or an administrator has taken over a host that it has been on.
-    pub(super) fn is_known(&self, world: &World, trace: &Trace, id: &str) -> bool {
+    /// Whether an operator knows that the instance needs attention.
+    pub(super) fn is_known_to_operator(&self, world: &World, trace: &Trace, id: &str) -> bool {
         let instance = &world.cloud.nova.instances[id];
-        let name = &instance.server.name;
-        let homes = || self.homes.get(id).into_iter().flatten();
-        let has_alert = world
-            .database
-            .stored
-            .incidents
-            .iter()
-            .any(|(host, incident)| {
-                let mut needs = incident.needs.iter();
-                needs.any(|need| need.message.contains(name) || homes().any(|home| home == host))
-            });
-        // The verdict `shared_storage_outage` opens no incident, but has an alert of its own.
-        let host = instance.host();
-        let lacks_storage = world.cloud.machines[host].faults.has(HostFault::StorageCut)
-            && trace.has(&format!("{host} verdict shared_storage_outage"));
-        if has_alert || lacks_storage {
-            return true;
-        }
-        let is_taken_over = |home: &String| {
-            world.cloud.machines[home].is_being_serviced()
-                || trace.has(&format!("{home} closed abandoned"))
-        };
-        trace
-            .log
-            .iter()
-            .any(|(_, line)| reports_giving_up(line, id))
-            || homes().any(is_taken_over)
+        let mut log = trace.log.iter();
+        self.has_open_alert(world, id)
+            || has_storage_outage_alert(world, trace, instance.host())
+            || log.any(|(_, line)| reports_giving_up(line, id))
+            || self.was_on_a_host_taken_over(world, trace, id)
     }
+
+    /// Whether an alert names the instance, or is about a host that it has been on. Alerts are an incident's `needs`.
+    fn has_open_alert(&self, world: &World, id: &str) -> bool {
+        let name = &world.cloud.nova.instances[id].server.name;
+        let past_hosts = self.past_hosts.get(id);
+        let mut incidents = world.database.stored.incidents.iter();
+        incidents.any(|(host, incident)| {
+            let was_on_host = past_hosts.is_some_and(|hosts| hosts.contains(host));
+            let mut alerts = incident.needs.iter();
+            alerts.any(|alert| was_on_host || alert.message.contains(name))
+        })
+    }
+
+    fn was_on_a_host_taken_over(&self, world: &World, trace: &Trace, id: &str) -> bool {
+        let mut hosts = self.past_hosts.get(id).into_iter().flatten();
+        hosts.any(|host| {
+            world.cloud.machines[host].is_being_serviced() || operator::has_abandoned(trace, host)
+        })
+    }
+}
+
+/// Whether the host lacks its storage, and the decider has blamed that on the storage itself. That verdict opens no
+/// incident, but has an alert of its own.
+fn has_storage_outage_alert(world: &World, trace: &Trace, host: &str) -> bool {
+    world.cloud.machines[host].faults.has(HostFault::StorageCut)
+        && trace.has(&format!("{host} verdict shared_storage_outage"))
 }
 
 /// Whether a decider works now, and would learn at once of a guest's crash on this host.
@@ -231,8 +237,11 @@ fn works_on_any_host(world: &World, id: &str) -> bool {
 
 /// Whether a line of the log notifies that this instance has crashed and stays down.
 fn reports_giving_up(line: &str, id: &str) -> bool {
-    let (subject, outcome) = line.split_once(" crashed and ").unwrap_or_default();
+    let Some((subject, outcome)) = line.split_once(" crashed and ") else {
+        return false;
+    };
     let is_final =
         outcome.starts_with("is not restarted") || outcome.starts_with("does not run again");
+    // The subject ends with the instance's ID, which may be in parentheses.
     is_final && subject.trim_end_matches(')').ends_with(id)
 }

@@ -12,9 +12,11 @@ use ha_decider_core::{Action, Queued};
 
 use super::oracle::Oracle;
 use super::tally::Tally;
-use super::truth;
+use super::{operator, truth};
+use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::Run;
+use crate::world::nova::Instance;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
 
@@ -33,6 +35,7 @@ impl PowerOffs {
     /// Judges the power-offs that were sent in the second that `world` has just run.
     pub(super) fn observe(&mut self, world: &World, trace: &Trace, tally: &mut Tally) {
         let now = world.now();
+        // Nothing is known about the time before the first call, so the wait for `SETTLE_TIME` starts then.
         let is_first_second = self.unsettled_at.is_none();
         if is_first_second || !is_settled(world) {
             self.unsettled_at = Some(now);
@@ -45,6 +48,7 @@ impl PowerOffs {
             let host = &call.request.host;
             let machine = &world.cloud.machines[host];
             let incident = &world.database.stored.incidents[host];
+            // A command that the device does not carry out harms nobody.
             if !machine.obeys(level) {
                 continue;
             }
@@ -87,6 +91,7 @@ impl PowerOffs {
         trace: &Trace,
         tally: &mut Tally,
     ) {
+        // A second copy of a guest must be stopped even during a mass failure.
         if self.is_mass_failure(world, host) && !runs_a_duplicated_guest(world, host) {
             let problem = format!("Mass: {host} is switched off with half of the hosts down");
             tally.problem(problem, trace);
@@ -97,11 +102,11 @@ impl PowerOffs {
     fn follow_outages(&mut self, world: &World, trace: &Trace) {
         for host in world.cloud.nova.services.keys() {
             let machine = &world.cloud.machines[host];
-            let is_isolated =
-                machine.runs_daemons() && !machine.networks(world.now()).contains(&true);
+            let is_isolated = machine.runs_daemons() && !truth::answers_pings(machine, world.now());
+            // A host that an operator is responsible for is not part of a mass failure.
             let is_cut_off = is_isolated
                 && !machine.faults.has(HostFault::Maintenance)
-                && !trace.has(&format!("{host} closed abandoned"));
+                && !operator::has_abandoned(trace, host);
             if !is_cut_off {
                 self.cut_off_since.remove(host);
             } else if !self.cut_off_since.contains_key(host) {
@@ -112,10 +117,13 @@ impl PowerOffs {
 
     /// Whether at least half of the hosts, and at least two, were cut off together with this one and still are.
     fn is_mass_failure(&self, world: &World, host: &str) -> bool {
-        let cut_off_at = self.cut_off_since.get(host);
+        let Some(cut_off_at) = self.cut_off_since.get(host) else {
+            return false;
+        };
         let starts = self.cut_off_since.values();
-        let count = starts.filter(|start| Some(*start) == cut_off_at).count();
-        count >= 2 && 2 * count >= world.cloud.nova.services.len()
+        let cut_off_together = starts.filter(|start| *start == cut_off_at).count();
+        let host_count = world.cloud.nova.services.len();
+        cut_off_together >= 2 && 2 * cut_off_together >= host_count
     }
 }
 
@@ -152,15 +160,20 @@ fn endangers_a_disk(world: &World, host: &str) -> bool {
     let cloud = &world.cloud;
     let machine = &cloud.machines[host];
     cloud.nova.instances.iter().any(|(id, instance)| {
-        let has_domain = machine.guests.contains_key(id);
-        let may_start = machine.starts_on_boot(id);
-        let home = &cloud.machines[instance.host()];
-        // The disks of an instance that has left are compared only once its new host reports it.
-        let is_unconfirmed = instance.host() != host
-            && (!home.sends_readings() || home.faults.has(HostFault::LibvirtHung));
-        let is_at_risk = may_start || is_unconfirmed || instance.lost_at.is_some();
-        machine.may_run(id)
-            || (has_domain && is_at_risk)
-            || matches!(cloud.nova.queued(host, id), Queued::Request(_))
+        let has_queued_request = matches!(cloud.nova.queued(host, id), Queued::Request(_));
+        let could_run_guest =
+            machine.may_run(id) || machine.starts_on_boot(id) || has_queued_request;
+        let could_delete_disks =
+            machine.guests.contains_key(id) && is_cleanup_premature(cloud, host, instance);
+        could_run_guest || could_delete_disks
     })
+}
+
+/// When a host boots, Nova deletes what evacuated instances have left on it. That is premature if Nova has lost the
+/// instance's evacuation, or if its new host cannot report that it has the disks.
+fn is_cleanup_premature(cloud: &Cloud, old_host: &str, instance: &Instance) -> bool {
+    let new_host = &cloud.machines[instance.host()];
+    let reports_guests = new_host.sends_readings() && !new_host.faults.has(HostFault::LibvirtHung);
+    let is_unconfirmed = instance.host() != old_host && !reports_guests;
+    is_unconfirmed || instance.lost_at.is_some()
 }

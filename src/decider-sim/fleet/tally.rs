@@ -85,6 +85,7 @@ impl fmt::Display for GuestTally {
 }
 
 impl Tally {
+    /// Records a mistake of the decider, which fails the test. The first few come with the log that led to them.
     pub(super) fn problem(&mut self, mut text: String, trace: &Trace) {
         if self.problems.len() < LOGS_MAX {
             text = format!("{text}\n{}", trace.text());

@@ -4,6 +4,7 @@
 //! decider could have achieved. A guest can run *at home*, on the host that Nova records for it, or *elsewhere* after
 //! an evacuation. An evacuation needs a fence first: a power-off, or an entry in Ceph's blocklist.
 
+use crate::world::Seconds;
 use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault, InstanceFault};
 use crate::world::machine::{Machine, Run};
@@ -19,15 +20,10 @@ const API_OUTAGES: [CloudFault; 4] = [
 
 /// Whether a guest of the instance runs, and reaches its disks and its network.
 pub(super) fn works(cloud: &Cloud, instance: &Instance) -> bool {
-    let id = &instance.server.id;
-    let works_on = |host: &str, machine: &Machine| {
-        let is_running = machine.runs_daemons() && machine.may_run(id);
-        is_running
-            && has_disks(cloud, machine, instance)
-            && (cloud.blocklist.is_empty() || cloud.may_write(host, id))
-    };
     let home = instance.host();
-    if works_on(home, &cloud.machines[home]) && instance.has_network_on(home) {
+    if runs_with_disks_on(cloud, home, &cloud.machines[home], instance)
+        && instance.has_network_on(home)
+    {
         return true;
     }
     // A failed migration can leave the guest running on another host, and its instance in error.
@@ -35,7 +31,17 @@ pub(super) fn works(cloud: &Cloud, instance: &Instance) -> bool {
         && cloud
             .machines
             .iter()
-            .any(|(host, machine)| works_on(host, machine))
+            .any(|(host, machine)| runs_with_disks_on(cloud, host, machine, instance))
+}
+
+fn runs_with_disks_on(cloud: &Cloud, host: &str, machine: &Machine, instance: &Instance) -> bool {
+    let id = &instance.server.id;
+    let is_running = machine.runs_daemons() && machine.may_run(id);
+    if !is_running || !has_disks(cloud, machine, instance) {
+        return false;
+    }
+    // The first test only saves time.
+    cloud.blocklist.is_empty() || cloud.may_write(host, id)
 }
 
 pub(super) fn lacks_storage(cloud: &Cloud, machine: &Machine) -> bool {
@@ -63,41 +69,55 @@ pub(super) fn has_safe_way(cloud: &Cloud, instance: &Instance) -> bool {
 
 /// Whether the guest's host works, or would after a boot that is under way or that its BMC can cause.
 fn can_run_at_home(cloud: &Cloud, instance: &Instance) -> bool {
-    let machine = &cloud.machines[instance.host()];
+    let host = instance.host();
+    let machine = &cloud.machines[host];
+    let has_storage = instance.has_volumes_on(host) && has_disks(cloud, machine, instance);
+    if !has_storage || has_lasting_defect(machine) {
+        return false;
+    }
+    // A guest that has run on under a blocklist has lost its disks until its host reboots.
+    let has_blocked_guests = cloud.is_blocklisted(host) && machine.runs_a_guest();
+    let needs_boot = !machine.runs_daemons() || has_blocked_guests;
+    let is_booting = matches!(machine.run, Run::Booting { .. });
+    let can_boot_by_bmc = !machine.devices.levels.is_empty() && machine.obeys("bmc");
+    !needs_boot || is_booting || can_boot_by_bmc
+}
+
+/// Whether the host has a fault that keeps it from starting guests, and that a boot is not expected to cure.
+fn has_lasting_defect(machine: &Machine) -> bool {
     let defects = [
         HostFault::FeedDead,
         HostFault::FailsToBoot,
         HostFault::ManagementCut,
         HostFault::NovaComputeStopped,
     ];
-    let can_boot_by_bmc = !machine.devices.levels.is_empty() && machine.obeys("bmc");
-    // A guest that has run on under a blocklist has lost its disks until its host reboots.
-    let has_blocked_guests = cloud.is_blocklisted(instance.host()) && machine.runs_a_guest();
-    let needs_boot = !machine.runs_daemons() || has_blocked_guests;
-    let is_booting = matches!(machine.run, Run::Booting { .. });
-    let can_be_up = !needs_boot || is_booting || can_boot_by_bmc;
-
     let is_unresponsive = machine
         .faults
         .has_any(&[HostFault::Frozen, HostFault::Hung]);
     let has_started = matches!(machine.run, Run::Up { .. }) && !machine.is_nova_compute_starting;
     let is_stuck_in_boot = is_unresponsive && !has_started;
-    let is_sound = !machine.faults.has_any(&defects) && !is_stuck_in_boot;
-
-    let has_storage =
-        instance.has_volumes_on(instance.host()) && has_disks(cloud, machine, instance);
-    can_be_up && is_sound && has_storage
+    machine.faults.has_any(&defects) || is_stuck_in_boot
 }
 
 /// Whether the guest's host can be fenced, and Nova would rebuild the guest on another.
 pub(super) fn can_run_elsewhere(cloud: &Cloud, instance: &Instance) -> bool {
     let source = &cloud.machines[instance.host()];
-    let ceph_outages = [CloudFault::CephUnreachable, CloudFault::CephIgnoresChanges];
-    let can_blocklist = source.devices.storage.is_some() && !cloud.faults.has_any(&ceph_outages);
-    let can_fence = !source.is_working() && (has_power_control(source) || can_blocklist);
-    let can_evacuate = can_fence && is_movable(instance) && !is_evacuation_refused(cloud, instance);
+    // A working host is never fenced.
+    if source.is_working() || !has_usable_fence(cloud, source) {
+        return false;
+    }
+    if !is_movable(instance) || is_evacuation_refused(cloud, instance) {
+        return false;
+    }
     let mut hosts = cloud.nova.services.keys();
-    can_evacuate && hosts.any(|host| is_target(cloud, host, instance))
+    hosts.any(|host| can_rebuild_on(cloud, host, instance))
+}
+
+/// Whether the host could now be powered off or blocklisted.
+fn has_usable_fence(cloud: &Cloud, machine: &Machine) -> bool {
+    let ceph_outages = [CloudFault::CephUnreachable, CloudFault::CephIgnoresChanges];
+    let can_blocklist = machine.devices.storage.is_some() && !cloud.faults.has_any(&ceph_outages);
+    has_power_control(machine) || can_blocklist
 }
 
 fn is_movable(instance: &Instance) -> bool {
@@ -128,7 +148,7 @@ fn is_evacuation_refused(cloud: &Cloud, instance: &Instance) -> bool {
 }
 
 /// Whether Nova could rebuild the instance on this host.
-fn is_target(cloud: &Cloud, host: &str, instance: &Instance) -> bool {
+fn can_rebuild_on(cloud: &Cloud, host: &str, instance: &Instance) -> bool {
     let id = &instance.server.id;
     let machine = &cloud.machines[host];
     let is_usable =
@@ -151,16 +171,31 @@ pub(super) fn has_power_control(machine: &Machine) -> bool {
         .any(|level| machine.obeys(level))
 }
 
+/// Whether the host is off, and has a reachable BMC to report that.
+pub(super) fn is_reported_off(machine: &Machine) -> bool {
+    machine.run == Run::Off
+        && !machine.devices.levels.is_empty()
+        && machine.power_at("bmc").is_some()
+}
+
+/// Whether the host answers pings on any network.
+pub(super) fn answers_pings(machine: &Machine, now: Seconds) -> bool {
+    let [on_management, on_storage] = machine.networks(now);
+    on_management || on_storage
+}
+
 /// Whether the host's guests have had sessions at Ceph's monitors, and the decider could see those sessions end.
-pub(super) fn has_visible_sessions(cloud: &Cloud, machine: &Machine) -> bool {
+pub(super) fn has_listable_sessions(cloud: &Cloud, machine: &Machine) -> bool {
     let outages = [CloudFault::StorageDown, CloudFault::CephUnreachable];
     let has_had_sessions = machine.devices.storage.is_some() && machine.client_heard_at.is_some();
-    let can_list_sessions = !cloud.faults.has_any(&outages) && cloud.elected_at != Some(cloud.now);
+    // An election of the monitors ends the sessions of healthy hosts too.
+    let is_electing = cloud.elected_at == Some(cloud.now);
+    let can_list_sessions = !cloud.faults.has_any(&outages) && !is_electing;
     has_had_sessions && can_list_sessions
 }
 
-/// Whether none of the host's guests can work without a monitor session.
-pub(super) fn needs_sessions(cloud: &Cloud, machine: &Machine) -> bool {
+/// Whether all the host's guests have their disks on Ceph, so that none can work without a session at a monitor.
+pub(super) fn are_all_guests_on_ceph(cloud: &Cloud, machine: &Machine) -> bool {
     let mut instances = machine.guests.keys().map(|id| cloud.nova.instances.get(id));
     instances.all(|instance| instance.is_some_and(Instance::is_on_ceph))
 }

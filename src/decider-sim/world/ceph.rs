@@ -1,4 +1,7 @@
 //! Models the true state of the Ceph cluster `main` and its blocklist.
+//!
+//! Ceph refuses clients from the addresses on its *blocklist*. The decider uses that to fence a host that it cannot
+//! power off. It also lists the clients' *sessions* at the monitors, to see whether a silent host's guests still run.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -26,11 +29,12 @@ pub const SESSION_TIMEOUT: Seconds = 300;
 pub(crate) const RECONNECT_TIME: Seconds = 40;
 
 impl Cloud {
+    /// Describes the cluster as the decider would read it now.
     pub fn ceph(&self) -> Result<CephCluster, Failure> {
         if self.faults.has(CloudFault::CephUnreachable) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
         }
-        let entries = self.blocklist.iter().map(|address| {
+        let address_entries = self.blocklist.iter().map(|address| {
             let prefix = if address.is_ipv4() { 32 } else { 128 };
             format!("{address}/{prefix}")
         });
@@ -44,18 +48,23 @@ impl Cloud {
                 .metadata_server_heard_at
                 .is_some_and(|at| self.now - at < MDS_GRACE)
         };
+        let mut daemon_addresses = daemons();
+        daemon_addresses.extend(self.addresses(has_osd));
         Ok(CephCluster {
             fsid: Some(FSID.to_owned()),
             monitors: [MONITOR.parse().unwrap()].into(),
-            daemons: &daemons() | &self.addresses(has_osd),
+            daemons: daemon_addresses,
             metadata_servers: self.addresses(has_metadata_server),
             clients: None,
             blocked: self.blocklist.clone(),
-            listed: entries.chain(self.blocked_ranges.iter().cloned()).collect(),
+            listed: address_entries
+                .chain(self.blocked_ranges.iter().cloned())
+                .collect(),
         })
     }
 
-    /// Inspects the cluster in the device check of a host.
+    /// Describes the cluster for the check of a host's fence devices. If the host runs a guest, the result also lists
+    /// the addresses of all clients.
     pub fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
         Ok(CephCluster {
             clients: host
@@ -84,6 +93,7 @@ impl Cloud {
         };
         let runs_guest = |host: &&String| self.machines[*host].client_heard_at == Some(self.now);
         Ok(Sessions {
+            // This made-up monitor name changes with each election, so that the decider sees a new quorum.
             quorum: [format!("elected at {:?}", self.elected_at)].into(),
             clients: self.addresses(has_session),
             expected: bystanders.iter().filter(runs_guest).cloned().collect(),
@@ -99,17 +109,20 @@ impl Cloud {
             .collect()
     }
 
+    /// Performs one of the decider's actions on Ceph. All of them fail while the cluster is unreachable.
     pub fn call_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {
         let cluster = self.ceph()?;
         match action {
-            Action::InspectCeph { .. } => return Ok(Outcome::Ceph(cluster)),
+            Action::InspectCeph { .. } => Ok(Outcome::Ceph(cluster)),
             Action::ListSessions { bystanders, .. } => {
-                return self.list_sessions(bystanders).map(Outcome::Sessions);
+                self.list_sessions(bystanders).map(Outcome::Sessions)
             }
-            Action::ReadBlocklist { .. } => return Ok(Outcome::Blocked(cluster.blocked)),
-            _ => {}
+            Action::ReadBlocklist { .. } => Ok(Outcome::Blocked(cluster.blocked)),
+            _ => self.change_ceph(action),
         }
-        // The remaining actions change the cluster.
+    }
+
+    fn change_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {
         if self.faults.has(CloudFault::CephDeniesChanges) {
             return Err(failure(FailureKind::Unknown, "ceph main: access denied"));
         }
@@ -117,6 +130,7 @@ impl Cloud {
             return Ok(Outcome::Done);
         }
         match action {
+            // The model keeps no state that an eviction would change.
             Action::EvictCephClients { .. } => {}
             Action::Blocklist { addresses, .. } => self.blocklist.extend(addresses),
             Action::Unblocklist { addresses, .. } => {
@@ -159,6 +173,7 @@ impl Cloud {
     }
 }
 
+/// The addresses of the monitor and the OSD that run on none of the simulated hosts.
 pub(crate) fn daemons() -> BTreeSet<IpAddr> {
     let monitor: SocketAddr = MONITOR.parse().unwrap();
     [monitor.ip(), OSD.parse().unwrap()].into()
@@ -166,6 +181,7 @@ pub(crate) fn daemons() -> BTreeSet<IpAddr> {
 
 /// Whether all disks of the instance are known to be RBD images in the cluster `main`.
 fn is_only_on_main(instance: &Instance) -> bool {
+    // An fsid identifies the cluster. Without one, the monitors' addresses must do.
     let is_on_main = if instance.rbd_fsids.is_empty() {
         instance.rbd_monitors.iter().all(|list| list == MONITOR)
     } else {

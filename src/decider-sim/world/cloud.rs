@@ -29,6 +29,8 @@ const CONNECT_TIMEOUT: Seconds = 5;
 pub(super) const SLOW_BMC: Seconds = 15;
 /// Nova's `running_deleted_instance_poll_interval`.
 const REAP_INTERVAL: Seconds = 1800;
+/// The capacity that a host reports, in guests, if it has no lower limit.
+const REPORTED_SLOTS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Cloud {
@@ -62,7 +64,7 @@ fn failed(kind: FailureKind, message: &str) -> Performed {
 }
 
 /// An action that returns no data, and has succeeded or failed without delay.
-fn finished(result: Result<(), Failure>) -> Performed {
+fn done_or_failed(result: Result<(), Failure>) -> Performed {
     (result.map(|()| Outcome::Done), NO_DELAY)
 }
 
@@ -154,12 +156,7 @@ impl Cloud {
             }
             Action::ListGuests => succeeded(Outcome::Guests(self.collector.guest_list(host))),
             Action::SetMaintenance { is_on } => {
-                let machine = self.machines.get_mut(host).unwrap();
-                machine.is_drained = *is_on;
-                // A fault that is set twice must be ended twice. This action replaces any earlier maintenance, so that
-                // is cleared first.
-                machine.faults.clear(&[HostFault::Maintenance]);
-                machine.faults.set(HostFault::Maintenance, *is_on);
+                self.set_maintenance(host, *is_on);
                 succeeded(Outcome::Done)
             }
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
@@ -185,12 +182,22 @@ impl Cloud {
                 self.has_blocklisted |= !self.blocklist.is_empty();
                 (result, NO_DELAY)
             }
+            // This survey reads only the agents' reports, so it works while Nova is down.
             Action::Survey {
                 nova_host: None, ..
             } => succeeded(self.survey(request)),
             _ => self.call_nova(policy, request),
         };
         Some(performed)
+    }
+
+    /// Starts or ends the maintenance that follows a drain. It replaces any earlier maintenance.
+    fn set_maintenance(&mut self, host: &str, is_on: bool) {
+        let machine = self.machines.get_mut(host).unwrap();
+        machine.is_drained = is_on;
+        // Without `clear`, a maintenance that was started twice would have to be ended twice.
+        machine.faults.clear(&[HostFault::Maintenance]);
+        machine.faults.set(HostFault::Maintenance, is_on);
     }
 
     /// Returns the guests that crashed within `CRASH_AGE_MAX`, and whose crash an agent has reported.
@@ -202,6 +209,7 @@ impl Cloud {
                 continue;
             }
             for guest in self.collector.guests(host, &[]) {
+                // The database's clock may have jumped, so the age is checked by the simulation's clock too.
                 let is_reported = guest.is_current && guest.has_crashed && guest.since >= oldest;
                 let crashed_at = machine.crashed.get(&guest.instance);
                 let is_recent =
@@ -299,7 +307,10 @@ impl Cloud {
             Action::CheckRights { samples } => {
                 succeeded(Outcome::Preflight(self.check_rights(samples)))
             }
-            Action::Reboot { instance } => finished(self.nova.reboot(instance, &mut self.machines)),
+            Action::Reboot { instance } => {
+                done_or_failed(self.nova.reboot(instance, &mut self.machines))
+            }
+            // A survey takes two listings.
             Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
             Action::FindQueued {
                 nova_host,
@@ -315,7 +326,7 @@ impl Cloud {
             }
             Action::Enable { service } => self.set_disabled(policy, service, None),
             Action::ForceDown { service, is_down } => {
-                finished(self.nova.force_down(service, *is_down, self.now))
+                done_or_failed(self.nova.force_down(service, *is_down, self.now))
             }
             Action::Evacuate { instance, target } => {
                 self.move_instance(policy, instance, |cloud| {
@@ -331,7 +342,7 @@ impl Cloud {
                     .nova
                     .migrate(instance, target.clone(), *is_live, &cloud.machines)
             }),
-            Action::ConfirmMigration { instance } => finished(self.nova.confirm(instance)),
+            Action::ConfirmMigration { instance } => done_or_failed(self.nova.confirm(instance)),
             Action::ReadConnections { queries } => {
                 let read = |query: &ConnectionQuery| {
                     let connections = self.nova.connections(query, &self.faults);
@@ -347,8 +358,12 @@ impl Cloud {
             Action::BindPorts { instance, host } => self.bind_ports(instance, host),
             Action::ResetState { instance } => self.reset_if_rebuilding(instance),
             Action::MeasureRoom => succeeded(self.measure_room()),
-            Action::Stop { instance } => finished(self.nova.stop(instance, &mut self.machines)),
-            Action::Start { instance } => finished(self.nova.start(instance, &mut self.machines)),
+            Action::Stop { instance } => {
+                done_or_failed(self.nova.stop(instance, &mut self.machines))
+            }
+            Action::Start { instance } => {
+                done_or_failed(self.nova.start(instance, &mut self.machines))
+            }
             other => panic!("{other:?} is not a call to Nova"),
         }
     }
@@ -360,7 +375,7 @@ impl Cloud {
             return succeeded(Outcome::Skipped(why));
         }
         let has_service_role = !self.faults.has(CloudFault::NoServiceRole);
-        finished(self.nova.remove_leftovers(id, is_running, has_service_role))
+        done_or_failed(self.nova.remove_leftovers(id, is_running, has_service_role))
     }
 
     fn bind_ports(&mut self, id: &str, host: &str) -> Performed {
@@ -368,7 +383,7 @@ impl Cloud {
         if is_network_agent_dead {
             return failed(FailureKind::Refused, "the binding has failed");
         }
-        finished(self.nova.bind_ports(id, host))
+        done_or_failed(self.nova.bind_ports(id, host))
     }
 
     fn reset_if_rebuilding(&mut self, id: &str) -> Performed {
@@ -378,7 +393,7 @@ impl Cloud {
         if !is_rebuilding {
             return failed(FailureKind::NotSent, "the instance is no longer rebuilding");
         }
-        finished(self.nova.reset_state(id))
+        done_or_failed(self.nova.reset_state(id))
     }
 
     /// Reports the free resources of each host. Every guest takes one CPU and 1 GiB.
@@ -388,7 +403,7 @@ impl Cloud {
             let slots = if machine.faults.has(HostFault::Full) {
                 0
             } else {
-                machine.slots.min(1000)
+                machine.slots.min(REPORTED_SLOTS_MAX)
             };
             let arriving = claims.iter().filter(|claim| *claim == name).count();
             let cpus = slots.saturating_sub(machine.guests.len() + arriving) as u64;
@@ -451,23 +466,22 @@ impl Cloud {
             .get(id)
             .map(|instance| instance.faults.clone());
         let has = |fault| faults.as_ref().is_some_and(|faults| faults.has(fault));
+        // These faults keep the request from taking effect.
         if has(InstanceFault::Lost) {
             self.nova.leave_unanswered(id);
             return timed_out(policy);
         }
-        let result = if has(InstanceFault::NotSent) {
-            Err(failure(FailureKind::NotSent, "Nova: connection refused"))
-        } else if has(InstanceFault::Refused) {
-            Err(failure(FailureKind::Refused, "409 Instance is locked"))
-        } else {
-            request(self)
-        };
-        match result {
-            Ok(()) if has(InstanceFault::ReplyLost) => {
-                failed(FailureKind::Unknown, "504 Gateway Timeout")
-            }
-            result => finished(result),
+        if has(InstanceFault::NotSent) {
+            return failed(FailureKind::NotSent, "Nova: connection refused");
         }
+        if has(InstanceFault::Refused) {
+            return failed(FailureKind::Refused, "409 Instance is locked");
+        }
+        let result = request(self);
+        if result.is_ok() && has(InstanceFault::ReplyLost) {
+            return failed(FailureKind::Unknown, "504 Gateway Timeout");
+        }
+        done_or_failed(result)
     }
 
     fn survey(&self, request: &Request) -> Outcome {
@@ -506,6 +520,7 @@ impl Cloud {
             return;
         };
 
+        // A host that lacked the instance's storage has given it a new disk on its own storage.
         guest.disks = if instance.rebuilt_on.as_ref() == Some(&guest.host) {
             Some(machine.hosting.nova_storage.clone())
         } else {
@@ -532,11 +547,16 @@ impl Cloud {
     }
 }
 
-/// Returns the result of a Nova call that timed out. The delay is one second less than the timeout, because an action
-/// is performed a second after it was sent.
+/// The delay of a result that arrives `duration` after its request was sent. An action is performed one second after it
+/// was sent, so that second has already passed.
+fn remaining_delay(duration: Seconds) -> Seconds {
+    duration - 1
+}
+
+/// Returns the result of a Nova call that timed out.
 pub fn timed_out(policy: &Policy) -> Performed {
     let failure = failure(FailureKind::Unknown, "Nova: timed out");
-    (Err(failure), seconds(policy.api_timeout) - 1)
+    (Err(failure), remaining_delay(seconds(policy.api_timeout)))
 }
 
 /// Returns what a fence level answers, and how long that takes.
@@ -548,12 +568,12 @@ fn power_status(
     let fail = |message| Err(failure(FailureKind::Unknown, message));
     match machine.power_at(level) {
         Some(power) if level == "bmc" && machine.faults.has(HostFault::BmcSlow) => {
-            (Ok(power), SLOW_BMC - 1)
+            (Ok(power), remaining_delay(SLOW_BMC))
         }
         Some(power) => (Ok(power), NO_DELAY),
         None if level == "bmc" && machine.faults.has(HostFault::BmcHangs) => (
             fail("fence agent timed out"),
-            seconds(policy.fence_timeout) - 1,
+            remaining_delay(seconds(policy.fence_timeout)),
         ),
         None => (fail("unable to connect to the device"), CONNECT_TIMEOUT),
     }
@@ -581,6 +601,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
             ceph: None,
         });
     }
+    // The blocklist has no power state, and counts as on while Ceph answers.
     if let Some(level) = &machine.devices.storage {
         checks.push(LevelCheck {
             outlets_off: Vec::new(),

@@ -5,21 +5,23 @@
 //! stores them, and *observers* ping the other hosts and report the results (*probes*). This module imitates what the
 //! decider would then read, including what is stale or missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod guests;
+
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 
 use ha_decider_core::{
-    Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
-    INTERRUPTION_AGE_MAX, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
+    Duplicates, Excuse, Gateway, Guest, GuestList, Heartbeat, Host, Probe, ProbeResult, Storage,
 };
 use ha_model::UtcTime;
 
+use self::guests::GuestReports;
 use super::ceph::MONITOR;
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
 use super::storage_probes::{lost_after, reachable_after};
-use super::{Machines, Seconds, seconds, utc};
+use super::{Machines, Seconds, utc};
 
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
 /// without a reply.
@@ -27,10 +29,6 @@ const DETECTION: Seconds = 3;
 /// A host is *late* while its last reading is this many seconds old. Lateness is an early hint of a failure, on which
 /// the decider starts to read the host's BMC.
 const LATE: Range<Seconds> = 2..5;
-/// The interval between complete lists of a host's guests.
-const POLL_INTERVAL: Seconds = 30;
-/// How long a guest's state stays valid.
-const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
 /// How long an announced reboot excuses a host's silence.
 const REBOOT_EXCUSE: Seconds = 15 * 60;
 /// The indices of the networks in the result of `Machine::networks`.
@@ -59,27 +57,13 @@ pub struct Record {
     /// The number of consecutive polls that the host missed while other addresses replied. There is one count per entry
     /// of `evidence.probes`.
     missed_pings: Vec<Seconds>,
-    /// The reported state of each guest, and since when it has had that state.
-    guests: BTreeMap<String, (GuestState, UtcTime)>,
-    are_guests_current: bool,
-    /// When the guests' states were last updated, by the simulation's clock.
-    listed_at: Seconds,
-    /// The time of the last complete list, by the database's clock.
-    polled_at: UtcTime,
-    crashed: BTreeSet<String>,
-    /// The guests that were active at the end of the previous boot, and have not been seen active since.
-    interrupted: BTreeSet<String>,
-    /// When the `interrupted` guests were found stopped; None once the host has an active guest again.
-    idle_since: Option<Seconds>,
-    /// When each guest's state last changed. For a stopped guest, that is when it stopped.
-    changed_at: BTreeMap<String, Seconds>,
-    /// When each guest was last listed as active before its latest stop.
-    ran_until: BTreeMap<String, UtcTime>,
+    guests: GuestReports,
 }
 
 /// The collector's inputs for one simulated second.
 struct TickInputs {
     now: Seconds,
+    /// The same moment by the database's clock.
     clock: UtcTime,
     is_collecting: bool,
     /// The number of hosts whose readings arrive.
@@ -130,6 +114,7 @@ impl Collector {
             }
             record.update_heartbeat(machine, &inputs);
             record.update_excuse(machine, now);
+            // `evidence.probes` has one entry for each other observer, or none if this is not a compute host.
             let others = observers.iter().filter(|(observer, _)| *observer != name);
             for (index, (_, observer)) in others.enumerate().take(record.missed_pings.len()) {
                 record.record_probe(index, observer, machine, &inputs);
@@ -142,25 +127,8 @@ impl Collector {
     pub fn guests(&self, host: &str, instances: &[&str]) -> Vec<Guest> {
         let mut reports = Vec::new();
         for (name, record) in &self.hosts {
-            for (instance, (state, since)) in &record.guests {
-                if name == host || instances.contains(&instance.as_str()) {
-                    reports.push(Guest {
-                        instance: instance.clone(),
-                        host: name.clone(),
-                        state: *state,
-                        is_current: record.are_guests_current,
-                        since: *since,
-                        disks: None,
-                        rbd_monitors: Vec::new(),
-                        rbd_fsids: Vec::new(),
-                        starts_on_boot: false,
-                        nova_storage: None,
-                        devices: GuestDevices::default(),
-                        has_crashed: record.crashed.contains(instance),
-                        ran_until: record.ran_until.get(instance).copied(),
-                    });
-                }
-            }
+            let is_wanted = |id: &str| name == host || instances.contains(&id);
+            reports.extend(record.guests.select(name, is_wanted));
         }
         reports
     }
@@ -175,13 +143,8 @@ impl Collector {
     pub fn duplicates(&self) -> Duplicates {
         let mut running = Vec::new();
         for (host, record) in &self.hosts {
-            if !record.are_guests_current {
-                continue;
-            }
-            for (id, (state, _)) in &record.guests {
-                if *state == GuestState::Running {
-                    running.push((id, host));
-                }
+            if record.guests.are_current {
+                running.extend(record.guests.running().map(|id| (id, host)));
             }
         }
         running.sort_unstable();
@@ -199,8 +162,8 @@ impl Collector {
     pub fn guest_list(&self, host: &str) -> GuestList {
         let record = &self.hosts[host];
         GuestList {
-            is_complete: record.are_guests_current,
-            interrupted: record.interrupted.clone(),
+            is_complete: record.guests.are_current,
+            interrupted: record.guests.interrupted.clone(),
             guests: self.guests(host, &[]),
         }
     }
@@ -208,12 +171,12 @@ impl Collector {
     /// When each agent last listed all its guests, if that list is current or its host is silent.
     pub fn polled_at(&self) -> BTreeMap<String, UtcTime> {
         let is_known = |record: &Record| {
-            record.are_guests_current
+            record.guests.are_current
                 || matches!(record.evidence.heartbeat, Heartbeat::Silent { .. })
         };
         let known = self.hosts.iter().filter(|(_, record)| is_known(record));
         known
-            .map(|(name, record)| (name.clone(), record.polled_at))
+            .map(|(name, record)| (name.clone(), record.guests.polled_at))
             .collect()
     }
 }
@@ -248,15 +211,7 @@ impl Record {
             boots: 0,
             announced: None,
             missed_pings: vec![0; probes.len()],
-            guests: BTreeMap::new(),
-            are_guests_current: false,
-            listed_at: inputs.now,
-            polled_at: inputs.clock,
-            crashed: BTreeSet::new(),
-            interrupted: BTreeSet::new(),
-            idle_since: None,
-            changed_at: BTreeMap::new(),
-            ran_until: BTreeMap::new(),
+            guests: GuestReports::new(inputs.now, inputs.clock),
             evidence: Host {
                 read_at: utc(0),
                 cluster: machine.cluster.clone(),
@@ -286,16 +241,18 @@ impl Record {
 
     /// Marks the host as silent once its readings have stopped, or its heartbeat as unusable if it proves nothing.
     fn update_heartbeat(&mut self, machine: &Machine, inputs: &TickInputs) {
-        let now = inputs.now;
         let unusable_heartbeat = |reason: &str| Heartbeat::Unusable {
             reason: reason.to_owned(),
         };
-        if now - self.received_at >= DETECTION {
+        let reading_age = inputs.now - self.received_at;
+        if reading_age >= DETECTION {
             self.forget_readings();
-            let since = inputs.clock.before((now - self.silent_since) as f64);
-            if now - self.silent_since < DETECTION {
+            let silent_for = inputs.now - self.silent_since;
+            if silent_for < DETECTION {
+                // The readings may be missing only because no collector was receiving.
                 self.evidence.heartbeat = unusable_heartbeat("collector_deaf");
             } else if !matches!(self.evidence.heartbeat, Heartbeat::Silent { .. }) {
+                let since = inputs.clock.before(silent_for as f64);
                 self.evidence.heartbeat = Heartbeat::Silent { since };
             }
         }
@@ -339,7 +296,7 @@ impl Record {
 
     /// Marks the host's storage and guests as unknown, because its readings have stopped.
     fn forget_readings(&mut self) {
-        self.are_guests_current = false;
+        self.guests.are_current = false;
         self.evidence.storage = Storage::Unknown;
         self.evidence.lost_storage.clear();
         for gateway in &mut self.evidence.gateways {
@@ -351,8 +308,8 @@ impl Record {
     /// Stores the readings of one second. `hypervisor` is the machine whose guests the agent reports.
     fn receive(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
         if self.boots != machine.boots {
-            // This reads the time of the previous boot's last reading, so it comes first.
-            self.note_interrupted_guests(inputs.now);
+            // `received_at` is still the time of the previous boot's last reading.
+            self.guests.note_reboot(self.received_at, inputs.now);
             self.boots = machine.boots;
             self.evidence.system_uuid = Some(machine.system_uuid());
             self.evidence.boot_id = Some(format!("boot-{}", machine.boots));
@@ -371,105 +328,28 @@ impl Record {
         self.evidence
             .instances_path
             .clone_from(&machine.instances_path);
-        self.receive_guests(machine, hypervisor, inputs);
+        self.guests
+            .receive(machine, hypervisor, inputs.now, inputs.clock);
     }
 
-    /// Updates the guests, if the agent reports them in this second.
-    fn receive_guests(&mut self, machine: &Machine, hypervisor: &Machine, inputs: &TickInputs) {
-        let is_after_gap = !self.are_guests_current;
-        self.are_guests_current = !machine.faults.has(HostFault::LibvirtHung);
-        if !self.are_guests_current {
-            return;
-        }
-        // An agent reports changes of its guests as events, at once. If those are lost, a change shows only in the next
-        // complete list: every `POLL_INTERVAL`, or right after a gap in the reports.
-        let sends_events = !machine.faults.has(HostFault::LosesEvents);
-        let sends_complete_list = is_after_gap || inputs.now.rem_euclid(POLL_INTERVAL) == 0;
-        if sends_events || sends_complete_list {
-            let have_states_expired = is_after_gap && inputs.now - self.listed_at > GUEST_VALIDITY;
-            self.copy_guests(hypervisor, inputs, have_states_expired);
-        }
-    }
-
-    /// After a reboot, records the guests that it interrupted: those that were active when the previous boot ended, or
-    /// that stopped so shortly before that the shutdown probably stopped them.
-    ///
-    /// If the host reboots again soon, before any guest has run, the first list is kept. Otherwise the second reboot
-    /// would replace it with an empty one.
-    fn note_interrupted_guests(&mut self, now: Seconds) {
-        let has_recent_list = self
-            .idle_since
-            .is_some_and(|at| now - at < seconds(INTERRUPTION_AGE_MAX));
-        if has_recent_list {
-            return;
-        }
-        let shutdown_began = self.received_at - seconds(SHUTDOWN_SLACK);
-        self.interrupted.clear();
-        for (id, (state, _)) in &self.guests {
-            let has_just_stopped = self
-                .changed_at
-                .get(id)
-                .is_some_and(|at| *at >= shutdown_began);
-            if *state != GuestState::Stopped || has_just_stopped {
-                self.interrupted.insert(id.clone());
-            }
-        }
-        self.idle_since = Some(now);
-    }
-
+    /// Stores the host's addresses. The agent omits /32 addresses, unless it reports the one that it uses for Ceph.
     fn receive_addresses(&mut self, machine: &Machine) {
-        let knows_source = machine.faults.has(HostFault::ReportsCephSource);
-        if knows_source {
+        let reports_ceph_source = machine.faults.has(HostFault::ReportsCephSource);
+        if reports_ceph_source {
             self.evidence.ceph_monitors = vec![MONITOR.parse::<SocketAddr>().unwrap().ip()];
             self.evidence.ceph_sources = machine.ips().take(1).collect();
         }
         let reported = machine
             .addresses
             .iter()
-            .filter(|address| knows_source || !address.ends_with("/32"));
+            .filter(|address| reports_ceph_source || !address.ends_with("/32"));
         // Comparing first saves an allocation for each host in each second.
         if !self.evidence.addresses.iter().eq(reported.clone()) {
             self.evidence.addresses = reported.cloned().collect();
         }
     }
 
-    /// Copies the guests' true states into the record. If the stored states have expired, each counts as new.
-    fn copy_guests(&mut self, machine: &Machine, inputs: &TickInputs, have_states_expired: bool) {
-        self.polled_at = inputs
-            .clock
-            .before(inputs.now.rem_euclid(POLL_INTERVAL) as f64);
-        let gap = inputs.now - self.listed_at;
-        self.listed_at = inputs.now;
-        if self.idle_since.is_some() && machine.has_active_domain() {
-            self.idle_since = None;
-        }
-        self.interrupted
-            .retain(|id| machine.guests.get(id) == Some(&GuestState::Stopped));
-        if !self.crashed.iter().eq(machine.crashed.keys()) {
-            self.crashed = machine.crashed.keys().cloned().collect();
-        }
-        let reported = self.guests.iter().map(|(id, (state, _))| (id, state));
-        if !have_states_expired && reported.eq(&machine.guests) {
-            return;
-        }
-        let previous = std::mem::take(&mut self.guests);
-        for (id, state) in &machine.guests {
-            let mut since = inputs.clock;
-            if let Some((old_state, old_since)) = previous.get(id) {
-                if old_state != state {
-                    self.changed_at.insert(id.clone(), inputs.now);
-                    if *state == GuestState::Stopped {
-                        self.ran_until
-                            .insert(id.clone(), inputs.clock.before(gap as f64));
-                    }
-                } else if !have_states_expired {
-                    since = *old_since;
-                }
-            }
-            self.guests.insert(id.clone(), (*state, since));
-        }
-    }
-
+    /// Stores the result of the ping to the storage gateway, which is `gateways[0]`, and those of the other probes.
     fn measure_storage(&mut self, machine: &Machine, inputs: &TickInputs) {
         // A gateway that filters pings makes the storage look lost although it works. `is_cut` is a real loss.
         let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
@@ -502,47 +382,65 @@ impl Record {
         target: &Machine,
         inputs: &TickInputs,
     ) {
-        let observer_networks = observer.networks(inputs.now);
-        let target_networks = target.networks(inputs.now);
-        let networks: &[usize] = if observer.is_on_storage_network {
-            &[MANAGEMENT, STORAGE]
-        } else {
-            &[MANAGEMENT]
-        };
-        let is_blocked = target.faults.has(HostFault::ProbesBlocked);
-        let answers_on =
-            |network: usize| !is_blocked && observer_networks[network] && target_networks[network];
-        let answers = networks.iter().copied().any(answers_on);
-        // A missed ping counts only if another address replies on each network. The storage gateway counts as such an
-        // address.
-        let has_witness = |network: usize| {
-            observer_networks[network] && (inputs.responders[network] > 1 || inputs.is_storage_up)
-        };
-        let is_witnessed = networks.iter().copied().all(has_witness);
-        let is_reported = inputs.is_collecting && observer.sends_readings();
-        let is_lost = matches!(self.evidence.storage, Storage::Lost { .. });
-
+        let ping = Ping::send(observer, target, inputs);
         let missed = &mut self.missed_pings[index];
-        *missed = if answers || !is_witnessed {
+        *missed = if ping.is_answered || !ping.is_conclusive {
             0
         } else {
             DETECTION.min(*missed + 1)
         };
 
+        let is_reported = inputs.is_collecting && observer.sends_readings();
+        let has_lost_storage = matches!(self.evidence.storage, Storage::Lost { .. });
         let probe = &mut self.evidence.probes[index];
-        probe.answers_on_storage = is_lost && is_reported && answers_on(STORAGE);
+        probe.answers_on_storage = has_lost_storage && is_reported && ping.is_answered_on_storage;
+
+        // After fewer than `DETECTION` missed pings, the previous result stands.
         let was_down = matches!(probe.result, ProbeResult::Down { .. });
         if !is_reported || target.faults.has(HostFault::IgnoresPings) {
             probe.result = ProbeResult::Unknown;
-        } else if answers {
+        } else if ping.is_answered {
             probe.result = ProbeResult::Answers;
-        } else if !is_witnessed {
+        } else if !ping.is_conclusive {
             probe.result = ProbeResult::Unknown;
         } else if *missed == DETECTION && !was_down {
             probe.result = ProbeResult::Down {
                 since: inputs.clock,
                 on_storage: observer.is_on_storage_network,
             };
+        }
+    }
+}
+
+/// The result of one observer pinging one host, on each network that the observer is attached to.
+struct Ping {
+    /// Whether the host has replied on any of them.
+    is_answered: bool,
+    is_answered_on_storage: bool,
+    /// Whether another address has replied on each of them. Otherwise the observer itself may be cut off.
+    is_conclusive: bool,
+}
+
+impl Ping {
+    fn send(observer: &Machine, target: &Machine, inputs: &TickInputs) -> Ping {
+        let observer_links = observer.networks(inputs.now);
+        let target_links = target.networks(inputs.now);
+        let networks: &[usize] = if observer.is_on_storage_network {
+            &[MANAGEMENT, STORAGE]
+        } else {
+            &[MANAGEMENT]
+        };
+        let is_blocked = target.faults.has(HostFault::ProbesBlocked);
+        let target_replies_on =
+            |network: usize| !is_blocked && observer_links[network] && target_links[network];
+        // One of the responders is the observer itself. The storage gateway counts as another address too.
+        let another_replies_on = |network: usize| {
+            observer_links[network] && (inputs.responders[network] > 1 || inputs.is_storage_up)
+        };
+        Ping {
+            is_answered: networks.iter().copied().any(target_replies_on),
+            is_answered_on_storage: target_replies_on(STORAGE),
+            is_conclusive: networks.iter().copied().all(another_replies_on),
         }
     }
 }
