@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use ha_model::{FailReason, GatewayStatus, Sample, Value, Volume, instance_state_name, meters};
 
 /// Maximum number of tracked resources. An untracked resource is treated as new in every sample.
-const WATCHED_MAX: usize = 65_536;
+const TRACKED_MAX: usize = 65_536;
 
 /// Instance state reasons that indicate a fault.
-const BAD_REASONS: [&str; 5] = ["ioerror", "watchdog", "crashed", "failed", "panicked"];
+const FAULT_REASONS: [&str; 5] = ["ioerror", "watchdog", "crashed", "failed", "panicked"];
 
 /// A state change to be logged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,17 +30,17 @@ pub(super) struct Change {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// Keyed by meter name and resource ID.
-    last: BTreeMap<(String, String), Last>,
+    last: BTreeMap<(String, String), LastState>,
 }
 
 /// The last known state of one meter of one resource.
 #[derive(Debug, Clone, Default)]
-struct Last {
+struct LastState {
     /// The volume of the last sample, which is a state or reason code.
     code: i64,
     /// Fault codes already logged since the resource was last healthy. The status of a dead on-link gateway alternates
     /// between silent and unreachable, and logging each change would flood the log every second.
-    logged: Vec<i64>,
+    logged_faults: Vec<i64>,
 }
 
 /// The state that a sample reports, in words.
@@ -53,7 +53,8 @@ impl Changes {
     /// Returns the state changes in the samples of one polling round.
     pub(super) fn of_round(&mut self, samples: &[Sample]) -> Vec<Change> {
         let mut changes = self.of_events(samples);
-        // Only a round with readings reports every current failure.
+        // A pollster never reports a recovery: its `pollster.failed` sample just stops appearing. A round with nothing
+        // but failures may have ended early, so a failure that is missing from it may still exist.
         let has_readings = samples
             .iter()
             .any(|sample| sample.meter != meters::POLLSTER_FAILED);
@@ -70,10 +71,13 @@ impl Changes {
             .filter(|sample| sample.meter == meters::POLLSTER_FAILED)
             .map(|sample| sample.resource_id.as_str())
             .collect();
-        let has_ended = |(meter, resource_id): &&(String, String)| {
-            *meter == meters::POLLSTER_FAILED.name && !still_failing.contains(&resource_id.as_str())
-        };
-        let ended: Vec<(String, String)> = self.last.keys().filter(has_ended).cloned().collect();
+        let mut ended = Vec::new();
+        for (meter, resource_id) in self.last.keys() {
+            let is_failure = *meter == meters::POLLSTER_FAILED.name;
+            if is_failure && !still_failing.contains(&resource_id.as_str()) {
+                ended.push((meter.clone(), resource_id.clone()));
+            }
+        }
 
         let mut recoveries = Vec::new();
         for key in ended {
@@ -102,83 +106,70 @@ impl Changes {
         let Volume::Int(code) = sample.volume else {
             return None;
         };
-        let DescribedState {
-            description,
-            is_bad,
-        } = describe(sample, code)?;
+        let state = describe(sample, code)?;
         let meter = sample.meter.name.to_string();
         let key = (meter.clone(), sample.resource_id.clone());
-        let before = self.last.get(&key).cloned();
-        // An initially healthy state is not logged, except for the storage verdict.
-        let is_change = match &before {
-            Some(last) => last.code != code && !last.logged.contains(&code),
-            None => is_bad || sample.meter == meters::STORAGE_CONNECTIVITY,
+        let should_log = match self.last.get(&key) {
+            Some(last) => last.code != code && !last.logged_faults.contains(&code),
+            // A resource's first state is logged only if it is a fault, or the node's overall storage connectivity.
+            None => state.is_bad || sample.meter == meters::STORAGE_CONNECTIVITY,
         };
-        if self.last.len() < WATCHED_MAX || before.is_some() {
-            // A healthy sample clears the list, so that the next fault is logged again.
-            let mut logged = match before {
-                Some(last) if is_bad => last.logged,
-                _ => Vec::new(),
-            };
-            if is_bad && !logged.contains(&code) {
-                logged.push(code);
-            }
-            self.last.insert(key, Last { code, logged });
-        }
-        if !is_change {
+        self.remember(key, code, state.is_bad);
+        if !should_log {
             return None;
         }
         Some(Change {
             meter,
             resource_id: sample.resource_id.clone(),
-            description,
-            is_bad,
+            description: state.description,
+            is_bad: state.is_bad,
         })
+    }
+
+    /// Stores `code` as the last state of a meter and resource, unless that would exceed [`TRACKED_MAX`].
+    fn remember(&mut self, key: (String, String), code: i64, is_bad: bool) {
+        if self.last.len() >= TRACKED_MAX && !self.last.contains_key(&key) {
+            return;
+        }
+        let last = self.last.entry(key).or_default();
+        last.code = code;
+        if !is_bad {
+            // The resource is healthy, so its next fault must be logged again.
+            last.logged_faults.clear();
+        } else if !last.logged_faults.contains(&code) {
+            last.logged_faults.push(code);
+        }
     }
 }
 
 /// Returns a description of the sample's state and whether it is a fault; `None` for meters that are not logged.
 fn describe(sample: &Sample, code: i64) -> Option<DescribedState> {
     let text = |key: &str| sample.metadata.get(key).and_then(Value::as_str);
-    let one_or_zero = |healthy: &str, bad: &str| {
-        let is_healthy = code == 1;
-        let description = if is_healthy { healthy } else { bad };
-        Some(DescribedState {
-            description: description.to_owned(),
-            is_bad: !is_healthy,
-        })
-    };
     match &*sample.meter.name {
-        "storage_connectivity" => one_or_zero("reachable", "lost"),
-        "hypervisor.connectivity" => {
-            one_or_zero("libvirt is responding", "libvirt is not responding")
-        }
-        "storage_gateway.mtu" => one_or_zero(
+        "storage_connectivity" => Some(describe_boolean(code, "reachable", "lost")),
+        "hypervisor.connectivity" => Some(describe_boolean(
+            code,
+            "libvirt is responding",
+            "libvirt is not responding",
+        )),
+        "storage_gateway.mtu" => Some(describe_boolean(
+            code,
             "full-size pings are answered",
             "only small pings are answered; check the MTU along the path",
-        ),
-        "host.connectivity" => one_or_zero("reachable", "unreachable on every network"),
-        meter @ ("storage_gateway.status" | "host_network.status") => {
-            let status = GatewayStatus::from_code(code)?;
-            let address_suffix = match text("address") {
-                Some(address) if meter == "storage_gateway.status" => format!(", at {address}"),
-                _ => String::new(),
-            };
-            let description = format!(
-                "{}{address_suffix}",
-                text("error").unwrap_or(status.words())
-            );
-            Some(DescribedState {
-                description,
-                is_bad: status != GatewayStatus::Answered,
-            })
-        }
+        )),
+        "host.connectivity" => Some(describe_boolean(
+            code,
+            "reachable",
+            "unreachable on every network",
+        )),
+        "storage_gateway.status" => describe_ping_status(code, text("error"), text("address")),
+        "host_network.status" => describe_ping_status(code, text("error"), None),
         "instance.state" => {
             let reason = text("reason").unwrap_or_default();
             let state = instance_state_name(code).unwrap_or("unknown");
             Some(DescribedState {
                 description: format!("{state} ({reason})"),
-                is_bad: BAD_REASONS.contains(&reason),
+                is_bad: FAULT_REASONS.contains(&reason),
             })
         }
         "pollster.failed" => {
@@ -194,6 +185,34 @@ fn describe(sample: &Sample, code: i64) -> Option<DescribedState> {
         }
         _ => None,
     }
+}
+
+/// Describes the state of a meter whose volume is 1 if the resource is healthy.
+fn describe_boolean(code: i64, if_healthy: &str, if_bad: &str) -> DescribedState {
+    let is_healthy = code == 1;
+    let description = if is_healthy { if_healthy } else { if_bad };
+    DescribedState {
+        description: description.to_owned(),
+        is_bad: !is_healthy,
+    }
+}
+
+/// Describes a [`GatewayStatus`] code, preferring the more specific `error`. Returns `None` for an unknown code.
+fn describe_ping_status(
+    code: i64,
+    error: Option<&str>,
+    address: Option<&str>,
+) -> Option<DescribedState> {
+    let status = GatewayStatus::from_code(code)?;
+    let text = error.unwrap_or(status.words());
+    let description = match address {
+        Some(address) => format!("{text}, at {address}"),
+        None => text.to_owned(),
+    };
+    Some(DescribedState {
+        description,
+        is_bad: status != GatewayStatus::Answered,
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Detects steps of the system clock, and then gives the agent a new epoch (run ID) as a restart would.
 //!
-//! A step typically happens once, when NTP corrects the clock after boot.
+//! Every reading carries the epoch, which is derived from the clock at startup and must increase from run to run. An
+//! epoch taken from a wrong clock must therefore be replaced. This typically happens once, when NTP corrects the clock
+//! after boot.
 
 use std::time::Duration;
 
@@ -27,9 +29,8 @@ impl ClockWatch {
 
     /// Starts a new epoch if the clock has stepped since the last check. Call this before numbering any reading.
     ///
-    /// The old epoch is unusable after a step. If the clock was ahead, collectors reject the epoch. If the clock was
-    /// behind, the epoch is lower than that of the previous run. Collectors would then attribute any correctly timed
-    /// reading with that epoch to a second agent.
+    /// If the clock was ahead, the old epoch lies in the future, and collectors reject it. If the clock was behind, the
+    /// old epoch is lower than that of the previous run, and collectors take its readings for those of a second agent.
     pub(super) fn check(&self, emitter: &Emitter) {
         let Some(tolerance) = self.tolerance else {
             return;
@@ -37,22 +38,24 @@ impl ClockWatch {
         let mut last_offset = self.offset.lock();
         let new_offset = wall_clock_offset();
         let step = new_offset.abs_diff(*last_offset);
-        if step > tolerance {
-            let epoch = state::next_epoch(emitter.epoch(), clock::utc(), Some(tolerance));
-            emitter.begin(epoch);
-            state::EPOCH.set(&[], epoch);
-            let direction = if new_offset > *last_offset {
-                "forward"
-            } else {
-                "back"
-            };
-            let seconds = step.as_secs();
-            tracing::warn!(
-                epoch,
-                "system clock stepped {direction} by {seconds} s; starting a new epoch"
-            );
-            *last_offset = new_offset;
+        if step <= tolerance {
+            return;
         }
+
+        let epoch = state::next_epoch(emitter.epoch(), clock::utc(), Some(tolerance));
+        emitter.begin(epoch);
+        state::EPOCH.set(&[], epoch);
+        let direction = if new_offset > *last_offset {
+            "forward"
+        } else {
+            "back"
+        };
+        let seconds = step.as_secs();
+        tracing::warn!(
+            epoch,
+            "system clock stepped {direction} by {seconds} s; starting a new epoch"
+        );
+        *last_offset = new_offset;
     }
 }
 

@@ -15,11 +15,11 @@ use super::pollsters::libvirt::disks::KnownClusters;
 use super::pollsters::libvirt::disks::services::{Disks, Search, Services, discover};
 use super::pollsters::libvirt::link::LibvirtLink;
 use super::pollsters::libvirt::{disks, instances};
-use super::pollsters::storage::VERDICT;
+use super::pollsters::storage::VERDICT as STORAGE_POLLSTER;
 use super::pollsters::storage_memory::SharedMemory;
 use super::wanted;
 
-/// Maximum time between two searches. They are as frequent as the polls of the instances, if those are more frequent.
+/// Maximum time between two searches.
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Searches for the node's storage services.
@@ -29,8 +29,24 @@ pub(crate) struct Discovery {
     /// The guests' disks at the last successful search. They are kept while libvirt fails, as it may in a storage
     /// outage.
     guest_disks: Disks,
-    /// The connection and its settings. It is kept, because it limits the threads that a hung libvirt can block.
-    libvirt: Option<(LibvirtSettings, LibvirtLink)>,
+    /// The connection is reused across searches, because it limits the threads that a hung libvirt can block.
+    libvirt: Option<Connection>,
+}
+
+/// A connection to libvirt, and the settings that it was created with.
+struct Connection {
+    link: LibvirtLink,
+    settings: LibvirtSettings,
+}
+
+impl Connection {
+    fn new(settings: &LibvirtSettings) -> Self {
+        let timeout = settings.libvirt_timeout;
+        Connection {
+            link: LibvirtLink::new(settings.uri(), timeout, SharedMemory::default()),
+            settings: settings.clone(),
+        }
+    }
 }
 
 impl Discovery {
@@ -45,7 +61,7 @@ impl Discovery {
     /// Searches once. This reads files and waits for libvirt.
     pub(crate) fn search(&mut self, configuration: &Configuration) -> Search {
         let settings = &configuration.settings;
-        let polls_storage = interval_of(VERDICT, configuration).is_some();
+        let polls_storage = interval_of(STORAGE_POLLSTER, configuration).is_some();
         let is_enabled = settings.storage_probes.storage_discovery && polls_storage;
         if !is_enabled {
             return Search::default();
@@ -59,34 +75,30 @@ impl Discovery {
 
     /// Asks libvirt for the guests' disks. Keeps the previous ones if that fails.
     fn refresh_guest_disks(&mut self, settings: &AllSettings) {
-        let libvirt_settings = &settings.libvirt;
         // A reload may have changed the libvirt settings, which needs a new connection.
-        if let Some((used_settings, _)) = &self.libvirt
-            && used_settings != libvirt_settings
+        if let Some(connection) = &self.libvirt
+            && connection.settings != settings.libvirt
         {
             self.libvirt = None;
         }
-        let (_, link) = self.libvirt.get_or_insert_with(|| {
-            let link = LibvirtLink::new(
-                libvirt_settings.uri(),
-                libvirt_settings.libvirt_timeout,
-                SharedMemory::default(),
-            );
-            (libvirt_settings.clone(), link)
-        });
+        let connection = self
+            .libvirt
+            .get_or_insert_with(|| Connection::new(&settings.libvirt));
 
         let mounts = &settings.storage_probes.container_mounts;
         let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
-        if let Ok(current_disks) = disks::of_guests(link, mounts, &clusters) {
+        if let Ok(current_disks) = disks::of_guests(&mut connection.link, mounts, &clusters) {
             self.guest_disks = current_disks;
         }
     }
 }
 
-/// Returns the time until the next search.
+/// Returns the time until the next search: the interval at which the instances are polled, up to [`INTERVAL_MAX`].
 pub(super) fn interval(configuration: &Configuration) -> Duration {
-    interval_of(instances::NAME, configuration)
-        .map_or(INTERVAL_MAX, |interval| interval.min(INTERVAL_MAX))
+    match interval_of(instances::NAME, configuration) {
+        Some(poll_interval) => poll_interval.min(INTERVAL_MAX),
+        None => INTERVAL_MAX,
+    }
 }
 
 /// Returns the shortest interval at which a source runs this pollster, or `None` if no source runs it.
@@ -108,20 +120,32 @@ pub(crate) fn with_services(configuration: &Configuration, services: &Services) 
     let listed = &configuration.settings.compute.storage_server_address;
     let listed_kinds: BTreeSet<ProbeKind> = listed.iter().map(|name| ProbeKind::of(name)).collect();
     let is_of_unlisted_kind = |name: &&String| !listed_kinds.contains(&ProbeKind::of(name));
-    let used = services.used.iter().filter(is_of_unlisted_kind);
-    let unused = services.unused.iter().filter(is_of_unlisted_kind);
+    let used: Vec<String> = services
+        .used
+        .iter()
+        .filter(is_of_unlisted_kind)
+        .cloned()
+        .collect();
+    // Nothing on this node uses these services. They are probed for the sake of other hosts' instances.
+    let unused: Vec<String> = services
+        .unused
+        .iter()
+        .filter(is_of_unlisted_kind)
+        .cloned()
+        .collect();
     // Services in use come first, so that the limit drops the unused ones.
-    let added = used.chain(unused.clone()).take(SERVICES_MAX);
+    let added = used.iter().chain(&unused).take(SERVICES_MAX);
 
+    // `make_mut` copies the shared settings, so the caller's configuration is unchanged.
     let settings = Arc::make_mut(&mut configuration.settings);
     let compute = &mut Arc::make_mut(&mut settings.base).compute;
     compute.storage_server_address.extend(added.cloned());
-    settings.unused_services = unused.cloned().collect();
+    settings.unused_services = unused.into_iter().collect();
     configuration
 }
 
 /// Returns the configuration with the services that are found now, for a command that polls only once.
-pub(crate) fn once(configuration: &Configuration) -> Configuration {
+pub(crate) fn with_current_services(configuration: &Configuration) -> Configuration {
     let memory = crate::state::peek(&configuration.settings.state_path);
     let search = Discovery::new(memory).search(configuration);
     with_services(configuration, &search.services)

@@ -31,7 +31,7 @@ pub(super) struct AgentHealth {
     publishers: Mutex<BTreeMap<String, Vec<PublisherBuffers>>>,
 }
 
-/// The queue and spool that feed a running publisher.
+/// The in-memory queue and the optional on-disk spool that feed a running publisher.
 struct PublisherBuffers {
     queue: Arc<Queue>,
     spool: Option<Arc<Spool>>,
@@ -57,47 +57,49 @@ impl AgentHealth {
     pub(super) fn pollster_stopped(&self, labels: [&str; 2]) {
         let [source, pollster] = labels;
         self.readiness().forget_pollster(labels);
+        // Showing `None` removes the pollster's latest readings from `/metrics`.
         readings::show(source, pollster, None);
         metrics::forget(self.metrics, &[("source", source), ("pollster", pollster)]);
         tracing::info!(source, pollster, "pollster stopped");
     }
 
-    /// Registers a publisher that reads from `queue`.
+    /// Registers a publisher that reads from `queue`. `url` identifies its destination.
     pub(super) fn publisher_started(
         &self,
-        path: &str,
+        url: &str,
         queue: Arc<Queue>,
         spool: Option<Arc<Spool>>,
     ) {
         let mut publishers = self.publishers.lock();
-        let running = publishers.entry(path.to_owned()).or_default();
+        let running = publishers.entry(url.to_owned()).or_default();
         running.push(PublisherBuffers { queue, spool });
     }
 
     /// Unregisters the publisher that read from `queue`. If no other publisher uses the same URL, also drops the
-    /// readiness state and metrics of that URL. The lock ensures that this happens before a new publisher can register.
-    pub(super) fn publisher_ended(&self, path: &str, queue: &Arc<Queue>) {
+    /// readiness state and metrics of that URL.
+    pub(super) fn publisher_ended(&self, url: &str, queue: &Arc<Queue>) {
+        // Hold the lock throughout, so that the state of a new publisher with this URL is not dropped by mistake.
         let mut publishers = self.publishers.lock();
-        let running = publishers.entry(path.to_owned()).or_default();
+        let running = publishers.entry(url.to_owned()).or_default();
         running.retain(|publisher| !Arc::ptr_eq(&publisher.queue, queue));
         if running.is_empty() {
-            publishers.remove(path);
-            self.readiness().forget_publisher(path);
-            metrics::forget(self.metrics, &[("publisher", path)]);
-            tracing::info!(publisher = path, "publisher stopped");
+            publishers.remove(url);
+            self.readiness().forget_publisher(url);
+            metrics::forget(self.metrics, &[("publisher", url)]);
+            tracing::info!(publisher = url, "publisher stopped");
         }
     }
 
     /// Sets the metrics that are sampled at scrape time: those of the process, the queues and the spools.
     fn update_gauges(&self, is_ready: bool, now: Instant) {
         process_metrics::measure(is_ready);
-        for (path, running) in self.publishers.lock().iter() {
+        for (url, running) in self.publishers.lock().iter() {
             let waiting: usize = running.iter().map(|publisher| publisher.queue.len()).sum();
-            QUEUED.set(&[path], waiting);
+            QUEUED.set(&[url], waiting);
             let spool = running
                 .iter()
                 .find_map(|publisher| publisher.spool.as_ref());
-            SpoolView::show(spool.map(|spool| spool.view(now)), path);
+            SpoolView::show(spool.map(|spool| spool.view(now)), url);
         }
     }
 }

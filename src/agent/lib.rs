@@ -2,8 +2,8 @@
 //!
 //! It may not use the database or OpenStack, or depend on another daemon.
 //!
-//! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]). Startup
-//! and reload share one code path, which reconciles the running threads with the configuration.
+//! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]).
+//! Startup and reload share one code path, which reconciles the running threads with the configuration.
 //!
 //! A *pollster* measures one thing, such as storage connectivity, and one run of it is a *round*. The pipeline file
 //! defines sources and sinks. A *source* selects pollsters and sets their interval. A *sink* is a list of *publishers*,
@@ -74,7 +74,7 @@ use self::shutdown::{Announcement, RunningInstances};
 use self::storage_paths::Endpoints;
 use self::task::{Mailbox, Task, TaskConfig};
 use crate::pollsters::schedule::Schedule;
-use crate::pollsters::storage::{VERDICT, names};
+use crate::pollsters::storage::{VERDICT as STORAGE_POLLSTER, names};
 use crate::pollsters::storage_memory::SharedMemory;
 use crate::pollsters::{
     Context, PollsterEntry, active, host_info, libvirt, ping, plugins, selects,
@@ -127,7 +127,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        let with_discovered = discovery::once(&configuration);
+        let with_discovered = discovery::with_current_services(&configuration);
         return plan::print(
             &with_discovered.settings,
             &with_discovered.pipeline,
@@ -184,6 +184,7 @@ struct Common {
     udp_publishers: Shared<Vec<(String, Endpoints)>>,
     running_instances: Mutex<RunningInstances>,
     nfs_servers: Mutex<NfsServers>,
+    /// Gives urgent threads real-time priority, if that is configured.
     realtime: Realtime,
     stop: Stop,
 }
@@ -201,7 +202,7 @@ struct Running {
     pollsters: Workers,
     publishers: Publishers,
     /// Threads that write to disk. Only the final stage of shutdown waits for them, because they may hang.
-    savers: Workers,
+    disk_writers: Workers,
 }
 
 /// Source name and pollster name.
@@ -245,8 +246,8 @@ impl Agent {
             realtime: Realtime::new(settings.process.realtime_scheduling),
             stop: Stop::default(),
         });
-        let mut savers = Workers::default();
-        spawn_state_saver(&mut savers, state.file, &common)?;
+        let mut disk_writers = Workers::default();
+        spawn_state_saver(&mut disk_writers, state.file, &common)?;
         spawn_name_resolver(&common)?;
         let agent = Agent {
             self_fencing: SelfFencing::start(&settings.self_fencing, &common)?,
@@ -262,41 +263,31 @@ impl Agent {
                     settings: Arc::clone(&settings.base),
                     common: Arc::clone(&common),
                 },
-                savers,
+                disk_writers,
             }),
             common,
         };
         agent.reconcile(&mut agent.running.lock())?;
         let agent = Arc::new(agent);
-        let searcher = Arc::clone(&agent);
+        let discovering_agent = Arc::clone(&agent);
         // Searching for storage services reads files, which can hang. The thread is therefore put into a temporary
         // `Workers` that nobody joins, so that neither polling nor shutdown waits for it.
-        Workers::default().spawn("discovery".into(), move || searcher.follow_services())?;
+        Workers::default().spawn("discovery".into(), move || {
+            discovering_agent.run_discovery();
+        })?;
         Ok(agent)
     }
 
     /// The body of the discovery thread. Until the agent stops, it periodically searches for the storage services that
     /// this node uses, such as Ceph monitors, and updates the storage probes whenever the result changes.
-    fn follow_services(&self) {
+    fn run_discovery(&self) {
         let common = &self.common;
         let mut discovery = Discovery::new(common.memory.clone());
         loop {
             // Search without the lock, so that a hung search cannot block a reload or the shutdown.
             let configuration = self.running.lock().configuration.clone();
             let services = discovery.search(&configuration).services;
-            let mut running = self.running.lock();
-            if services != running.services && !common.stop.is_set() {
-                tracing::info!(
-                    services = comma_separated(&services.used),
-                    unused = comma_separated(&services.unused),
-                    "discovered storage changed"
-                );
-                running.services = services;
-                if let Err(error) = self.reconcile(&mut running) {
-                    tracing::warn!(%error, "failed to apply the discovered storage");
-                }
-            }
-            drop(running);
+            self.apply_discovered_services(services);
             let next_search = clock::now() + discovery::interval(&configuration);
             let woken = common
                 .stop
@@ -304,6 +295,23 @@ impl Agent {
             if woken == Woken::Stop {
                 return;
             }
+        }
+    }
+
+    /// Updates the storage probes if `services` differs from the result of the previous search.
+    fn apply_discovered_services(&self, services: Services) {
+        let mut running = self.running.lock();
+        if services == running.services || self.common.stop.is_set() {
+            return;
+        }
+        tracing::info!(
+            services = comma_separated(&services.used),
+            unused = comma_separated(&services.unused),
+            "discovered storage changed"
+        );
+        running.services = services;
+        if let Err(error) = self.reconcile(&mut running) {
+            tracing::warn!(%error, "failed to apply the discovered storage");
         }
     }
 
@@ -323,15 +331,9 @@ impl Agent {
         let time_left = || deadline.saturating_duration_since(clock::now());
         // Nothing is sent on this channel. Dropping the sender tells the announcer that the pollsters have stopped.
         let (pollsters_running, pollsters_stopped) = mpsc::channel();
-        let announcement = std::mem::take(&mut running.announcement);
-        let common = Arc::clone(&self.common);
-        let host = running.publishers.settings.host.clone();
-        // Announce from a separate thread, so that a hung pollster cannot delay the announcement.
-        let mut announcer = Workers::default();
-        let announce = move || announcement.send(&host, &common, &pollsters_stopped);
-        if let Err(error) = announcer.spawn("shutdown".into(), announce) {
-            tracing::warn!(%error, "failed to announce the shutdown");
-        }
+        let announcer = self.spawn_announcer(&mut running, pollsters_stopped);
+
+        // Each `join` returns the names of the threads that did not end in time.
         let mut busy = std::mem::take(&mut running.pollsters).join(time_left());
         drop(pollsters_running);
         busy.extend(announcer.join(time_left()));
@@ -340,7 +342,7 @@ impl Agent {
             publisher_handle.queue.close();
         }
         busy.extend(std::mem::take(&mut running.publishers.workers).join(time_left()));
-        busy.extend(std::mem::take(&mut running.savers).join(time_left()));
+        busy.extend(std::mem::take(&mut running.disk_writers).join(time_left()));
         if busy.is_empty() {
             tracing::info!("agent stopped");
         } else {
@@ -349,6 +351,23 @@ impl Agent {
                 "agent shutdown timed out; some threads are still busy"
             );
         }
+    }
+
+    /// Sends the shutdown announcement from a separate thread, so that a hung pollster cannot delay it.
+    fn spawn_announcer(
+        &self,
+        running: &mut Running,
+        pollsters_stopped: mpsc::Receiver<()>,
+    ) -> Workers {
+        let announcement = std::mem::take(&mut running.announcement);
+        let common = Arc::clone(&self.common);
+        let host = running.publishers.settings.host.clone();
+        let announce = move || announcement.send(&host, &common, &pollsters_stopped);
+        let mut announcer = Workers::default();
+        if let Err(error) = announcer.spawn("shutdown".into(), announce) {
+            tracing::warn!(%error, "failed to announce the shutdown");
+        }
+        announcer
     }
 
     /// Reconciles the running threads with the configuration. Fails only if a thread cannot be spawned; the next reload
@@ -414,18 +433,7 @@ impl Agent {
             configured.insert(key);
         }
 
-        // A stopping task keeps its handle until it has exited, so that a later reload can still reuse it.
-        let mut exited = Vec::new();
-        for (key, handle) in tasks.iter() {
-            if configured.contains(key) {
-                continue;
-            }
-            let is_still_running = handle.mailbox.request_stop();
-            if !is_still_running {
-                exited.push(key.clone());
-            }
-        }
-        tasks.retain(|key, _| !exited.contains(key));
+        stop_unconfigured_tasks(tasks, &configured);
         Ok(())
     }
 
@@ -438,7 +446,7 @@ impl Agent {
         task_config: TaskConfig,
         configuration: &Configuration,
     ) {
-        let context = self.context(&handle.mailbox, source, configuration);
+        let context = self.task_context(&handle.mailbox, source, configuration);
         let settings = &configuration.settings;
         let is_unchanged = handle.context.says_the_same(&context)
             && pollster.is_same_with(&handle.settings, settings);
@@ -462,7 +470,7 @@ impl Agent {
         configuration: &Configuration,
     ) -> Result<TaskHandle, DaemonError> {
         let mailbox = Mailbox::new(&self.common.stop);
-        let context = self.context(&mailbox, source, configuration);
+        let context = self.task_context(&mailbox, source, configuration);
         let name = pollster.name();
         let interval = task_config.interval;
         // The schedule derives an offset from this key, so that different hosts do not all poll at the same moment.
@@ -473,8 +481,8 @@ impl Agent {
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
         let settings = Arc::clone(&configuration.settings);
-        // `VERDICT` is the name of the storage pollster, the only one whose results self-fencing needs.
-        let self_fencing = if name == VERDICT {
+        // Self-fencing needs only the results of the storage pollster.
+        let self_fencing = if name == STORAGE_POLLSTER {
             self.self_fencing.clone()
         } else {
             None
@@ -491,7 +499,7 @@ impl Agent {
         let is_urgent = pollster.is_urgent();
         pollsters.spawn(format!("poll {name}"), move || {
             if is_urgent {
-                // Give this thread real-time priority, if that is configured.
+                // Raise this thread's priority.
                 task.common.realtime.begin();
             }
             task.run();
@@ -503,9 +511,9 @@ impl Agent {
         })
     }
 
-    /// Returns the pollster context for a task of the running agent. Unlike the free function [`context`], it includes
-    /// the callback that wakes the task, and the time after which the node would fence itself.
-    fn context(
+    /// Returns the pollster context for a task: the basic [`context`], plus the callback that wakes the task (`bell`)
+    /// and the time after which the node would fence itself.
+    fn task_context(
         &self,
         mailbox: &Arc<Mailbox>,
         source: &Source,
@@ -542,6 +550,25 @@ impl Part for Agent {
         self.common.signing.set(signing(configuration, secret));
         Ok(())
     }
+}
+
+/// Asks each task that is not in `configured` to stop. A task keeps its handle until it has exited, so that a later
+/// reload can still reuse it.
+fn stop_unconfigured_tasks(
+    tasks: &mut BTreeMap<TaskKey, TaskHandle>,
+    configured: &BTreeSet<TaskKey>,
+) {
+    let mut exited = Vec::new();
+    for (key, handle) in tasks.iter() {
+        if configured.contains(key) {
+            continue;
+        }
+        let is_still_running = handle.mailbox.request_stop();
+        if !is_still_running {
+            exited.push(key.clone());
+        }
+    }
+    tasks.retain(|key, _| !exited.contains(key));
 }
 
 /// Returns the pollster context for a source, without a wake-up callback or self-fencing.
@@ -634,13 +661,14 @@ fn plan_announcement(
     });
     let sinks: BTreeSet<&String> = sources.flat_map(|(source, _)| &source.sinks).collect();
     // Several sinks may use the same destination, which needs the announcement only once.
-    let by_path: BTreeMap<_, _> = publisher_handles
-        .iter()
-        .filter(|((sink, _), _)| sinks.contains(sink))
-        .map(|(_, publisher_handle)| (&publisher_handle.path, Arc::clone(publisher_handle)))
-        .collect();
+    let mut by_destination = BTreeMap::new();
+    for ((sink, _), publisher) in publisher_handles {
+        if sinks.contains(sink) {
+            by_destination.insert(&publisher.path, Arc::clone(publisher));
+        }
+    }
     Announcement {
-        publisher_handles: by_path.into_values().collect(),
+        publisher_handles: by_destination.into_values().collect(),
         counts_instances: wanted(configuration)
             .any(|(_, pollster)| pollster.name() == libvirt::instances::NAME),
     }

@@ -2,8 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! A disk may refer to its server by a name that cannot be compared with the entries of `lost_storage`. For example, a
-//! disk on `nfs:filer:/nova` may be on the lost server 10.0.0.1, while a disk on `nfs:10.0.0.2:/nova` is not.
+//! The `lost_storage` metadata of a sample lists the storage that this node cannot reach. Each entry is a prefix of the
+//! names of the affected disks: `nfs:10.0.0.1:` matches the disks on that server, and `nfs:` all NFS disks.
+//!
+//! A disk may name its server differently. For example, `nfs:filer:/nova` does not match `nfs:10.0.0.1:`, although
+//! `filer` may be that server. The entry is then widened to `nfs:`, so that the disk is not taken for healthy.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -39,27 +42,41 @@ impl NfsServers {
         }
     }
 
-    /// Replaces the individual NFS servers in `lost_storage` with `nfs:`, which matches all NFS storage. Does nothing
-    /// if every disk names its server by a canonical IP address or by a name listed in `lost_storage`.
+    /// Replaces the individual NFS servers in `lost_storage` with `nfs:`, if any disk may be on one of them under
+    /// another name.
     pub(super) fn widen(&self, samples: &mut [Sample]) {
         for sample in samples {
-            // An entry for a single server has the form `nfs:SERVER:`.
-            let (lost_servers, mut lost): (BTreeSet<&str>, BTreeSet<&str>) =
+            let (lost_servers, mut other_entries): (BTreeSet<&str>, BTreeSet<&str>) =
                 metadata_strings(sample, LOST_STORAGE)
-                    .partition(|entry| entry.starts_with(NFS) && entry.ends_with(':'));
-            let is_comparable = |server: &String| {
-                let bare = server.trim_matches(['[', ']']);
-                let is_address = bare.parse().is_ok_and(|ip: IpAddr| ip.to_string() == bare);
-                is_address || lost_servers.contains(&*format!("{NFS}{server}:"))
-            };
-            if lost_servers.is_empty() || self.0.iter().all(is_comparable) {
+                    .partition(|entry| is_nfs_server_entry(entry));
+            if lost_servers.is_empty() || !self.may_have_alias_of(&lost_servers) {
                 continue;
             }
-            lost.insert(NFS);
-            let lost = Value::List(lost.into_iter().map(Value::from).collect());
-            sample.metadata.insert(LOST_STORAGE.to_owned(), lost);
+            other_entries.insert(NFS);
+            let widened = Value::List(other_entries.into_iter().map(Value::from).collect());
+            sample.metadata.insert(LOST_STORAGE.to_owned(), widened);
         }
     }
+
+    /// Whether a server of this node's disks is not listed in `lost_servers`, but may be another name for one that is.
+    fn may_have_alias_of(&self, lost_servers: &BTreeSet<&str>) -> bool {
+        self.0
+            .iter()
+            .filter(|server| !is_canonical_address(server))
+            .any(|server| !lost_servers.contains(format!("{NFS}{server}:").as_str()))
+    }
+}
+
+/// Whether an entry of `lost_storage` has the form `nfs:SERVER:`.
+fn is_nfs_server_entry(entry: &str) -> bool {
+    entry.starts_with(NFS) && entry.ends_with(':')
+}
+
+/// Whether `server` is an IP address in its standard spelling, such as `[fd00::1]` but not `[FD00::1]`.
+fn is_canonical_address(server: &str) -> bool {
+    let text = server.trim_matches(['[', ']']);
+    text.parse::<IpAddr>()
+        .is_ok_and(|address| address.to_string() == text)
 }
 
 /// Returns the strings in the sample's metadata list `key`, or nothing if there is no such list.

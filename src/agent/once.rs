@@ -1,4 +1,4 @@
-//! Implements `ceilometer-polling-ha --once`: runs every pollster once, prints the samples and optionally publishes them.
+//! Implements `ceilometer-polling-ha --once`: runs every pollster once, and prints or also publishes the samples.
 //!
 //! A *pollster* measures one thing, and one run of it is a *round*. In the pipeline file, a *source* selects pollsters,
 //! and a *sink* lists the publishers that send their samples.
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use ha_app::format::{Format, print_result};
 use ha_app::sender::CommandPublishers;
-use ha_app::workers::{begin, within};
+use ha_app::workers::{begin as run_in_background, within as run_with_timeout};
 use ha_app::{
     ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
 };
 use ha_config::Settings;
-use ha_config::pipeline::{Emitter, tags};
+use ha_config::pipeline::{Emitter, Source, tags};
 use ha_model::{Sample, Secret, Value, meters};
 use ha_support::clock;
 use ha_transport::publisher::queue::Batch;
@@ -25,7 +25,8 @@ use super::privileges::RawSockets;
 use super::state;
 use super::task::wants;
 use super::{context, plan, signing, wanted};
-use crate::pollsters::storage::{StoragePollster, VERDICT, names};
+use crate::pollsters::PollsterEntry;
+use crate::pollsters::storage::{StoragePollster, VERDICT as STORAGE_POLLSTER, names};
 use crate::pollsters::storage_memory::SharedMemory;
 
 /// Maximum time to wait for a polling round, regardless of the source's interval. A slower round is reported as
@@ -108,29 +109,16 @@ struct Published {
 pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), DaemonError> {
     // Drop privileges as the daemon does, so that polling has the same permissions. The outcome is not logged.
     RawSockets::give_up();
-    let configuration = super::discovery::once(&super::reader(args).read()?);
+    let configuration = super::discovery::with_current_services(&super::reader(args).read()?);
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
     process::keep_files_private();
-    let (epoch, memory) = if publishes {
-        // The epoch is the number that identifies one run of the agent in its readings. Publishing counts as such a run
-        // and starts a new epoch, so first take the lock that keeps two agents from running at once.
-        instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
-        let tolerance = settings.collector.trust.clock_tolerance;
-        let start = state::start(&settings.state_path, tolerance);
-        (start.epoch, start.memory)
-    } else {
-        // An agent may be running, so only read its state file. The epoch is not used without publishing.
-        (
-            clock::utc().unix_millis(),
-            state::peek(&settings.state_path),
-        )
-    };
+    let (epoch, memory) = load_state(&settings, publishes)?;
     let runtime = signals::runtime()?;
     let stop = signals::stop_on_signal(&runtime)?;
-    resolve(&settings, &memory);
+    resolve_gateway_names(&settings, &memory);
     let rounds = poll_all(&configuration, &memory, &stop)?;
     let mut report = Report {
         host: settings.host.clone(),
@@ -145,12 +133,26 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     report.check_success()
 }
 
+/// Returns the epoch, which identifies one run of the agent in its readings, and the agent's saved state.
+fn load_state(settings: &Settings, publishes: bool) -> Result<(u64, SharedMemory), DaemonError> {
+    if !publishes {
+        // An agent may be running, so only read its state file.
+        let unused_epoch = clock::utc().unix_millis();
+        return Ok((unused_epoch, state::peek(&settings.state_path)));
+    }
+    // Publishing counts as a run of the agent, so take the lock that keeps two agents from running at once.
+    instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
+    let tolerance = settings.collector.trust.clock_tolerance;
+    let start = state::start(&settings.state_path, tolerance);
+    Ok((start.epoch, start.memory))
+}
+
 /// Resolves the gateways that are configured by host name, which must be done before polling.
-pub(crate) fn resolve(settings: &Settings, memory: &SharedMemory) {
+pub(crate) fn resolve_gateway_names(settings: &Settings, memory: &SharedMemory) {
     let names = names::names_in(&settings.compute.storage_server_address);
     let memory = memory.clone();
     // If resolving a name times out, the gateway has no address, and the polling round reports that failure.
-    let _ = within("names", NAMES_LIMIT, move || {
+    let _ = run_with_timeout("names", NAMES_LIMIT, move || {
         names::refresh(&names, &memory)
     });
 }
@@ -162,29 +164,14 @@ fn poll_all(
     stop: &Stop,
 ) -> Result<Vec<RoundReport>, DaemonError> {
     let mut pending = Vec::new();
-    let mut limit = ROUND_WAIT_MIN;
+    let mut timeout = ROUND_WAIT_MIN;
     for (source, pollster) in wanted(configuration) {
         // A round may block for up to its source's interval, so wait as long as the longest interval.
-        limit = limit.max(source.interval);
-        let context = context(configuration, source, memory, stop);
-        let settings = &configuration.settings;
-        // A single round has no earlier probe results, so the storage pollster must wait for its services and paths.
-        let mut built = match pollster.name() {
-            VERDICT => Box::new(StoragePollster::with_settings(&context, settings).one_shot()),
-            _ => pollster.build_with(&context, settings),
-        };
-        let meters = source.meters.clone();
-        let report_receiver = begin("poll", move || {
-            let begun = clock::now();
-            let (mut samples, log) = logging::capture_logs(|| built.poll(begun));
-            let took = clock::now() - begun;
-            samples.retain(|sample| wants(&meters, sample));
-            RoundReport::from_samples(samples, took, log)
-        });
-        let failed = |error| DaemonError::failed("starting a polling thread", error);
-        pending.push((source, pollster, report_receiver.map_err(failed)?));
+        timeout = timeout.max(source.interval);
+        let report_receiver = start_round(configuration, source, pollster, memory, stop)?;
+        pending.push((source, pollster, report_receiver));
     }
-    let deadline = clock::now() + limit.min(ROUND_LIMIT);
+    let deadline = clock::now() + timeout.min(ROUND_LIMIT);
     let mut reports = Vec::new();
     for (source, pollster, report_receiver) in pending {
         // The default report has the outcome `Unfinished`.
@@ -199,14 +186,40 @@ fn poll_all(
     Ok(reports)
 }
 
+/// Builds a pollster and runs one round of it on a new thread. Returns the channel on which its report arrives.
+fn start_round(
+    configuration: &Configuration,
+    source: &Source,
+    entry: PollsterEntry<'_>,
+    memory: &SharedMemory,
+    stop: &Stop,
+) -> Result<Receiver<RoundReport>, DaemonError> {
+    let context = context(configuration, source, memory, stop);
+    let settings = &configuration.settings;
+    // A single round has no earlier probe results, so the storage pollster must wait for its services and paths.
+    let mut pollster = match entry.name() {
+        STORAGE_POLLSTER => Box::new(StoragePollster::with_settings(&context, settings).one_shot()),
+        _ => entry.build_with(&context, settings),
+    };
+    let selected_meters = source.meters.clone();
+    let spawned = run_in_background("poll", move || {
+        let started = clock::now();
+        let (mut samples, log) = logging::capture_logs(|| pollster.poll(started));
+        let took = clock::now() - started;
+        samples.retain(|sample| wants(&selected_meters, sample));
+        RoundReport::from_samples(samples, took, log)
+    });
+    spawned.map_err(|error| DaemonError::failed("starting a polling thread", error))
+}
+
 /// Waits for a round's report. Returns `None` at the deadline or after a termination signal.
 fn wait_for_report(
-    answer: &Receiver<RoundReport>,
+    receiver: &Receiver<RoundReport>,
     deadline: Instant,
     stop: &Stop,
 ) -> Option<RoundReport> {
     loop {
-        match answer.recv_timeout(STOP_CHECK_INTERVAL) {
+        match receiver.recv_timeout(STOP_CHECK_INTERVAL) {
             Ok(report) => return Some(report),
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => {}

@@ -10,25 +10,25 @@ use ha_config::pipeline::{self, Against, Pipeline, Publisher, Source};
 use ha_config::{Namespace, Problem, Settings, Severity, settle};
 use ha_model::meters;
 
-use crate::pollsters::hosts::NAME;
+use crate::pollsters::hosts::NAME as HOSTS_POLLSTER;
 use crate::pollsters::hosts::list::{HostAddress, List};
 use crate::pollsters::ping::round::PROBES_MAX;
 use crate::pollsters::{known_meters, pollsters_of};
 
-/// Loads the pipeline, and appends its non-fatal problems to `warnings`.
+/// Loads the pipeline, and appends its non-fatal problems to `warnings`. With `strict`, unknown names are errors.
 pub fn load(
     settings: &AllSettings,
     strict: bool,
     warnings: &mut Vec<Problem>,
 ) -> Result<Pipeline, DaemonError> {
-    let against = Against {
+    let parse_options = Against {
         meters: known_meters(&settings.plugins.pollster),
         topic: settings.publisher_notifier.metering_topic.clone(),
         collectors: settings.publisher.collectors.clone(),
         strict,
     };
     let file = files::read(&settings.pipeline_cfg_file)?;
-    let parsed = pipeline::parse(&file.path, &file.text, &against);
+    let parsed = pipeline::parse(&file.path, &file.text, &parse_options);
     let (mut pipeline, mut problems) = parsed.map_err(DaemonError::Config)?;
     // Only a central agent reads `hosts_file`: a compute node may have a copy of a controller's configuration.
     if settings.polling_namespaces.contains(&Namespace::Central) {
@@ -36,8 +36,10 @@ pub fn load(
     }
     problems.extend(check_storage_targets(settings, &pipeline));
 
+    // `settle` fails if any problem is an error.
     let (pipeline, non_fatal) = settle(pipeline, problems).map_err(DaemonError::Config)?;
     warnings.extend(non_fatal);
+    // Only a `notifier://` publisher needs valid settings for the message broker.
     let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
     if publishers.any(|publisher| matches!(publisher, Publisher::Notifier(_))) {
         files::usable_broker(settings)?;
@@ -63,8 +65,9 @@ fn check_storage_targets(settings: &AllSettings, pipeline: &Pipeline) -> Vec<Pro
                        list their addresses here, or set storage_discovery";
         problems.push(Problem::new(Severity::Warning, message).about(option));
     }
-    let origin = "(gateways times ping_count)";
-    problems.extend(too_many_probes(settings, gateway_count, origin, option));
+    if let Some(error) = check_probe_count(settings, gateway_count, "(gateways times ping_count)") {
+        problems.push(error.about(option));
+    }
     problems
 }
 
@@ -76,12 +79,13 @@ fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem
         let file = files::read(path)?;
         problems = file_hosts.read_file(&file.path, &file.text);
     }
-    let mut is_used = false;
+    let mut any_source_probes_hosts = false;
     for source in &mut pipeline.sources {
         if !probes_hosts(source, settings) {
             continue;
         }
-        is_used = true;
+        any_source_probes_hosts = true;
+        // Merge the source's own resources into a copy of the file's hosts, which also detects conflicts between them.
         let mut list = file_hosts.clone();
         problems.extend(list.read_resources(
             &settings.pipeline_cfg_file,
@@ -89,17 +93,14 @@ fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem
             &source.resources,
         ));
         source.resources = list.targets().map(HostAddress::to_string).collect();
-        let origin = format!("of source {} (addresses times ping_count)", source.name);
-        let count = source.resources.len();
-        problems.extend(too_many_probes(
-            settings,
-            count,
-            &origin,
-            "[compute] ping_count",
-        ));
+        let explanation = format!("of source {} (addresses times ping_count)", source.name);
+        if let Some(error) = check_probe_count(settings, source.resources.len(), &explanation) {
+            problems.push(error.about("[compute] ping_count"));
+        }
     }
-    if settings.central.hosts_file.is_some() && !is_used {
-        let message = format!("has no effect: no source in pipeline_ha.yaml polls {NAME}");
+    if settings.central.hosts_file.is_some() && !any_source_probes_hosts {
+        let message =
+            format!("has no effect: no source in pipeline_ha.yaml polls {HOSTS_POLLSTER}");
         let problem = Problem::new(Severity::Warning, message);
         problems.push(problem.about("[central] hosts_file"));
     }
@@ -125,22 +126,17 @@ pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), Da
 }
 
 fn probes_hosts(source: &Source, settings: &Settings) -> bool {
-    pollsters_of(source, settings).any(|entry| entry.name() == NAME)
+    pollsters_of(source, settings).any(|entry| entry.name() == HOSTS_POLLSTER)
 }
 
-/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`. `origin` is the part of
-/// the message that explains where the number of probes comes from.
-fn too_many_probes(
-    settings: &Settings,
-    addresses: usize,
-    origin: &str,
-    option: &str,
-) -> Option<Problem> {
+/// Returns an error if pinging this many addresses would exceed [`PROBES_MAX`]. `explanation` is the part of the
+/// message that shows how the probes were counted.
+fn check_probe_count(settings: &Settings, addresses: usize, explanation: &str) -> Option<Problem> {
     let probes = addresses * usize::from(settings.compute.ping_count);
     if probes <= PROBES_MAX {
         return None;
     }
     let message =
-        format!("found {probes} probes per round {origin}, expected at most {PROBES_MAX}");
-    Some(Problem::new(Severity::Error, message).about(option))
+        format!("found {probes} probes per round {explanation}, expected at most {PROBES_MAX}");
+    Some(Problem::new(Severity::Error, message))
 }

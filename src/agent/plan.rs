@@ -8,8 +8,8 @@ use ha_config::{SetOption, Settings};
 
 use super::self_fencing;
 use crate::pipeline_file;
-use crate::pollsters::storage::VERDICT;
-use crate::pollsters::{PollsterEntry, active, ipmi, libvirt};
+use crate::pollsters::storage::VERDICT as STORAGE_POLLSTER;
+use crate::pollsters::{PollsterEntry, active, hosts, ipmi, libvirt};
 
 /// Prints what the agent would run (see [`print_part`]), followed by the daemon settings.
 pub(crate) fn print(
@@ -40,7 +40,10 @@ pub fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), Daemon
         }
     }
     if let Some(plan) = self_fencing::plan(pipeline, settings) {
-        output::print_line!("{}", plan.unwrap_or_else(|why_not| why_not))?;
+        match plan {
+            Ok(description) => output::print_line!("{description}")?,
+            Err(why_unusable) => output::print_line!("{why_unusable}")?,
+        }
     }
     if let Some(address) = settings.agent.http_listen {
         output::print_line!("serves /healthz, /readyz and /metrics on {address}")?;
@@ -69,7 +72,7 @@ fn print_source(
             .iter()
             .any(|pollster| names.contains(&pollster.name()))
     };
-    if runs_any(&[VERDICT, crate::pollsters::hosts::NAME]) {
+    if runs_any(&[STORAGE_POLLSTER, hosts::NAME]) {
         let timeout = ha_config::effective_timeout(source.interval, &settings.compute);
         let count = settings.compute.ping_count;
         let spacing = settings.compute.ping_interval;
@@ -89,7 +92,7 @@ fn print_command(
     settings: &Settings,
     interval: Duration,
 ) -> Result<(), DaemonError> {
-    let (command, configured, option) = match pollster {
+    let (command, configured_timeout, option) = match pollster {
         PollsterEntry::Plugin(spec) => {
             (&spec.command, settings.plugins.timeout, "[plugins] timeout")
         }
@@ -100,15 +103,13 @@ fn print_command(
         ),
         PollsterEntry::BuiltIn(_) => return Ok(()),
     };
-    let effective = configured.min(interval);
+    let timeout = configured_timeout.min(interval);
     let program = &command.program;
     let arguments = command.arguments.len();
-    output::print_line!(
-        "    runs {program} with {arguments} arguments, killed after {effective:?}"
-    )?;
-    if effective < configured {
+    output::print_line!("    runs {program} with {arguments} arguments, killed after {timeout:?}")?;
+    if timeout < configured_timeout {
         output::print_line!(
-            "    timeout limited to the source's interval; {option} is {configured:?}"
+            "    timeout limited to the source's interval; {option} is {configured_timeout:?}"
         )?;
     }
     Ok(())

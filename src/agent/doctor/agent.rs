@@ -16,7 +16,7 @@ use crate::pollsters::hosts;
 use crate::pollsters::hosts::list::HostAddress;
 use crate::pollsters::ping::icmp::{Family, SocketKind};
 use crate::pollsters::ping::socket::RECEIVE_BUFFER;
-use crate::pollsters::storage::VERDICT;
+use crate::pollsters::storage::VERDICT as STORAGE_POLLSTER;
 use crate::self_fencing;
 
 /// Number of receive buffer bytes that the kernel accounts for one small packet.
@@ -27,11 +27,9 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     findings.extend(check_readiness(node));
     let addresses = pinged_addresses(node);
     let families: BTreeSet<Family> = addresses.iter().copied().map(Family::of).collect();
-    findings.extend(
-        families
-            .into_iter()
-            .map(|family| check_icmp_permission(node, family)),
-    );
+    for family in families {
+        findings.add(check_icmp_permission(node, family));
+    }
     findings.extend(check_receive_buffer(node, addresses.len()));
     if let Some(plan) = self_fencing::plan(&node.configuration.pipeline, node.settings()) {
         findings.add(match plan {
@@ -45,9 +43,12 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 /// that reports whether the agent is running.
 fn check_readiness(node: &Node) -> Vec<Diagnosis> {
     let Some(address) = node.settings().agent.http_listen else {
-        return vec![diagnose_by_lock_file(node, |user| {
-            Code::agent_running.found(format!("{user} is running; /readyz is disabled"))
-        })];
+        return vec![match running_agent(node) {
+            Ok(agent) => {
+                Code::agent_running.found(format!("{agent} is running; /readyz is disabled"))
+            }
+            Err(why_not) => *why_not,
+        }];
     };
     match ready::readiness_problems(address) {
         Ok(problems) if problems.is_empty() => vec![diagnose_ready_agent(node, address)],
@@ -55,11 +56,12 @@ fn check_readiness(node: &Node) -> Vec<Diagnosis> {
             .iter()
             .map(|line| diagnose_readyz_line(line))
             .collect(),
-        Err(error) => vec![diagnose_by_lock_file(node, |user| {
-            Code::agent_unchecked.found(format!(
-                "{user} is running, but the readiness request to {address} failed: {error}"
-            ))
-        })],
+        Err(error) => vec![match running_agent(node) {
+            Ok(agent) => Code::agent_unchecked.found(format!(
+                "{agent} is running, but the readiness request to {address} failed: {error}"
+            )),
+            Err(why_not) => *why_not,
+        }],
     }
 }
 
@@ -74,28 +76,26 @@ fn diagnose_ready_agent(node: &Node, address: SocketAddr) -> Diagnosis {
     }
 }
 
-/// Without a response from `/readyz`, only the lock file shows whether an agent is running. If one is, `if_running`
-/// builds the finding.
-fn diagnose_by_lock_file(
-    node: &Node,
-    if_running: impl FnOnce(&AgentUser) -> Diagnosis,
-) -> Diagnosis {
-    match node.user(Check::Agent) {
-        Ok(user) if user.is_agent_running() => if_running(user),
-        Ok(_) => Code::agent_not_running.found("no agent is running with this state_path"),
-        Err(unchecked) => *unchecked,
+/// Returns the agent that holds the lock file. Otherwise returns the finding that none does, or that this is unknown.
+fn running_agent(node: &Node) -> Result<&AgentUser, Box<Diagnosis>> {
+    let user = node.user(Check::Agent)?;
+    if !user.is_agent_running() {
+        let found = "no agent is running with this state_path";
+        return Err(Box::new(Code::agent_not_running.found(found)));
     }
+    Ok(user)
 }
 
-/// Reports a line of `/readyz`. If the line has the documented field with a reason code, that code gives the advice.
+/// Reports a line of `/readyz`. A line of the form `SUBJECT: REASON_CODE …` gets the advice for that reason code.
 fn diagnose_readyz_line(line: &str) -> Diagnosis {
     let diagnosis = Code::agent_unready.found(line);
-    let field = line
-        .split_once(": ")
-        .and_then(|(_, rest)| rest.split(' ').next());
+    let Some((_subject, details)) = line.split_once(": ") else {
+        return diagnosis;
+    };
+    let first_word = details.split(' ').next().unwrap_or_default();
     match FailReason::ALL
         .iter()
-        .find(|reason| Some(reason.as_str()) == field)
+        .find(|reason| reason.as_str() == first_word)
     {
         Some(reason) => diagnosis.advising(reason.advice()),
         None => diagnosis,
@@ -105,7 +105,7 @@ fn diagnose_readyz_line(line: &str) -> Diagnosis {
 /// Every address that the agent pings.
 fn pinged_addresses(node: &Node) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
-    if node.source_of(&[VERDICT]).is_some() {
+    if node.source_of(&[STORAGE_POLLSTER]).is_some() {
         for gateway in &node.settings().compute.storage_server_address {
             addresses.extend(node.memory.addresses_of(gateway));
         }
@@ -168,7 +168,6 @@ fn permitted_socket_kind(user: &AgentUser) -> Option<SocketKind> {
 /// poll.
 fn check_receive_buffer(node: &Node, address_count: usize) -> Option<Diagnosis> {
     let replies = address_count * usize::from(node.settings().compute.ping_count);
-
     if replies == 0 {
         return None;
     }
@@ -183,28 +182,31 @@ fn check_receive_buffer(node: &Node, address_count: usize) -> Option<Diagnosis> 
         unprivileged_buffer_bytes()
     };
     Some(match granted {
+        Ok(bytes) => diagnose_buffer_size(user, bytes, replies),
         Err(error) => Code::icmp_buffer_unchecked
             .found(error.to_string())
             .advising(FailReason::NoBuffers.advice()),
-        Ok(bytes) => {
-            let capacity = bytes / REPLY_BYTES;
-            let message = format!(
-                "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"
-            );
-            if replies > capacity {
-                Code::icmp_buffer_small
-                    .found(message)
-                    .advising(FailReason::ReceiveOverflow.advice())
-            } else {
-                Code::icmp_buffer_ok.found(message)
-            }
-        }
     })
+}
+
+fn diagnose_buffer_size(user: &AgentUser, bytes: usize, replies: usize) -> Diagnosis {
+    let capacity = bytes / REPLY_BYTES;
+    let message = format!(
+        "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"
+    );
+    if replies > capacity {
+        Code::icmp_buffer_small
+            .found(message)
+            .advising(FailReason::ReceiveOverflow.advice())
+    } else {
+        Code::icmp_buffer_ok.found(message)
+    }
 }
 
 /// Returns the receive buffer size that an ICMP socket gets without `CAP_NET_ADMIN`: the requested size, capped by
 /// `net.core.rmem_max` and doubled by the kernel.
 fn unprivileged_buffer_bytes() -> io::Result<usize> {
+    // The cap is the same for every socket, so ask with a UDP socket, which needs no permission.
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
     Ok(getsockopt(&socket, sockopt::RcvBuf)?)

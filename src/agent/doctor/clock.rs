@@ -11,7 +11,7 @@ use ha_config::pipeline::Publisher;
 use ha_doctor::Code;
 use ha_doctor::ntp::check_ntp;
 use ha_doctor::runner::{Findings, resolve};
-use ha_doctor::skew::offset;
+use ha_doctor::skew::offset as diagnose_offset;
 
 use super::Node;
 use crate::pollsters::ping::remote_clock;
@@ -26,17 +26,24 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     findings.add(check_ntp());
     let tolerance = node.settings().collector.trust.clock_tolerance;
     let hosts = collector_addresses(node);
-    let mut is_measured = false;
+    let mut has_any_replied = false;
     for host in &hosts {
-        if let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, RESPONSE_TIMEOUT) {
-            // The offset is at most half a day, 43 million milliseconds, so it fits an `i32`.
-            let behind = f64::from(i32::try_from(behind_ms).unwrap_or(i32::MAX)) / 1000.0;
-            let reference = format!("the collector's at {host}");
-            findings.add(offset(behind, &reference, "ICMP timestamps", tolerance));
-            is_measured = true;
-        }
+        let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, RESPONSE_TIMEOUT) else {
+            continue;
+        };
+        has_any_replied = true;
+        // An ICMP timestamp is a time of day, so the offset is at most half a day and fits an `i32`.
+        let behind_ms = i32::try_from(behind_ms).unwrap_or(i32::MAX);
+        let behind_seconds = f64::from(behind_ms) / 1000.0;
+        let other_clock = format!("the collector's at {host}");
+        findings.add(diagnose_offset(
+            behind_seconds,
+            &other_clock,
+            "ICMP timestamps",
+            tolerance,
+        ));
     }
-    if !is_measured && !hosts.is_empty() {
+    if !hosts.is_empty() && !has_any_replied {
         let why =
             "no collector host answered an ICMP timestamp request (sending one needs CAP_NET_RAW)";
         findings.add(Code::clock_unchecked.found(why));

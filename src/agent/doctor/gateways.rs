@@ -16,8 +16,8 @@ use crate::pollsters::ping::path::{LocalPath, PathState};
 use crate::pollsters::ping::routes::interface_name;
 use crate::pollsters::storage::judge::GatewayVerdict;
 use crate::pollsters::storage::probes::verdict::{Storage, combine};
-use crate::pollsters::storage::{self, StoragePollster, VERDICT};
-use crate::pollsters::storage_memory::Compared;
+use crate::pollsters::storage::{self, StoragePollster, VERDICT as STORAGE_POLLSTER};
+use crate::pollsters::storage_memory::{BestRoute, Compared};
 
 /// Maximum number of poll attempts. A poll is repeated if this process's timers fired too late to give a reliable
 /// verdict. That can happen on a busy machine, where an agent would just poll again a second later.
@@ -25,42 +25,45 @@ const ROUNDS_MAX: usize = 3;
 
 /// Runs the gateway, route and storage checks.
 pub(super) fn check(node: &Node, findings: &Findings) {
-    let Some(source) = node.source_of(&[VERDICT]) else {
+    let Some(source) = node.source_of(&[STORAGE_POLLSTER]) else {
         return;
     };
     let context = crate::context(&node.configuration, source, &node.memory, &node.stop);
+    // A thorough pollster sends all its pings even after the first reply, which measures the packet loss.
     let mut pollster = StoragePollster::new(&context).thorough();
     let round = poll_until_on_time(&mut pollster);
     let ping_verdict = match &round {
-        Ok(verdicts) => pollster.ping_verdict(verdicts),
+        Ok(gateways) => pollster.ping_verdict(gateways),
         Err(reason) => Err(*reason),
     };
-    let verdicts = round.unwrap_or_default();
+    // A failed round has no results for single gateways. Its reason is in `ping_verdict`.
+    let gateways = round.unwrap_or_default();
 
-    for (name, verdict) in pollster.gateways().iter().zip(&verdicts) {
-        if let Some(address) = verdict.address {
+    for (name, gateway) in pollster.gateways().iter().zip(&gateways) {
+        if let Some(address) = gateway.address {
             findings.add(route_finding(node, address).about(name));
         }
     }
-    for (name, verdict) in pollster.gateways().iter().zip(&verdicts) {
-        findings.add(gateway_finding(node, name, verdict).about(name));
+    for (name, gateway) in pollster.gateways().iter().zip(&gateways) {
+        findings.add(gateway_finding(node, name, gateway).about(name));
     }
 
-    let reports = probes::run(node, &context);
-    findings.extend(reports.iter().map(probes::finding));
+    let probe_reports = probes::run(node, &context);
+    findings.extend(probe_reports.iter().map(probes::finding));
+
     let quorum = node.settings().compute.storage_quorum;
-    let verdict = combine(ping_verdict, &reports, quorum);
-    let rule = if reports.is_empty() {
-        quorum_rule(&verdicts, quorum)
+    let storage_verdict = combine(ping_verdict, &probe_reports, quorum);
+    let rule = if probe_reports.is_empty() {
+        quorum_rule(&gateways, quorum)
     } else {
         format!("by pings, services and paths (storage_quorum = {quorum})")
     };
     let is_discovery_enabled = node.configuration.settings.storage_probes.storage_discovery;
-    findings.add(match verdict {
+    findings.add(match storage_verdict {
         Err(FailReason::NotConfigured) if is_discovery_enabled => {
-            nothing_found(&node.discovery_misses)
+            nothing_discovered_finding(&node.discovery_misses)
         }
-        _ => storage_finding(&verdict, &rule),
+        _ => storage_finding(&storage_verdict, &rule),
     });
 }
 
@@ -75,8 +78,8 @@ fn poll_until_on_time(pollster: &mut StoragePollster) -> Result<Vec<GatewayVerdi
     Err(FailReason::TimersLate)
 }
 
-/// Returns the finding for a node on which discovery has nothing to probe, such as an empty one.
-fn nothing_found(misses: &[String]) -> Diagnosis {
+/// Returns the finding for a node on which discovery has nothing to probe, such as one without instances.
+fn nothing_discovered_finding(misses: &[String]) -> Diagnosis {
     let found = "discovery found no shared storage that responds in the instances' disks, Nova's instance \
                  directory or Ceph's configuration";
     let mut parts = vec![found.to_owned()];
@@ -91,6 +94,7 @@ fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) ->
         Err(reason) => return inconclusive_gateway_finding(name, reason),
     };
 
+    // The address is shown only for a gateway that is configured by host name.
     let mut message = match gateway_verdict.address {
         Some(address) if address.to_string() != name => format!("at {address}, "),
         _ => String::new(),
@@ -106,19 +110,29 @@ fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) ->
         GatewayStatus::Answered => Code::gateway_lossy.found(format!(
             "{message}: some packet loss, within the accepted threshold"
         )),
-        other => {
-            let path = gateway_verdict
-                .address
-                .and_then(|address| path_to(node, address));
-            let interface = path.and_then(interface_name);
-            let interface = interface.unwrap_or("INTERFACE".to_owned());
-            let advice = other.advice().replace("INTERFACE", &interface);
-            let message = format!("{}: {message}", other.words());
-            Code::gateway_down
-                .found(message)
-                .advising(advice.replace("GATEWAY", name))
+        status => {
+            let advice = advice_for_down_gateway(node, name, gateway_verdict.address, status);
+            let message = format!("{}: {message}", status.words());
+            Code::gateway_down.found(message).advising(advice)
         }
     }
+}
+
+/// Returns the advice for `status`, with its `GATEWAY` and `INTERFACE` placeholders filled in as far as they are known.
+fn advice_for_down_gateway(
+    node: &Node,
+    name: &str,
+    address: Option<IpAddr>,
+    status: GatewayStatus,
+) -> String {
+    let mut advice = status.advice().to_owned();
+    if let Some(address) = address
+        && let Some(path) = path_to(node, address)
+        && let Some(interface) = interface_name(path)
+    {
+        advice = advice.replace("INTERFACE", &interface);
+    }
+    advice.replace("GATEWAY", name)
 }
 
 /// Returns the finding for a gateway whose pings gave no result.
@@ -172,29 +186,49 @@ fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
                 .filling("GATEWAY", gateway);
         }
     };
-    let interface = interface_name(path).unwrap_or("none".to_owned());
-    let route_kind = path.route.map_or("", |route| route.directness.words());
-    let current_route = format!("via {interface}, {route_kind}");
-    let compared = match (best, path.route) {
+    let current_route = describe_path(path);
+    let comparison = match (best, path.route) {
         (Some(best), Some(route)) => Some(best.compare(&route)),
         _ => None,
     };
-    let differs_from_best = matches!(compared, Some(Compared::Around | Compared::Changed));
-    if path.state == PathState::Usable && !differs_from_best {
+    let deviates_from_best = matches!(comparison, Some(Compared::Around | Compared::Changed));
+    if path.state == PathState::Usable && !deviates_from_best {
         return Code::route_ok.found(current_route);
     }
 
-    let problem = match path.state {
-        PathState::Usable | PathState::Elsewhere => current_route,
+    // An older release saved only the interface on which a gateway answered, and no route.
+    let answered_before_upgrade = node.memory.legacy_interface(gateway).is_some();
+    let has_ever_answered = best.is_some() || answered_before_upgrade;
+    let (code, advice) = match comparison {
+        Some(Compared::Changed) => (Code::route_changed, FailReason::PathChanged.advice()),
+        // The traffic goes around the storage network, for example over the default route.
+        Some(Compared::Around) => (Code::route_indirect, GatewayStatus::CameAround.advice()),
+        _ if has_ever_answered => (Code::route_lost, GatewayStatus::LocalPathLost.advice()),
+        _ => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
+    };
+    let history = describe_history(best, answered_before_upgrade);
+    let diagnosis = code.found(format!("{current_route}; {history}"));
+    diagnosis.advising(advice).filling("GATEWAY", gateway)
+}
+
+/// Describes the current route to a gateway, or why there is no working one.
+fn describe_path(path: LocalPath) -> String {
+    let interface = interface_name(path).unwrap_or("none".to_owned());
+    match path.state {
+        PathState::Usable | PathState::Elsewhere => {
+            let route_kind = path.route.map_or("", |route| route.directness.words());
+            format!("via {interface}, {route_kind}")
+        }
         PathState::LinkDown => format!("{interface} has no link"),
         PathState::NoRoute => "no route to the gateway".to_owned(),
         PathState::NoInterface => "storage_interface does not exist".to_owned(),
         PathState::NoAddress => "storage_source_address is not assigned to this node".to_owned(),
-    };
-    // An older release saved only the interface on which a gateway answered, and no route.
-    let answered_before_upgrade = node.memory.legacy_interface(gateway).is_some();
-    let has_answered = best.is_some() || answered_before_upgrade;
-    let history = match best {
+    }
+}
+
+/// Describes whether a gateway has answered in the past, and over which route.
+fn describe_history(best: Option<BestRoute>, answered_before_upgrade: bool) -> String {
+    match best {
         Some(best) => format!(
             "it previously answered {}, from {}",
             best.directness.words(),
@@ -202,15 +236,7 @@ fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
         ),
         None if answered_before_upgrade => "it answered before the upgrade".to_owned(),
         None => "it has never answered with the current settings".to_owned(),
-    };
-    let (code, advice) = match compared {
-        Some(Compared::Changed) => (Code::route_changed, FailReason::PathChanged.advice()),
-        Some(Compared::Around) => (Code::route_indirect, GatewayStatus::CameAround.advice()),
-        _ if has_answered => (Code::route_lost, GatewayStatus::LocalPathLost.advice()),
-        _ => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
-    };
-    let diagnosis = code.found(format!("{problem}; {history}"));
-    diagnosis.advising(advice).filling("GATEWAY", gateway)
+    }
 }
 
 /// Looks up the route to a gateway.

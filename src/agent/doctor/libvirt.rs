@@ -4,6 +4,7 @@
 
 use ha_doctor::runner::Findings;
 use ha_doctor::{Code, Diagnosis};
+use ha_model::FailReason;
 use ha_support::text::counted;
 
 use super::{Node, probes, suggestions};
@@ -11,7 +12,7 @@ use crate::pollsters::libvirt::access::AccessProblem;
 use crate::pollsters::libvirt::link::LibvirtLink;
 use crate::pollsters::libvirt::sys::LibvirtConnection;
 use crate::pollsters::libvirt::{POLLSTERS, disks};
-use crate::pollsters::storage::VERDICT;
+use crate::pollsters::storage::VERDICT as STORAGE_POLLSTER;
 
 /// Runs the check.
 pub(super) fn check(node: &Node, findings: &Findings) {
@@ -21,12 +22,11 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
     // Connect as the agent's user. Root bypasses polkit and file modes, so a connection as root would not prove that
     // the agent can connect.
-    if let Ok(user) = &node.user
-        && user
-            .run_as(|| check_connection(node, &user.to_string(), findings))
-            .is_ok()
-    {
-        return;
+    if let Ok(user) = &node.user {
+        let ran_as_agent = user.run_as(|| check_connection(node, &user.to_string(), findings));
+        if ran_as_agent.is_ok() {
+            return;
+        }
     }
     // The agent's user is unknown, or this process may not switch to it.
     check_connection(node, "the current user", findings);
@@ -37,33 +37,36 @@ fn check_connection(node: &Node, user: &str, findings: &Findings) {
     let settings = &node.settings().libvirt;
     let memory = node.memory.clone();
     let mut link = LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory);
-    let reason = match link.ask(LibvirtConnection::states) {
+    match link.ask(LibvirtConnection::states) {
         Ok(instances) => {
-            let found = format!(
-                "{}; connected as {user}",
-                counted(instances.len(), "instance")
-            );
+            let count = counted(instances.len(), "instance");
+            let found = format!("{count}; connected as {user}");
             findings.add(Code::libvirt_ok.found(found).about(settings.uri()));
             findings.extend(suggest_probes(node, &mut link));
-            return;
         }
-        Err(reason) => reason,
-    };
-    let error = link.last_words();
-    let diagnosis = match AccessProblem::diagnose(settings.uri(), error) {
+        Err(reason) => {
+            let error = link.last_words();
+            let diagnosis = diagnose_failure(settings.uri(), reason, error);
+            findings.add(diagnosis.about(settings.uri()));
+        }
+    }
+}
+
+/// Returns the finding for a failed request to `uri`. `error` is libvirt's error message.
+fn diagnose_failure(uri: &str, reason: FailReason, error: &str) -> Diagnosis {
+    match AccessProblem::diagnose(uri, error) {
         Some(problem) => Code::libvirt_inaccessible
             .found(error)
             .advising(problem.advice()),
         None => Code::libvirt_failed
             .found(format!("{}: {error}", reason.words()))
             .advising(reason.advice()),
-    };
-    findings.add(diagnosis.about(settings.uri()));
+    }
 }
 
 /// Reads the instances' disks, and reports any shared storage that they use and that has no probe.
 fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
-    if node.source_of(&[VERDICT]).is_none() {
+    if node.source_of(&[STORAGE_POLLSTER]).is_none() {
         return Vec::new();
     }
     let mounts = &node.configuration.settings.storage_probes.container_mounts;
@@ -73,7 +76,7 @@ fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
         Ok(disks) => disks,
         Err(reason) => return vec![Code::disks_unchecked.found(reason.words())],
     };
-    let on_paths = probes::storage_of_paths(node);
+    let covered_by_paths = probes::storage_of_paths(node);
     let configured = &node.settings().compute.storage_server_address;
-    suggestions::suggest(&disks, configured, &on_paths)
+    suggestions::suggest(&disks, configured, &covered_by_paths)
 }

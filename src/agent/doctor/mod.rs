@@ -59,17 +59,17 @@ struct Node {
 
 /// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let loaded = crate::reader(args).read()?;
-    let memory = crate::state::peek(&loaded.settings.state_path);
-    let search = discovery::Discovery::new(memory.clone()).search(&loaded);
-    let configuration = discovery::with_services(&loaded, &search.services);
+    let as_loaded = crate::reader(args).read()?;
+    let memory = crate::state::peek(&as_loaded.settings.state_path);
+    let search = discovery::Discovery::new(memory.clone()).search(&as_loaded);
+    let configuration = discovery::with_services(&as_loaded, &search.services);
     let settings = configuration.settings.clone();
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
     let started = ha_support::clock::now();
     let runtime = signals::runtime()?;
-    once::resolve(&settings, &memory);
+    once::resolve_gateway_names(&settings, &memory);
     let node = Node {
         user: AgentUser::find(&settings),
         configuration,
@@ -79,6 +79,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         runtime: runtime.handle().clone(),
     };
     let diagnoses = examine(GROUPS, &Arc::new(node), started);
+    // Do not wait for the tasks of a check that has timed out.
     runtime.shutdown_background();
     report::print(
         Subject::Node,
@@ -97,13 +98,17 @@ impl Node {
 
     /// Returns the agent's user, or the finding that `check` could not run without it.
     fn user(&self, check: Check) -> Result<&AgentUser, Box<Diagnosis>> {
-        let unchecked = Code {
-            check,
-            ..Code::user_unchecked
-        };
-        self.user
-            .as_ref()
-            .map_err(|why| Box::new(unchecked.found(why)))
+        match &self.user {
+            Ok(user) => Ok(user),
+            Err(why) => {
+                // All checks share this code, but the finding is listed under the check that needed the user.
+                let code = Code {
+                    check,
+                    ..Code::user_unchecked
+                };
+                Err(Box::new(code.found(why)))
+            }
+        }
     }
 
     /// Returns the pipeline source that runs one of these pollsters. If several do, returns the source with the
@@ -115,7 +120,7 @@ impl Node {
             .min_by_key(|source| source.interval)
     }
 
-    /// Returns the pipeline's publishers, deduplicated by path.
+    /// Returns the pipeline's publishers, one per destination. `Publisher::path` identifies the destination.
     fn publishers(&self) -> Vec<&Publisher> {
         let sinks = &self.configuration.pipeline.sinks;
         let mut publishers: Vec<&Publisher> =

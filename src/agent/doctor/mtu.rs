@@ -9,9 +9,8 @@ use ha_config::pipeline::Publisher;
 use ha_doctor::runner::{Findings, resolve};
 use ha_doctor::{Code, Diagnosis};
 
-use super::publishers::path_to;
-use super::{Node, gateways, pings};
-use crate::pollsters::ping::mtu::{AT_ONCE, PACKET_BYTES_MAX, answers};
+use super::{Node, gateways, pings, publishers};
+use crate::pollsters::ping::mtu::{AT_ONCE as BATCH_SIZE, PACKET_BYTES_MAX, answers};
 use crate::pollsters::ping::path::LocalPath;
 use crate::pollsters::ping::round::ProbeTarget;
 use crate::pollsters::ping::routes::{LOOPBACK, interface_name};
@@ -57,27 +56,27 @@ pub(super) fn check(node: &Node, findings: &Findings) {
         }
     }
     for (mtu, targets) in &by_mtu {
-        for batch in targets.chunks(AT_ONCE) {
+        for batch in targets.chunks(BATCH_SIZE) {
             let sizes = largest_sizes(batch, *mtu);
-            findings.extend(batch.iter().map(|target| {
+            for target in batch {
                 let largest = sizes.get(&target.address).copied();
-                diagnose_mtu(target, largest).about(&target.name)
-            }));
+                findings.add(diagnose_mtu(target, largest).about(&target.name));
+            }
         }
     }
 }
 
 /// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
 fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
-    let passed = answering_at_size(targets, mtu);
-    let have_all_passed = passed.len() == targets.len();
-    let mut largest: BTreeMap<IpAddr, u32> =
-        passed.into_iter().map(|address| (address, mtu)).collect();
-    if have_all_passed {
+    let mut largest = BTreeMap::new();
+    for address in answering_at_size(targets, mtu) {
+        largest.insert(address, mtu);
+    }
+    if largest.len() == targets.len() {
         return largest;
     }
 
-    // Try all smaller sizes at once.
+    // Try the smaller sizes in parallel, because each size that is dropped costs a timeout.
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
         for size in COMMON_MTUS.into_iter().filter(|size| *size < mtu) {
@@ -108,8 +107,9 @@ fn diagnose_mtu(target: &Target, largest: Option<u32>) -> Diagnosis {
             "packets of {mtu} bytes get through via {interface}"
         ));
     }
-    // If a router reported "packet too big", the kernel has lowered the path MTU and large packets are no longer lost.
-    let path_mtu = path_to(address).and_then(|path| path.mtu);
+    // Look up the route again: if a router replied "packet too big", the kernel has just lowered its MTU. That solves
+    // the problem, provided that packets of the lowered size get through.
+    let path_mtu = publishers::path_to(address).and_then(|path| path.mtu);
     if let Some(path_mtu) = path_mtu
         && path_mtu < mtu
         && path_mtu <= largest
@@ -146,7 +146,7 @@ fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
     let probe_target = |target: &Target| ProbeTarget {
         address: target.address,
         interface: target.interface_index,
-        // One reply is enough.
+        // `is_well` lets the prober stop at the first reply.
         is_well: true,
     };
     targets.iter().map(probe_target).collect()
@@ -158,16 +158,14 @@ fn collect_targets(node: &Node) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     for gateway in &node.settings().compute.storage_server_address {
         for address in node.memory.addresses_of(gateway) {
-            targets.extend(remote_target(
-                gateway,
-                address,
-                gateways::path_to(node, address),
-            ));
+            let path = gateways::path_to(node, address);
+            targets.extend(remote_target(gateway, address, path));
         }
     }
     for (host, port) in publisher_hosts(node) {
         if let Some(address) = resolve(host, port).unwrap_or_default().first() {
-            targets.extend(remote_target(host, address.ip(), path_to(address.ip())));
+            let path = publishers::path_to(address.ip());
+            targets.extend(remote_target(host, address.ip(), path));
         }
     }
 

@@ -1,4 +1,6 @@
-//! Checks that the kernel tells the BMC of a panic, which lets the decider skip the grace period.
+//! Checks that the kernel reports a panic to the BMC, the server's management controller.
+//!
+//! A panic in the BMC's event log shows that the host has crashed, so its failover need not wait for the grace period.
 
 use std::fs;
 use std::path::Path;
@@ -15,37 +17,49 @@ pub(super) fn check(_: &Node, findings: &Findings) {
 /// Checks the kernel's panic settings in the sysfs tree at `sys`. Returns `None` for a machine without an IPMI
 /// interface.
 fn examine(sys: &Path) -> Option<Diagnosis> {
-    let read = |name: &str| {
-        fs::read_to_string(sys.join(name))
-            .map(|text| text.trim().to_owned())
-            .ok()
-    };
     // `ipmi_bmc.0` appears when the driver has found a BMC. DMI entry 38 is the firmware's record of a BMC.
     let has_driver = sys.join("bus/platform/devices/ipmi_bmc.0").exists();
-    if !has_driver && !sys.join("firmware/dmi/entries/38-0").exists() {
+    let has_bmc = has_driver || sys.join("firmware/dmi/entries/38-0").exists();
+    if !has_bmc {
         return None;
     }
-    let is_enabled = read("module/ipmi_msghandler/parameters/panic_op")
-        .is_some_and(|operation| operation != "none");
-    // If a crash kernel is loaded (kdump), a panic starts it before the IPMI driver is notified, unless
-    // `crash_kexec_post_notifiers` is set.
-    let kdump_comes_first = read("kernel/kexec_crash_loaded").as_deref() == Some("1")
-        && read("module/kernel/parameters/crash_kexec_post_notifiers").as_deref() != Some("Y");
-    let code = if !has_driver {
-        Code::ipmi_driver_missing
-    } else if !is_enabled {
-        Code::panic_event_off
-    } else if kdump_comes_first {
-        Code::panic_event_preempted
+
+    let consequence =
+        "the BMC will not learn of a kernel panic, so a failover waits for the grace period";
+    let diagnosis = if !has_driver {
+        Code::ipmi_driver_missing.found(consequence)
+    } else if !is_panic_event_enabled(sys) {
+        Code::panic_event_off.found(consequence)
+    } else if kdump_runs_first(sys) {
+        Code::panic_event_preempted.found(consequence)
     } else {
         // Linux sends event message revision 3, and OpenBMC's dbus-sdr handler accepts only 4.
         let found = "the kernel is set to send a panic event; whether it is logged depends on the BMC, and some \
                      OpenBMC builds discard it";
-        return Some(Code::panic_event_on.found(found));
+        Code::panic_event_on.found(found)
     };
-    Some(code.found(
-        "the BMC will not learn of a kernel panic, so a failover waits for the grace period",
-    ))
+    Some(diagnosis)
+}
+
+fn is_panic_event_enabled(sys: &Path) -> bool {
+    read_setting(sys, "module/ipmi_msghandler/parameters/panic_op")
+        .is_some_and(|operation| operation != "none")
+}
+
+/// Whether a panic starts the crash kernel (kdump) before the IPMI driver is notified, so that no event is sent.
+fn kdump_runs_first(sys: &Path) -> bool {
+    let is_kdump_loaded = read_setting(sys, "kernel/kexec_crash_loaded").as_deref() == Some("1");
+    if !is_kdump_loaded {
+        return false;
+    }
+    let post_notifiers = read_setting(sys, "module/kernel/parameters/crash_kexec_post_notifiers");
+    let notifies_drivers_first = post_notifiers.as_deref() == Some("Y");
+    !notifies_drivers_first
+}
+
+fn read_setting(sys: &Path, name: &str) -> Option<String> {
+    let text = fs::read_to_string(sys.join(name)).ok()?;
+    Some(text.trim().to_owned())
 }
 
 #[cfg(test)]

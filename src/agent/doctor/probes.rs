@@ -1,4 +1,8 @@
 //! Checks each storage service and path, using the agent's own probes.
+//!
+//! A *service probe* connects to a storage server, such as a Ceph monitor. A *path probe* reads a file or device.
+
+use std::time::Duration;
 
 use ha_doctor::{Code, Diagnosis};
 use ha_model::storage_probe::ProbeKind;
@@ -23,7 +27,8 @@ pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
     probe_once()
 }
 
-/// Returns the storage that backs the entries of `storage_paths`. Paths that the agent has never read are probed first.
+/// Returns the storage that backs the entries of `storage_paths`, such as `nfs:filer:/nova`. It is taken from the
+/// agent's saved state, or else found by reading the path now.
 pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
     let settings = &node.configuration.settings.storage_probes;
     let mut disks = Vec::new();
@@ -47,47 +52,79 @@ pub(super) fn finding(probe: &ProbeReport) -> Diagnosis {
 
 /// Chooses the code, message and advice for a probe's result.
 fn diagnose_probe(probe: &ProbeReport) -> Diagnosis {
-    let is_path = ProbeKind::of(&probe.name) == ProbeKind::Path;
-    let error = probe.error.as_deref().unwrap_or_default();
-    let outage = if is_path {
-        Code::path_down
-    } else {
-        Code::service_down
-    };
     match probe.result.verdict {
-        Ok(result) if result.is_up() => {
-            let millis = result.rtt.unwrap_or_default().as_secs_f64() * 1000.0;
-            let found = format!("responded in {millis:.2} ms");
-            if probe.is_local && is_path {
-                Code::path_is_local.found(format!("{found}, but it is on a local disk"))
-            } else {
-                Code::probe_ok.found(found)
-            }
-        }
-        verdict if probe.is_unused => {
-            let reason = verdict.err().map(|reason| reason.words());
-            let error = probe.error.as_deref().or(reason).unwrap_or_default();
-            let found = format!("{error}; no instance on this node is known to use this cluster");
-            Code::unused_service_down.found(found)
-        }
-        Ok(result) if result.status == GatewayStatus::CameAround => {
-            outage.found(error).advising(result.status.advice())
-        }
-        Ok(_) => outage.found(error),
-        Err(FailReason::NeverAnswered) => {
+        Ok(result) if result.is_up() => diagnose_success(probe, result.rtt.unwrap_or_default()),
+        _ if probe.is_unused => diagnose_unused_service(probe),
+        Ok(result) => diagnose_outage(probe, result.status),
+        Err(reason) => diagnose_inconclusive(probe, reason),
+    }
+}
+
+fn diagnose_success(probe: &ProbeReport, response_time: Duration) -> Diagnosis {
+    let millis = response_time.as_secs_f64() * 1000.0;
+    let found = format!("responded in {millis:.2} ms");
+    // A local disk keeps working in a storage outage, so a probe of it cannot detect one.
+    if probe.is_local && is_path_probe(probe) {
+        Code::path_is_local.found(format!("{found}, but it is on a local disk"))
+    } else {
+        Code::probe_ok.found(found)
+    }
+}
+
+/// Returns the finding for a failed probe of a service that only the instances of other hosts use.
+fn diagnose_unused_service(probe: &ProbeReport) -> Diagnosis {
+    let error = match (probe.error.as_deref(), probe.result.verdict) {
+        (Some(error), _) => error,
+        (None, Err(reason)) => reason.words(),
+        (None, Ok(_)) => "",
+    };
+    let found = format!("{error}; no instance on this node is known to use this cluster");
+    Code::unused_service_down.found(found)
+}
+
+/// Returns the finding for a service or path that is down.
+fn diagnose_outage(probe: &ProbeReport, status: GatewayStatus) -> Diagnosis {
+    let error = probe.error.as_deref().unwrap_or_default();
+    let diagnosis = outage_code(probe).found(error);
+    // `CameAround` means that the traffic bypasses the storage network, so the advice must be about the route.
+    if status == GatewayStatus::CameAround {
+        diagnosis.advising(status.advice())
+    } else {
+        diagnosis
+    }
+}
+
+/// Returns the finding for a probe that shows neither that its target is up, nor that it is down.
+fn diagnose_inconclusive(probe: &ProbeReport, reason: FailReason) -> Diagnosis {
+    let error = probe.error.as_deref().unwrap_or_default();
+    let outage_remedy = outage_code(probe).remedy;
+    match reason {
+        FailReason::NeverAnswered => {
             let found = format!("{error}; it has never responded to this node");
-            let advice = format!("check the entry for a typing error, and {}", outage.remedy);
+            let advice = format!("check the entry for a typing error, and {outage_remedy}");
             Code::probe_never_answered.found(found).advising(advice)
         }
-        // A single probe has this reason if it has not produced a result in time.
-        Err(FailReason::NoQuorum) => Code::probe_unchecked.found(error).advising(outage.remedy),
-        Err(_) if is_path => Code::path_unusable.found(error),
-        Err(FailReason::OutputBlocked) => Code::service_blocked.found(error),
-        Err(reason) => {
+        // For a single probe, `NoQuorum` means that it has not produced a result in time.
+        FailReason::NoQuorum => Code::probe_unchecked.found(error).advising(outage_remedy),
+        _ if is_path_probe(probe) => Code::path_unusable.found(error),
+        FailReason::OutputBlocked => Code::service_blocked.found(error),
+        _ => {
             let found = probe.error.as_deref().unwrap_or(reason.words());
             Code::gateway_unusable
                 .found(found)
                 .advising(reason.advice())
         }
     }
+}
+
+fn outage_code(probe: &ProbeReport) -> Code {
+    if is_path_probe(probe) {
+        Code::path_down
+    } else {
+        Code::service_down
+    }
+}
+
+fn is_path_probe(probe: &ProbeReport) -> bool {
+    ProbeKind::of(&probe.name) == ProbeKind::Path
 }

@@ -39,25 +39,30 @@ const DEVICE_DEPTH_MAX: usize = 8;
 /// Runs the publisher, broker and path redundancy checks.
 pub(super) fn check(node: &Node, findings: &Findings) {
     let publishers = node.publishers();
-    let mut link = None;
-    let is_notifier = |publisher: &&Publisher| matches!(publisher, Publisher::Notifier(_));
-    if publishers.iter().any(is_notifier) {
-        let name = format!("{} --check", node.settings().host);
-        let pending = broker::check_members(&node.settings().broker, &name);
-        let (members, working) = node.runtime.block_on(pending);
-        findings.extend(members);
-        link = working;
-    }
-    let routes = check_destinations(node, &publishers, link.as_ref(), findings);
-    if let Some(link) = link {
+    let uses_broker = publishers
+        .iter()
+        .any(|publisher| matches!(publisher, Publisher::Notifier(_)));
+    let broker_link = if uses_broker {
+        check_broker_members(node, findings)
+    } else {
+        None
+    };
+    let routes = check_destinations(node, &publishers, broker_link.as_ref(), findings);
+    if let Some(link) = broker_link {
         node.runtime.block_on(link.close());
     }
     let storage = storage_interfaces(node);
-    findings.extend(check_redundancy(
-        &routes,
-        &storage,
-        &physical_devices(&routes),
-    ));
+    let devices = physical_devices(&routes);
+    findings.extend(check_redundancy(&routes, &storage, &devices));
+}
+
+/// Checks each member of the broker cluster. Returns an open connection to a working member, if there is one.
+fn check_broker_members(node: &Node, findings: &Findings) -> Option<BrokerLink> {
+    let client_name = format!("{} --check", node.settings().host);
+    let check = broker::check_members(&node.settings().broker, &client_name);
+    let (diagnoses, working_link) = node.runtime.block_on(check);
+    findings.extend(diagnoses);
+    working_link
 }
 
 /// Checks all destinations in parallel, because each may wait seconds for an ICMP error. Returns their routes.
@@ -77,15 +82,14 @@ fn check_destinations(
         }
         let mut routes = Vec::new();
         for (thread, publisher) in threads.into_iter().zip(publishers) {
-            if let Ok(DestinationResult {
-                interfaces,
-                diagnoses,
-            }) = thread.join()
-            {
-                findings.extend(diagnoses);
-                let path = publisher.path().to_owned();
-                routes.push(PublisherRoute { path, interfaces });
-            }
+            let Ok(result) = thread.join() else {
+                continue;
+            };
+            findings.extend(result.diagnoses);
+            routes.push(PublisherRoute {
+                path: publisher.path().to_owned(),
+                interfaces: result.interfaces,
+            });
         }
         routes
     })
@@ -109,25 +113,54 @@ enum PingOutcome {
 /// Checks a UDP destination.
 fn check_udp(target: &UdpTarget) -> DestinationResult {
     let name = target.without_options();
-    let unreached = |diagnosis: Diagnosis| DestinationResult {
-        interfaces: BTreeSet::new(),
-        diagnoses: vec![diagnosis.about(name)],
-    };
-    let unresolved = |found: &str| unreached(Code::publisher_unresolved.found(found));
-    let addresses = match resolve(&target.host, target.port) {
-        Ok(addresses) => addresses,
-        Err(error) => return unresolved(&format!("failed to resolve the host name: {error}")),
-    };
+    match find_udp_route(target) {
+        Ok(route) => DestinationResult {
+            diagnoses: vec![test_udp_route(&route).about(name)],
+            interfaces: BTreeSet::from([route.interface]),
+        },
+        Err(diagnosis) => DestinationResult {
+            diagnoses: vec![(*diagnosis).about(name)],
+            interfaces: BTreeSet::new(),
+        },
+    }
+}
+
+/// The address of a UDP destination, and the route to it.
+struct UdpRoute {
+    destination: SocketAddr,
+    path: LocalPath,
+    /// The name of the outgoing interface.
+    interface: String,
+}
+
+/// Resolves a destination and looks up its route. The error is the finding for the step that failed.
+fn find_udp_route(target: &UdpTarget) -> Result<UdpRoute, Box<Diagnosis>> {
+    let addresses = resolve(&target.host, target.port).map_err(|error| {
+        let found = format!("failed to resolve the host name: {error}");
+        Box::new(Code::publisher_unresolved.found(found))
+    })?;
     let Some(destination) = addresses.first().copied() else {
-        return unresolved("the host name resolves to no address");
+        let found = "the host name resolves to no address";
+        return Err(Box::new(Code::publisher_unresolved.found(found)));
     };
-    let path = path_to(destination.ip());
-    let Some((path, interface)) = path.and_then(|path| Some((path, interface_name(path)?))) else {
-        let diagnosis = Code::publisher_no_route.found("no route to the destination");
-        return unreached(diagnosis.filling("ADDRESS", destination.ip()));
-    };
+    if let Some(path) = path_to(destination.ip())
+        && let Some(interface) = interface_name(path)
+    {
+        return Ok(UdpRoute {
+            destination,
+            path,
+            interface,
+        });
+    }
+    let diagnosis = Code::publisher_no_route.found("no route to the destination");
+    Err(Box::new(diagnosis.filling("ADDRESS", destination.ip())))
+}
+
+/// Sends a test datagram and a ping over the route, and returns the finding.
+fn test_udp_route(route: &UdpRoute) -> Diagnosis {
+    let interface = &route.interface;
     let sent = format!("a test datagram sent via {interface} was not rejected");
-    let diagnosis = match send_datagram_and_ping(destination, path) {
+    match send_datagram_and_ping(route.destination, route.path) {
         Ok(PingOutcome::Answered) => Code::publisher_ok.found(format!(
             "via {interface}; the host answers pings and did not reject a test datagram"
         )),
@@ -137,11 +170,7 @@ fn check_udp(target: &UdpTarget) -> DestinationResult {
         Ok(PingOutcome::Failed(reason)) => Code::publisher_unchecked
             .found(format!("{sent}; {}", reason.words()))
             .advising(pings::advice(reason)),
-        Err(error) => diagnose_send_error(destination, &interface, &error),
-    };
-    DestinationResult {
-        interfaces: BTreeSet::from([interface]),
-        diagnoses: vec![diagnosis.about(name)],
+        Err(error) => diagnose_send_error(route.destination, interface, &error),
     }
 }
 
@@ -172,7 +201,7 @@ fn send_datagram_and_ping(to: SocketAddr, path: LocalPath) -> io::Result<PingOut
     let probe_target = ProbeTarget {
         address: to.ip(),
         interface: path.interface.unwrap_or_default(),
-        // One reply is enough to show that the host answers pings.
+        // `is_well` lets the prober stop at the first reply.
         is_well: true,
     };
     let ping = match pings::answering(vec![probe_target]) {
@@ -200,20 +229,13 @@ fn await_icmp_error(socket: &UdpSocket, until: Instant) -> io::Result<()> {
     }
 }
 
-/// Checks a RabbitMQ publisher and its topic's queue.
+/// Checks a RabbitMQ publisher (a `notifier://` URL) and its topic's queue. `link` is `None` if no broker member works.
 fn check_notifier(
     node: &Node,
     target: &NotifierTarget,
     link: Option<&BrokerLink>,
 ) -> DestinationResult {
-    let addresses = node.settings().broker.members.iter().filter_map(|member| {
-        let addresses = resolve(&member.host, member.port).ok()?;
-        addresses.first().copied()
-    });
-    let interfaces: BTreeSet<String> = addresses
-        .filter_map(|address| interface_name(path_to(address.ip())?))
-        .collect();
-
+    let interfaces = broker_interfaces(node);
     let Some(link) = link else {
         let words = "no message broker node accepts this publisher's messages";
         let finding = Code::publisher_no_broker.found(words).about(&target.path);
@@ -235,6 +257,20 @@ fn check_notifier(
     }
 }
 
+/// Returns the interfaces of the routes to the members of the broker cluster.
+fn broker_interfaces(node: &Node) -> BTreeSet<String> {
+    let mut interfaces = BTreeSet::new();
+    for member in &node.settings().broker.members {
+        if let Ok(addresses) = resolve(&member.host, member.port)
+            && let Some(address) = addresses.first()
+            && let Some(path) = path_to(address.ip())
+        {
+            interfaces.extend(interface_name(path));
+        }
+    }
+    interfaces
+}
+
 /// Looks up the route to an address.
 pub(super) fn path_to(address: IpAddr) -> Option<LocalPath> {
     Routes::open().ok()?.path(address, None, None).ok()
@@ -254,14 +290,7 @@ fn physical_devices(routes: &[PublisherRoute]) -> BTreeMap<String, BTreeSet<Stri
 /// Adds the physical devices below the interface `name` to `devices`, descending at most `depth` levels. An interface
 /// with nothing below it is itself a physical device.
 fn collect_devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
-    // In sysfs, a stacked interface has a link `lower_NAME` to each device directly below it.
-    let entries = fs::read_dir(Path::new("/sys/class/net").join(name));
-    let lower: Vec<String> = entries
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-        .filter_map(|entry| Some(entry.strip_prefix("lower_")?.to_owned()))
-        .collect();
+    let lower = lower_interfaces(name);
     if lower.is_empty() || depth == 0 {
         devices.insert(name.to_owned());
         return;
@@ -269,6 +298,22 @@ fn collect_devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String
     for device in lower {
         collect_devices_below(&device, depth - 1, devices);
     }
+}
+
+/// Returns the interfaces directly below the interface `name`. In sysfs, it has a link `lower_NAME` to each.
+fn lower_interfaces(name: &str) -> Vec<String> {
+    let Ok(entries) = fs::read_dir(Path::new("/sys/class/net").join(name)) else {
+        return Vec::new();
+    };
+    let mut lower = Vec::new();
+    for entry in entries.flatten() {
+        if let Ok(file_name) = entry.file_name().into_string()
+            && let Some(interface) = file_name.strip_prefix("lower_")
+        {
+            lower.push(interface.to_owned());
+        }
+    }
+    lower
 }
 
 /// Returns the interfaces of the routes to the storage gateways.

@@ -14,7 +14,7 @@ const NAMED_PUBLISHERS_MAX: usize = 4;
 /// The outgoing interfaces of one publisher.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PublisherRoute {
-    /// The publisher's path, as recorded in its readings.
+    /// The name of the publisher's destination, as recorded in its readings.
     pub(super) path: String,
     /// The possible outgoing interfaces; a broker cluster may need several. Empty if there is no route.
     pub(super) interfaces: BTreeSet<String>,
@@ -28,26 +28,20 @@ pub(super) fn check_redundancy(
     storage: &BTreeSet<String>,
     physical_devices: &BTreeMap<String, BTreeSet<String>>,
 ) -> Option<Diagnosis> {
-    let paths: Vec<String> = routes
+    let routed_publishers: Vec<String> = routes
         .iter()
         .filter(|route| !route.interfaces.is_empty())
         .map(|route| route.path.clone())
         .collect();
-    if paths.is_empty() {
+    if routed_publishers.is_empty() {
         return None;
     }
-    let paths = some_of(&paths, NAMED_PUBLISHERS_MAX);
-    let interfaces: BTreeSet<&str> = routes
-        .iter()
-        .flat_map(|route| &route.interfaces)
-        .map(String::as_str)
-        .filter(|name| *name != LOOPBACK)
-        .collect();
-    let interfaces: Vec<&str> = interfaces.into_iter().collect();
+    let publishers = some_of(&routed_publishers, NAMED_PUBLISHERS_MAX);
+    let interfaces = external_interfaces(routes);
 
     if interfaces.is_empty() {
         let found = format!(
-            "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
+            "readings are only sent to the local host ({publishers}), so they are unavailable if it fails"
         );
         return Some(Code::links_local_only.found(found));
     }
@@ -58,7 +52,7 @@ pub(super) fn check_redundancy(
             ""
         };
         let found = format!(
-            "all readings are sent via {only}{storage_note}: if that link fails, this node cannot report ({paths})"
+            "all readings are sent via {only}{storage_note}: if that link fails, this node cannot report ({publishers})"
         );
         return Some(Code::links_single.found(found));
     }
@@ -73,14 +67,27 @@ pub(super) fn check_redundancy(
     Some(Code::links_redundant.found(format!("readings are sent via {names}")))
 }
 
-/// If all these interfaces depend on a single physical device, returns that device.
+/// Returns the interfaces that the routes use, except loopback, sorted and without duplicates.
+fn external_interfaces(routes: &[PublisherRoute]) -> Vec<&str> {
+    let interfaces: BTreeSet<&str> = routes
+        .iter()
+        .flat_map(|route| &route.interfaces)
+        .map(String::as_str)
+        .filter(|name| *name != LOOPBACK)
+        .collect();
+    interfaces.into_iter().collect()
+}
+
+/// If all these interfaces are known to depend on a single physical device, returns that device.
 fn shared_device<'c>(
     interfaces: &[&str],
     physical_devices: &'c BTreeMap<String, BTreeSet<String>>,
 ) -> Option<&'c str> {
     let mut devices = BTreeSet::new();
     for name in interfaces {
-        devices.extend(physical_devices.get(*name)?);
+        // An interface whose devices are unknown may be independent of the others.
+        let devices_below = physical_devices.get(*name)?;
+        devices.extend(devices_below);
     }
     if devices.len() == 1 {
         devices.pop_first().map(String::as_str)

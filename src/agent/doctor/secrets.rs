@@ -52,24 +52,27 @@ fn is_local(publisher: &Publisher) -> bool {
 /// Checks that the agent's user can read the host key. Loading the configuration has already verified that the key is
 /// this host's.
 fn check_host_key(node: &Node) -> Diagnosis {
-    let (Some(path), Some(key)) = (
-        &node.settings().publisher.host_key_file,
-        &node.configuration.keys.own,
-    ) else {
+    let key_file = &node.settings().publisher.host_key_file;
+    let (Some(path), Some(key)) = (key_file, &node.configuration.keys.own) else {
         return Code::keys_unused.found(
             "no host key is configured; readings are authenticated only by the shared secret",
         );
     };
     let file = path.display();
-    let found = format!("key {} of {}, in {file}", key.number(), key.host());
-    match (node.user(Check::Key), fs::metadata(path)) {
-        (Err(unchecked), _) => *unchecked,
-        (_, Err(error)) => Code::secrets_unchecked.found(format!("{file}: {error}")),
-        (Ok(user), Ok(metadata)) if !user.may(READ, &metadata) => {
-            let owner = metadata.uid();
-            let found = format!("{found}, is owned by user {owner} and not readable by {user}");
-            Code::host_key_unreadable.found(found).filling("FILE", file)
-        }
-        _ => Code::host_key_ok.found(found),
+    let user = match node.user(Check::Key) {
+        Ok(user) => user,
+        Err(unchecked) => return *unchecked,
+    };
+    let metadata = match fs::metadata(path) {
+        Ok(metadata) => metadata,
+        Err(error) => return Code::secrets_unchecked.found(format!("{file}: {error}")),
+    };
+
+    let description = format!("key {} of {}, in {file}", key.number(), key.host());
+    if user.may(READ, &metadata) {
+        return Code::host_key_ok.found(description);
     }
+    let owner = metadata.uid();
+    let found = format!("{description}, is owned by user {owner} and not readable by {user}");
+    Code::host_key_unreadable.found(found).filling("FILE", file)
 }

@@ -1,11 +1,13 @@
 //! Checks the state directory without writing to it: permissions, free space, file system, state file and spools.
+//!
+//! A *spool* is the directory in which a publisher keeps its readings while the message broker is unavailable.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ha_app::workers::within;
+use ha_app::workers::within as run_with_timeout;
 use ha_config::pipeline::{DeliveryPolicy, Publisher};
 use ha_doctor::runner::Findings;
 use ha_doctor::{Check, Code, Diagnosis};
@@ -32,7 +34,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     let name = directory.display().to_string();
     let user = node.user.as_ref().ok().cloned();
     // Use a separate thread, so that a hung disk blocks nothing else.
-    let checked = within("state", DISK_TIMEOUT, move || {
+    let checked = run_with_timeout("state", DISK_TIMEOUT, move || {
         check_directory(&directory, user.as_ref())
     });
     let Ok(mut diagnoses) = checked else {
@@ -43,14 +45,13 @@ pub(super) fn check(node: &Node, findings: &Findings) {
         findings.add(Code::state_disk_hung.found(found).about(&name));
         return;
     };
+    // Without a user, the permissions were not checked. Report why.
     if let Err(unchecked) = node.user(Check::State) {
         diagnoses.push(*unchecked);
     }
-    findings.extend(
-        diagnoses
-            .into_iter()
-            .map(|diagnosis| diagnosis.about(&name)),
-    );
+    for diagnosis in diagnoses {
+        findings.add(diagnosis.about(&name));
+    }
     findings.extend(check_spools(node));
 }
 
@@ -66,8 +67,8 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
         Err(error) => return vec![Code::state_unchecked.found(error.to_string())],
     };
     let mut findings = Vec::new();
-    let system = statvfs(directory);
-    let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
+    let file_system = statvfs(directory);
+    let is_read_only = file_system.is_ok_and(|stats| stats.flags().contains(FsFlags::ST_RDONLY));
     if let Some(user) = user {
         findings.push(if user.may(MAKE_FILES, &metadata) && !is_read_only {
             Code::state_writable.found(format!("writable by {user}"))
@@ -75,8 +76,8 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
             Code::state_read_only.found(format!("not writable by {user}"))
         });
     }
-    findings.push(match system {
-        Ok(system) => check_free_space(&system),
+    findings.push(match file_system {
+        Ok(stats) => check_free_space(&stats),
         Err(error) => Code::state_unchecked.found(format!("the free space is unknown: {error}")),
     });
     findings.extend(check_network_mount(directory));
@@ -86,7 +87,7 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
 
 /// Checks that the agent can read and parse its state file.
 fn check_state_file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
-    let (path, saved) = state::check(directory);
+    let (path, summary) = state::check(directory);
     if let Ok(metadata) = fs::metadata(&path)
         && let Some(user) = user
         && !user.may(READ, &metadata)
@@ -94,28 +95,33 @@ fn check_state_file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
         let found = format!("{} is not readable by {user}", path.display());
         return Code::state_file_unreadable.found(found);
     }
-    let error = match saved {
-        Ok(words) => return Code::state_file_ok.found(words),
+    let error = match summary {
+        Ok(summary) => return Code::state_file_ok.found(summary),
         Err(error) => error,
     };
     let code = match error.kind() {
+        // This process may not read the file, which does not mean that the agent cannot.
         io::ErrorKind::PermissionDenied => Code::state_unchecked,
+        // A newer release wrote the file.
         io::ErrorKind::Unsupported => Code::state_file_newer,
         _ => Code::state_file_corrupt,
     };
     code.found(error.to_string())
 }
 
-fn check_free_space(system: &Statvfs) -> Diagnosis {
-    let free = system.blocks_available() * system.fragment_size();
-    let found = match free {
-        ..MIB => "less than 1 MiB is free".to_owned(),
-        _ => format!("{} MiB are free", free / MIB),
+fn check_free_space(stats: &Statvfs) -> Diagnosis {
+    let free_bytes = stats.blocks_available() * stats.fragment_size();
+    let found = if free_bytes < MIB {
+        "less than 1 MiB is free".to_owned()
+    } else {
+        format!("{} MiB are free", free_bytes / MIB)
     };
-    match free {
-        ..FREE_BYTES_FAIL => Code::state_disk_full.found(found),
-        FREE_BYTES_FAIL..FREE_BYTES_WARN => Code::state_space_low.found(found),
-        _ => Code::state_space_ok.found(found),
+    if free_bytes < FREE_BYTES_FAIL {
+        Code::state_disk_full.found(found)
+    } else if free_bytes < FREE_BYTES_WARN {
+        Code::state_space_low.found(found)
+    } else {
+        Code::state_space_ok.found(found)
     }
 }
 
@@ -136,24 +142,21 @@ fn check_spools(node: &Node) -> Vec<Diagnosis> {
     if capacity == 0 {
         return Vec::new();
     }
-    let spooled = node
-        .publishers()
-        .into_iter()
-        .filter_map(|publisher| match publisher {
-            Publisher::Notifier(target) if matches!(target.policy, DeliveryPolicy::Queue(_)) => {
-                Some(publisher.path())
-            }
-            _ => None,
-        });
-    let state_path = &node.settings().state_path;
-    spooled
-        .map(|path| check_spool(folder_of(state_path, path), capacity).about(path))
-        .collect()
+    let mut diagnoses = Vec::new();
+    for publisher in node.publishers() {
+        if let Publisher::Notifier(target) = publisher
+            && matches!(target.policy, DeliveryPolicy::Queue(_))
+        {
+            let directory = folder_of(&node.settings().state_path, publisher.path());
+            diagnoses.push(check_spool(directory, capacity).about(publisher.path()));
+        }
+    }
+    diagnoses
 }
 
 /// Checks how full the spool in `directory` is, and whether it has corrupt segments. `capacity` is in bytes.
 fn check_spool(directory: PathBuf, capacity: u64) -> Diagnosis {
-    let Ok(usage) = within("spool", DISK_TIMEOUT, move || used(&directory)) else {
+    let Ok(usage) = run_with_timeout("spool", DISK_TIMEOUT, move || used(&directory)) else {
         return Code::spool_disk_hung.found("the disk is not responding");
     };
     let Used { bytes, damaged } = match usage {
@@ -164,10 +167,10 @@ fn check_spool(directory: PathBuf, capacity: u64) -> Diagnosis {
         Err(error) => return Code::spool_unchecked.found(error.to_string()),
     };
 
-    let waiting = bytes.div_ceil(MIB);
+    let used_mib = bytes.div_ceil(MIB);
     let capacity_mib = capacity / MIB;
     let found =
-        format!("{waiting} of {capacity_mib} MiB used by readings waiting for the message broker");
+        format!("{used_mib} of {capacity_mib} MiB used by readings waiting for the message broker");
     if damaged > 0 {
         return Code::spool_damaged.found(format!(
             "{found}; {damaged} corrupt segments were quarantined"

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use ha_app::instance_lock::{self, Role};
 use ha_app::process;
-use ha_app::workers::within;
+use ha_app::workers::within as run_with_timeout;
 use ha_config::Settings;
 use nix::unistd::{Uid, User};
 
 /// Timeout for reading the lock file and the user database.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The bit of `CAP_DAC_OVERRIDE` in a capability set.
+/// The bit of `CAP_DAC_OVERRIDE`, which bypasses file permissions.
 const DAC_OVERRIDE: u64 = 1 << 1;
 /// The bit of `CAP_NET_ADMIN`, which lets socket buffers exceed the system limit.
 pub(super) const NET_ADMIN: u64 = 1 << 12;
@@ -45,7 +45,7 @@ impl AgentUser {
     /// Finds the agent's user through its lock file. The error explains why that failed.
     pub(super) fn find(settings: &Settings) -> Result<Self, String> {
         let state_path = settings.state_path.clone();
-        let lookup = within("user", LOOKUP_TIMEOUT, move || {
+        let lookup = run_with_timeout("user", LOOKUP_TIMEOUT, move || {
             AgentUser::of_lock_holder(&state_path)
         });
         lookup
@@ -53,20 +53,14 @@ impl AgentUser {
             .map_err(|error| format!("failed to determine the agent's user: {error}"))
     }
 
+    /// Reads the credentials of the process that holds the agent's lock, or of this process if none does.
     fn of_lock_holder(state_path: &Path) -> io::Result<Self> {
         let pid = instance_lock::holder(state_path, Role::Agent)?;
         let process = pid.map_or("self".to_owned(), |pid| pid.to_string());
         let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-        let numbers = |name: &str| -> Vec<u32> {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            let words = line.unwrap_or_default().split_whitespace();
-            words.filter_map(|word| word.parse().ok()).collect()
-        };
-        // The fields are the real, effective, saved and file system IDs.
-        let effective = |name| numbers(name).get(1).copied().ok_or(ErrorKind::InvalidData);
-        let uid = effective("Uid:")?;
-        let mut groups = numbers("Groups:");
-        let gid = effective("Gid:")?;
+        let uid = effective_id(&status, "Uid:")?;
+        let gid = effective_id(&status, "Gid:")?;
+        let mut groups = status_numbers(&status, "Groups:");
         groups.push(gid);
         let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
         Ok(AgentUser {
@@ -130,6 +124,21 @@ impl AgentUser {
     pub(super) fn has(&self, capability: u64) -> bool {
         self.capabilities & capability != 0
     }
+}
+
+/// Returns the effective ID in the `Uid:` or `Gid:` line of `/proc/PID/status`.
+fn effective_id(status: &str, label: &str) -> io::Result<u32> {
+    match status_numbers(status, label)[..] {
+        [_real, effective, ..] => Ok(effective),
+        _ => Err(ErrorKind::InvalidData.into()),
+    }
+}
+
+/// Returns the numbers in the line of `/proc/PID/status` that starts with `label`.
+fn status_numbers(status: &str, label: &str) -> Vec<u32> {
+    let line = status.lines().find_map(|line| line.strip_prefix(label));
+    let words = line.unwrap_or_default().split_whitespace();
+    words.filter_map(|word| word.parse().ok()).collect()
 }
 
 impl fmt::Display for AgentUser {

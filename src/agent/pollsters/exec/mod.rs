@@ -2,8 +2,8 @@
 //!
 //! The command inherits no input, environment or file descriptors. When it ends, all its descendants are killed.
 //!
-//! util-linux's `setsid`, `setpriv` and `prlimit` apply the limits ([`wrap`]), which avoids running our own code between
-//! fork and exec. If they are missing, the command is not run.
+//! util-linux's `setsid`, `setpriv` and `prlimit` apply the limits ([`wrap`]), which avoids running our own code
+//! between fork and exec. If they are missing, the command is not run.
 //!
 //! Nothing waits for end-of-file on a pipe, because an escaped process could hold it open forever.
 
@@ -28,17 +28,17 @@ use nix::unistd::{Pid, User, geteuid};
 use self::wrap::Privileges;
 
 /// Bytes of stderr that are kept for the log. The rest is read and discarded.
-const ERRORS_KEPT_MAX: usize = 2048;
+const STDERR_KEPT_MAX: usize = 2048;
 
 /// Maximum stderr output in bytes. Stderr is used only for logging. A command that exceeds this limit is killed, as it
 /// is for too much output on stdout.
-const ERRORS_BYTES_MAX: usize = 1 << 20;
+const STDERR_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum sleep while supervising a command. Output wakes the thread at once, but an exit must be polled for.
 const EXIT_POLL_MAX: Duration = Duration::from_millis(10);
 
 /// Bytes per read from a pipe.
-const CHUNK: usize = 8192;
+const CHUNK_BYTES: usize = 8192;
 /// Maximum number of reads from a pipe between two checks of the deadline.
 const CHUNKS_AT_ONCE: usize = 32;
 
@@ -46,7 +46,7 @@ const CHUNKS_AT_ONCE: usize = 32;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Exit codes with which util-linux, shells and `env` report that a program could not be executed.
-const NOT_STARTED: [i32; 2] = [126, 127];
+const EXEC_FAILURE_CODES: [i32; 2] = [126, 127];
 
 /// A request to run a command.
 #[derive(Debug, Clone, Copy)]
@@ -117,7 +117,7 @@ pub struct CommandReport {
     pub is_clean: bool,
 }
 
-/// Runs a command and waits until it exits, it exceeds a limit, or `ending` is set.
+/// Runs a command and waits until it exits, it exceeds a limit, or the agent's shutdown flag `ending` is set.
 pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
     let deadline = clock::now() + order.limits.time;
     let report = match RunningCommand::start(order) {
@@ -142,19 +142,20 @@ pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
 /// A started command, and the pipes of its stdout and stderr.
 struct RunningCommand {
     pid: Pid,
-    output: Pipe<ChildStdout>,
-    errors: Pipe<ChildStderr>,
+    stdout: Pipe<ChildStdout>,
+    stderr: Pipe<ChildStderr>,
 }
 
 impl RunningCommand {
     fn start(order: &CommandOrder<'_>) -> io::Result<Self> {
         let prefix =
             wrap::command_prefix(resolve_privileges(order.user)?, order.limits.memory_bytes);
-        let (first, others) = prefix.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let (wrapper, wrapper_arguments) =
+            prefix.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let arguments = order.command.arguments.iter().map(Secret::expose);
         let (mut child, pid) = orphans::start(
-            Command::new(first)
-                .args(others)
+            Command::new(wrapper)
+                .args(wrapper_arguments)
                 .arg(&order.command.program)
                 .args(arguments)
                 .args(order.more)
@@ -166,65 +167,73 @@ impl RunningCommand {
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped()),
         )?;
+        // Keep one byte more than the limit, so that a full buffer means that the limit was exceeded.
+        let stdout_kept_max = order.limits.output_bytes.saturating_add(1);
         Ok(RunningCommand {
             pid,
-            // Keep one byte more than the limit, to detect an overflow.
-            output: Pipe::new(
-                child.stdout.take(),
-                order.limits.output_bytes.saturating_add(1),
-            ),
-            errors: Pipe::new(child.stderr.take(), ERRORS_KEPT_MAX),
+            stdout: Pipe::new(child.stdout.take(), stdout_kept_max),
+            stderr: Pipe::new(child.stderr.take(), STDERR_KEPT_MAX),
         })
     }
 
     /// Collects the output until the command exits, exceeds a limit, or `ending` is set. Then kills all its processes.
     fn supervise(mut self, deadline: Instant, ending: &AtomicBool) -> CommandReport {
-        let end = loop {
-            self.read();
-            let now = clock::now();
-            if self.exceeds_output_limit() {
-                break CommandEnd::Flooded;
-            } else if let Some(end) = self.check_exit() {
-                break end;
-            } else if now >= deadline {
-                break CommandEnd::TimedOut;
-            } else if ending.load(Ordering::Relaxed) {
-                break CommandEnd::Ended;
-            }
-            self.wait_for_output(deadline.saturating_duration_since(now));
-        };
+        let end = self.wait_for_end(deadline, ending);
         let is_clean = orphans::kill_with_descendants(self.pid);
         // All writers have exited, but output may remain in the pipes.
-        self.read();
+        self.read_pipes();
         let end = match end {
             CommandEnd::Exited(_) if self.exceeds_output_limit() => CommandEnd::Flooded,
-            CommandEnd::Exited(status) if NOT_STARTED.contains(&status) => CommandEnd::NotStarted,
+            CommandEnd::Exited(status) if EXEC_FAILURE_CODES.contains(&status) => {
+                CommandEnd::NotStarted
+            }
             other => other,
         };
         if end == CommandEnd::Flooded {
-            self.output.kept.clear();
+            self.stdout.kept.clear();
         }
         CommandReport {
             end,
-            output: self.output.kept,
-            errors: sanitize(&self.errors.kept),
+            output: self.stdout.kept,
+            errors: sanitize(&self.stderr.kept),
             is_clean,
         }
     }
 
-    fn read(&mut self) {
-        self.output.read();
-        self.errors.read();
+    /// Reads the command's output until it exits or must be killed, and returns the reason.
+    fn wait_for_end(&mut self, deadline: Instant, ending: &AtomicBool) -> CommandEnd {
+        loop {
+            self.read_pipes();
+            let now = clock::now();
+            if self.exceeds_output_limit() {
+                return CommandEnd::Flooded;
+            }
+            if let Some(end) = self.peek_exit_status() {
+                return end;
+            }
+            if now >= deadline {
+                return CommandEnd::TimedOut;
+            }
+            if ending.load(Ordering::Relaxed) {
+                return CommandEnd::Ended;
+            }
+            self.wait_for_output(deadline.saturating_duration_since(now));
+        }
     }
 
-    /// Whether the command has exceeded an output limit. For stdout, `kept_max` is the limit plus one, hence the `>=`.
+    fn read_pipes(&mut self) {
+        self.stdout.read();
+        self.stderr.read();
+    }
+
     fn exceeds_output_limit(&self) -> bool {
-        self.output.bytes >= self.output.kept_max || self.errors.bytes > ERRORS_BYTES_MAX
+        let is_stdout_buffer_full = self.stdout.total_bytes >= self.stdout.kept_max;
+        is_stdout_buffer_full || self.stderr.total_bytes > STDERR_BYTES_MAX
     }
 
     /// Returns how the command ended, or `None` if it is still running. The process is not reaped, so that its pid
     /// cannot be reused before its group is killed.
-    fn check_exit(&self) -> Option<CommandEnd> {
+    fn peek_exit_status(&self) -> Option<CommandEnd> {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         match waitid(Id::Pid(self.pid), flags) {
             Ok(WaitStatus::Exited(_, status)) => Some(CommandEnd::Exited(status)),
@@ -238,9 +247,9 @@ impl RunningCommand {
 
     /// Sleeps until output is available, or for at most [`EXIT_POLL_MAX`].
     fn wait_for_output(&self, left: Duration) {
-        let output = self.output.pipe.as_ref().map(AsFd::as_fd);
-        let errors = self.errors.pipe.as_ref().map(AsFd::as_fd);
-        let open = output.into_iter().chain(errors);
+        let stdout = self.stdout.pipe.as_ref().map(AsFd::as_fd);
+        let stderr = self.stderr.pipe.as_ref().map(AsFd::as_fd);
+        let open = stdout.into_iter().chain(stderr);
         let mut waiting: Vec<_> = open.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let timeout = PollTimeout::try_from(left.min(EXIT_POLL_MAX)).unwrap_or(PollTimeout::ZERO);
         // An interrupted or failed sleep only causes an early check.
@@ -255,7 +264,7 @@ struct Pipe<R> {
     kept: Vec<u8>,
     kept_max: usize,
     /// Total bytes read, including discarded ones.
-    bytes: usize,
+    total_bytes: usize,
 }
 
 impl<R: Read + AsFd> Pipe<R> {
@@ -266,13 +275,13 @@ impl<R: Read + AsFd> Pipe<R> {
             pipe,
             kept: Vec::new(),
             kept_max,
-            bytes: 0,
+            total_bytes: 0,
         }
     }
 
     /// Reads the available data, keeping the first `kept_max` bytes of the stream.
     fn read(&mut self) {
-        let mut chunk = [0; CHUNK];
+        let mut chunk = [0; CHUNK_BYTES];
         for _ in 0..CHUNKS_AT_ONCE {
             let Some(pipe) = &mut self.pipe else {
                 return;
@@ -280,7 +289,7 @@ impl<R: Read + AsFd> Pipe<R> {
             match pipe.read(&mut chunk) {
                 Ok(0) => self.pipe = None,
                 Ok(count) => {
-                    self.bytes = self.bytes.saturating_add(count);
+                    self.total_bytes = self.total_bytes.saturating_add(count);
                     let room = self.kept_max.saturating_sub(self.kept.len());
                     self.kept.extend(chunk.iter().take(count.min(room)));
                 }
@@ -306,7 +315,10 @@ fn resolve_privileges(user: Option<&str>) -> io::Result<Privileges> {
         let message = format!("user {user} has uid 0; expected an unprivileged user");
         return Err(io::Error::other(message));
     }
-    Ok(Privileges::Of(account.uid.as_raw(), account.gid.as_raw()))
+    Ok(Privileges::OtherUser {
+        uid: account.uid.as_raw(),
+        gid: account.gid.as_raw(),
+    })
 }
 
 /// Converts output to a single line without control characters.

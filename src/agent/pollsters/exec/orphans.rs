@@ -15,7 +15,7 @@ use ha_support::clock;
 use nix::poll::{PollFd, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpgid, getsid};
 use parking_lot::Mutex;
 
@@ -52,7 +52,10 @@ pub(super) fn kill_with_descendants(command: Pid) -> bool {
     running.remove(&command.as_raw());
     drop(running);
     // Reap the command by pid: before it creates its session, it looks like any other child of the agent.
-    reap(command, clock::now() + SWEEP_MAX) && sweep(clock::now() + SWEEP_MAX)
+    if !reap(command, clock::now() + SWEEP_MAX) {
+        return false;
+    }
+    kill_orphans(clock::now() + SWEEP_MAX)
 }
 
 /// Reaps a killed process. Returns false on timeout.
@@ -61,9 +64,8 @@ fn reap(killed: Pid, deadline: Instant) -> bool {
         let guard = RUNNING.lock();
         let status = waitpid(killed, Some(WaitPidFlag::WNOHANG));
         drop(guard);
-        // An error means that a concurrent `sweep` has already reaped the process.
-        let is_still_alive = status.is_ok_and(|status| status.pid().is_none());
-        if !is_still_alive {
+        // An error also ends the wait: it means that a concurrent `kill_orphans` has already reaped the process.
+        if status != Ok(WaitStatus::StillAlive) {
             return true;
         }
         if clock::now() >= deadline {
@@ -74,21 +76,21 @@ fn reap(killed: Pid, deadline: Instant) -> bool {
 }
 
 /// Kills and reaps all orphans. Returns false if some remain at the deadline.
-fn sweep(deadline: Instant) -> bool {
+fn kill_orphans(deadline: Instant) -> bool {
     let mut previous_scan = None;
     loop {
         let running = RUNNING.lock();
         let orphans = find_orphans(&running);
-        for (pid, group) in &orphans {
+        for Orphan { pid, group } in &orphans {
             // Kill the whole group at once, in case two processes keep restarting each other.
             let _ = killpg(*group, Signal::SIGKILL);
             let _ = kill(*pid, Signal::SIGKILL);
             let _ = waitpid(*pid, Some(WaitPidFlag::WNOHANG));
         }
         drop(running);
-        let is_same = previous_scan.as_ref() == Some(&orphans);
+        let is_unchanged = previous_scan.as_ref() == Some(&orphans);
         // Require two empty scans, because a scan can miss a process while the list changes.
-        if orphans.is_empty() && is_same {
+        if orphans.is_empty() && is_unchanged {
             return true;
         }
         if clock::now() >= deadline {
@@ -96,29 +98,41 @@ fn sweep(deadline: Instant) -> bool {
         }
         // Pause only if the list is unchanged. A process that repeatedly forks and exits is caught only by rescanning
         // at once.
-        if is_same {
+        if is_unchanged {
             pause();
         }
         previous_scan = Some(orphans);
     }
 }
 
-/// Returns the pid and process group of each orphan. An orphan is a child that belongs neither to the agent's session
-/// nor to the session of a running command.
-fn find_orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
-    let is_running = |pid: Pid| running.contains(&pid.as_raw());
-    list_children()
-        .into_iter()
-        .filter_map(|pid| {
-            let session = getsid(Some(pid)).ok()?;
-            let own_session = getsid(None).ok()?;
-            if session == own_session || is_running(pid) || is_running(session) {
-                return None;
-            }
-            let group = getpgid(Some(pid)).ok()?;
-            Some((pid, group))
-        })
-        .collect()
+/// A process that a finished command has left behind.
+#[derive(PartialEq)]
+struct Orphan {
+    pid: Pid,
+    group: Pid,
+}
+
+/// Returns the children that belong neither to the agent's session nor to a running command.
+fn find_orphans(running: &BTreeSet<i32>) -> Vec<Orphan> {
+    let mut orphans = Vec::new();
+    for pid in list_children() {
+        // The lookup fails for a process that no longer exists.
+        let Ok(session) = getsid(Some(pid)) else {
+            continue;
+        };
+        let Ok(agent_session) = getsid(None) else {
+            continue;
+        };
+        let is_of_running_command =
+            running.contains(&pid.as_raw()) || running.contains(&session.as_raw());
+        if session == agent_session || is_of_running_command {
+            continue;
+        }
+        if let Ok(group) = getpgid(Some(pid)) {
+            orphans.push(Orphan { pid, group });
+        }
+    }
+    orphans
 }
 
 /// Returns the children of all threads of the agent.
@@ -138,7 +152,8 @@ fn list_children() -> Vec<Pid> {
         .collect()
 }
 
+/// Sleeps for [`SWEEP_PAUSE_MS`], by polling an empty set of descriptors.
 fn pause() {
-    let nothing: &mut [PollFd<'_>] = &mut [];
-    let _ = poll(nothing, PollTimeout::from(SWEEP_PAUSE_MS));
+    let no_descriptors: &mut [PollFd<'_>] = &mut [];
+    let _ = poll(no_descriptors, PollTimeout::from(SWEEP_PAUSE_MS));
 }

@@ -26,26 +26,31 @@ pub(super) enum Privileges {
     /// The agent's non-root user, without capabilities.
     WithoutCapabilities,
     /// This uid and gid, without supplementary groups. Used when the agent is root.
-    Of(u32, u32),
+    OtherUser { uid: u32, gid: u32 },
 }
 
 /// Returns the wrapper command line that precedes the program. Its first element is the executable to spawn.
 pub(super) fn command_prefix(privileges: Privileges, memory_bytes: u64) -> Vec<String> {
-    let mut setpriv_options = String::new();
-    let mut processes = String::new();
-    if privileges != Privileges::Kept {
-        setpriv_options.push_str("--no-new-privs --inh-caps=-all --ambient-caps=-all");
-        processes = format!("--nproc={PROCESSES_MAX}");
-    }
-    if let Privileges::Of(uid, gid) = privileges {
-        setpriv_options +=
-            &format!(" --reuid={uid} --regid={gid} --clear-groups --bounding-set=-all");
-    }
+    let no_capabilities = "--no-new-privs --inh-caps=-all --ambient-caps=-all";
+    let setpriv_options = match privileges {
+        Privileges::Kept => String::new(),
+        Privileges::WithoutCapabilities => no_capabilities.to_owned(),
+        Privileges::OtherUser { uid, gid } => {
+            format!(
+                "{no_capabilities} --reuid={uid} --regid={gid} --clear-groups --bounding-set=-all"
+            )
+        }
+    };
+    let process_limit = if privileges == Privileges::Kept {
+        String::new()
+    } else {
+        format!("--nproc={PROCESSES_MAX}")
+    };
     // The new session distinguishes the command's processes from the agent's other children. `--pdeathsig` kills the
     // command when the spawning thread exits, and therefore when the agent dies.
     let line = format!(
         "setsid -- nice -n {NICENESS} setpriv --pdeathsig=KILL {setpriv_options} -- prlimit \
-         --as={memory_bytes} --core=0 --fsize={FILE_BYTES_MAX} --nofile={OPEN_FILES_MAX} {processes} --"
+         --as={memory_bytes} --core=0 --fsize={FILE_BYTES_MAX} --nofile={OPEN_FILES_MAX} {process_limit} --"
     );
     line.split_whitespace().map(str::to_owned).collect()
 }
@@ -56,7 +61,7 @@ mod tests {
 
     #[test]
     fn root_switches_user_and_drops_all_capabilities() {
-        let line = command_prefix(Privileges::Of(7, 8), 1024).join(" ");
+        let line = command_prefix(Privileges::OtherUser { uid: 7, gid: 8 }, 1024).join(" ");
         assert_eq!(
             line,
             "setsid -- nice -n 10 setpriv --pdeathsig=KILL --no-new-privs --inh-caps=-all --ambient-caps=-all \

@@ -3,7 +3,7 @@
 //! A ping reply from one of these addresses counts as evidence that the host is alive. The list therefore omits
 //! addresses that can move to another machine or that also exist on other machines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
@@ -27,9 +27,9 @@ const NAT_BRIDGES: [&str; 7] = [
 /// The host's addresses, as last read.
 #[derive(Default)]
 pub(super) struct Addresses {
-    /// The addresses that passed [`is_stable`] and are not on a NAT bridge.
-    stable: Vec<KernelAddress>,
-    ceph: CephSources,
+    /// The identifying addresses at the last read, kept in case their link loses its carrier.
+    previous: Vec<KernelAddress>,
+    ceph_sources: CephSources,
 }
 
 /// The lists that `compute.host` reports.
@@ -42,27 +42,20 @@ pub(super) struct Lists {
 }
 
 impl Addresses {
-    /// Returns the current addresses, which include those from which the host reaches these Ceph monitors.
+    /// Reads the host's identifying addresses, and those from which it reaches these Ceph monitors.
     pub(super) fn read(&mut self, monitors: &[IpAddr]) -> io::Result<Lists> {
         let mut routes = Routes::open()?;
-        let mut current = routes.addresses()?;
-        let sources = self.ceph.read(&mut routes, monitors, &current)?;
-        current.retain(|address| is_stable(address) && !is_on_nat_bridge(address));
-        self.add_addresses_without_carrier(&mut current, &mut routes)?;
-        self.stable.clone_from(&current);
+        let all = routes.addresses()?;
+        let sources = self.ceph_sources.read(&mut routes, monitors, &all)?;
+        let mut identifying: Vec<KernelAddress> = all
+            .into_iter()
+            .filter(|address| is_stable(address) && !is_on_nat_bridge(address))
+            .collect();
+        self.add_addresses_without_carrier(&mut identifying, &mut routes)?;
+        self.previous.clone_from(&identifying);
 
-        current.extend(sources.values());
-        // The Ceph sources sort first, so that the limit drops other addresses.
-        current.sort_by_key(|local| {
-            let is_ceph_source = sources
-                .values()
-                .any(|source| source.address == local.address);
-            (!is_ceph_source, local.address)
-        });
-        current.dedup_by_key(|local| local.address);
-        current.truncate(ADDRESSES_MAX);
         Ok(Lists {
-            addresses: current
+            addresses: merge_within_limit(identifying, &sources)
                 .iter()
                 .map(|local| format!("{}/{}", local.address, local.prefix))
                 .collect(),
@@ -78,13 +71,14 @@ impl Addresses {
         })
     }
 
-    /// Adds the previous addresses of links without carrier, because NetworkManager and systemd-networkd remove them.
+    /// Adds the previous addresses of links that have lost their carrier, for example to a pulled cable. NetworkManager
+    /// and systemd-networkd remove such addresses, but they still belong to this host.
     fn add_addresses_without_carrier(
         &self,
         current: &mut Vec<KernelAddress>,
         routes: &mut Routes,
     ) -> io::Result<()> {
-        for previous in &self.stable {
+        for previous in &self.previous {
             let is_present = current
                 .iter()
                 .any(|local| local.address == previous.address);
@@ -96,14 +90,33 @@ impl Addresses {
     }
 }
 
-/// Whether the address is the host's own, and does not look like a virtual IP.
+/// Adds the Ceph source addresses to `addresses`, and keeps at most [`ADDRESSES_MAX`], preferring the Ceph sources.
+fn merge_within_limit(
+    mut addresses: Vec<KernelAddress>,
+    source_by_monitor: &BTreeMap<IpAddr, KernelAddress>,
+) -> Vec<KernelAddress> {
+    addresses.extend(source_by_monitor.values());
+    addresses.sort_by_key(|local| {
+        let is_ceph_source = source_by_monitor
+            .values()
+            .any(|source| source.address == local.address);
+        // `false` sorts before `true`, and IPv4 before IPv6.
+        (!is_ceph_source, local.address)
+    });
+    addresses.dedup_by_key(|local| local.address);
+    addresses.truncate(ADDRESSES_MAX);
+    addresses
+}
+
+/// Whether the address stays with this host. A virtual IP does not; it is typically a /32 or /128, or on loopback.
 pub(super) fn is_stable(local: &KernelAddress) -> bool {
-    let host_prefix = if local.address.is_ipv4() { 32 } else { 128 };
-    is_own(local) && local.prefix < host_prefix && local.interface != LOOPBACK
+    let single_address_prefix = if local.address.is_ipv4() { 32 } else { 128 };
+    let may_be_virtual_ip = local.prefix >= single_address_prefix || local.interface == LOOPBACK;
+    is_primary_unicast(local) && !may_be_virtual_ip
 }
 
 /// Whether the address is a global unicast address that is neither secondary nor temporary.
-pub(super) fn is_own(local: &KernelAddress) -> bool {
+pub(super) fn is_primary_unicast(local: &KernelAddress) -> bool {
     // For IPv6, the secondary flag marks temporary addresses. Cluster managers add IPv6 virtual IPs as deprecated.
     let excluded = libc::IFA_F_SECONDARY | libc::IFA_F_DEPRECATED | libc::IFA_F_DADFAILED;
     let is_link_local = matches!(local.address, IpAddr::V4(address) if address.is_link_local());

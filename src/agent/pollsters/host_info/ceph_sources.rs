@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use super::addresses::{is_own, is_stable};
+use super::addresses::{is_primary_unicast, is_stable};
 use crate::pollsters::ping::netlink::KernelAddress;
 use crate::pollsters::ping::path::Directness;
 use crate::pollsters::ping::routes::Routes;
@@ -19,7 +19,7 @@ pub(super) struct CephSources(BTreeMap<IpAddr, Source>);
 /// The local address from which one monitor is reached.
 #[derive(Clone, Copy)]
 struct Source {
-    address: KernelAddress,
+    local: KernelAddress,
     /// How direct the route was that selected this address.
     directness: Directness,
     /// Whether the address neither changes by itself nor can move to another machine.
@@ -37,34 +37,58 @@ impl CephSources {
     ) -> io::Result<BTreeMap<IpAddr, KernelAddress>> {
         let mut sources = BTreeMap::new();
         for monitor in monitors {
-            let mut source = look_up_source(routes, *monitor, host_addresses)?;
-            // While the storage network is down, the lookup finds no route or a less direct one, such as the default
-            // route. Running Ceph clients still have their old source address, so keep reporting it as long as it is
-            // assigned or its link merely lacks carrier.
-            if let Some(old) = self.0.get(monitor)
-                && source.is_none_or(|new| new.directness < old.directness)
-            {
-                let is_assigned = host_addresses
-                    .iter()
-                    .any(|local| local.address == old.address.address);
-                if is_assigned || routes.lacks_carrier(old.address.interface)? {
-                    source = Some(*old);
-                }
-            }
-            if let Some(source) = source {
+            if let Some(source) = self.source_in_use(routes, *monitor, host_addresses)? {
                 sources.insert(*monitor, source);
             }
         }
         self.0 = sources;
-        if self.0.values().any(|source| !source.is_fixed) {
+
+        let are_all_fixed = self.0.values().all(|source| source.is_fixed);
+        if !are_all_fixed {
             return Ok(BTreeMap::new());
         }
         Ok(self
             .0
             .iter()
-            .map(|(monitor, source)| (*monitor, source.address))
+            .map(|(monitor, source)| (*monitor, source.local))
             .collect())
     }
+
+    /// Returns the source address that running Ceph clients use for `monitor`.
+    ///
+    /// That is normally the one which the kernel would choose now. While the storage network is down, however, the
+    /// kernel has no route or a less direct one, such as the default route, and the clients keep their old address.
+    fn source_in_use(
+        &self,
+        routes: &mut Routes,
+        monitor: IpAddr,
+        host_addresses: &[KernelAddress],
+    ) -> io::Result<Option<Source>> {
+        let current = look_up_source(routes, monitor, host_addresses)?;
+        let Some(previous) = self.0.get(&monitor) else {
+            return Ok(current);
+        };
+        let has_route_degraded = match current {
+            Some(current) => current.directness < previous.directness,
+            None => true,
+        };
+        if has_route_degraded && still_belongs_to_host(&previous.local, routes, host_addresses)? {
+            return Ok(Some(*previous));
+        }
+        Ok(current)
+    }
+}
+
+/// Whether the address is still assigned, or is missing only because its link has lost its carrier.
+fn still_belongs_to_host(
+    local: &KernelAddress,
+    routes: &mut Routes,
+    host_addresses: &[KernelAddress],
+) -> io::Result<bool> {
+    let is_assigned = host_addresses
+        .iter()
+        .any(|assigned| assigned.address == local.address);
+    Ok(is_assigned || routes.lacks_carrier(local.interface)?)
 }
 
 /// Returns the source address that the kernel would choose for QEMU's connection to `monitor`. The agent's own options
@@ -75,25 +99,27 @@ fn look_up_source(
     host_addresses: &[KernelAddress],
 ) -> io::Result<Option<Source>> {
     let route = routes.path_and_route(monitor, None, None)?.route;
-    let from = routes.egress(monitor, None, None).map(|(_, from)| from);
-    let Some(address) = host_addresses
+    let Some((_, source_ip)) = routes.egress(monitor, None, None) else {
+        return Ok(None);
+    };
+    let Some(local) = host_addresses
         .iter()
-        .find(|local| Some(local.address) == from)
+        .find(|local| local.address == source_ip)
     else {
         return Ok(None);
     };
-    let is_on_same_interface = |other: &&KernelAddress| {
-        is_own(other)
-            && other.interface == address.interface
-            && other.address.is_ipv4() == monitor.is_ipv4()
-    };
-    // A /32 address may be a virtual IP, or the real address of a routed host. A virtual IP is added next to the
-    // interface's own address, so an address that is alone on its interface counts as fixed.
-    let is_only_address =
-        is_own(address) && host_addresses.iter().filter(is_on_same_interface).count() == 1;
+
+    // `is_stable` rejects every /32 address as a possible virtual IP, but it may be the real address of a routed host.
+    // A virtual IP is added next to the interface's own address, so an address that is alone there counts as fixed.
+    let addresses_on_interface = host_addresses
+        .iter()
+        .filter(|other| other.interface == local.interface)
+        .filter(|other| is_primary_unicast(other) && other.address.is_ipv4() == monitor.is_ipv4())
+        .count();
+    let is_alone_on_interface = is_primary_unicast(local) && addresses_on_interface == 1;
     Ok(Some(Source {
-        address: *address,
+        local: *local,
         directness: route.map_or(Directness::DefaultRoute, |route| route.directness),
-        is_fixed: is_stable(address) || is_only_address,
+        is_fixed: is_stable(local) || is_alone_on_interface,
     }))
 }

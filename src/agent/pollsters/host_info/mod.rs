@@ -11,7 +11,7 @@ use ha_model::storage_probe::ProbeKind;
 use ha_model::{Metadata, Sample, Value, metadata, meters};
 use ha_support::clock;
 
-use self::addresses::Addresses;
+use self::addresses::{Addresses, Lists};
 use super::storage::names::host_of;
 use super::storage_memory::SharedMemory;
 use super::{Context, Pollster};
@@ -61,8 +61,9 @@ impl HostInfo {
         }
     }
 
-    /// Reads the addresses and returns whether they changed. On error, keeps the previous list.
-    fn refresh(&mut self) -> bool {
+    /// Updates the addresses in the metadata, and schedules the next check. Returns whether they changed. On error,
+    /// keeps the previous ones.
+    fn refresh_addresses(&mut self) -> bool {
         let now = clock::now();
         self.next_check = Some(now + CHECK_INTERVAL);
         let monitors: Vec<_> = self
@@ -73,17 +74,7 @@ impl HostInfo {
         match self.addresses.read(&monitors) {
             Ok(lists) => {
                 let before = self.metadata.clone();
-                let list = |texts: BTreeSet<String>| {
-                    Value::List(texts.into_iter().map(Value::from).collect())
-                };
-                self.metadata
-                    .insert("addresses".to_owned(), list(lists.addresses));
-                if !self.monitors.is_empty() {
-                    self.metadata
-                        .insert("ceph_monitors".to_owned(), list(lists.ceph_monitors));
-                    self.metadata
-                        .insert("ceph_sources".to_owned(), list(lists.ceph_sources));
-                }
+                self.store_in_metadata(lists);
                 self.metadata != before
             }
             // The addresses changed while they were being listed. The next check reads them again.
@@ -98,6 +89,16 @@ impl HostInfo {
         }
     }
 
+    fn store_in_metadata(&mut self, lists: Lists) {
+        let metadata = &mut self.metadata;
+        metadata.insert("addresses".to_owned(), list_value(lists.addresses));
+        if !self.monitors.is_empty() {
+            metadata.insert("ceph_monitors".to_owned(), list_value(lists.ceph_monitors));
+            metadata.insert("ceph_sources".to_owned(), list_value(lists.ceph_sources));
+        }
+    }
+
+    /// Returns the `compute.host` sample. Its volume is always 1; the information is in the metadata.
     fn sample(&self) -> Sample {
         let sample = Sample::of_host(meters::HOST, 1, &self.host, clock::utc());
         let metadata = self.metadata.clone();
@@ -107,13 +108,18 @@ impl HostInfo {
 
 impl Pollster for HostInfo {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
-        self.refresh();
+        self.refresh_addresses();
         vec![self.sample()]
     }
 
+    /// Called between polls. Returns an extra sample if the addresses have changed.
     fn news(&mut self) -> Vec<Sample> {
         let is_due = self.next_check.is_some_and(|at| at <= clock::now());
-        if is_due && self.refresh() {
+        if !is_due {
+            return Vec::new();
+        }
+        let has_changed = self.refresh_addresses();
+        if has_changed {
             vec![self.sample()]
         } else {
             Vec::new()
@@ -123,4 +129,8 @@ impl Pollster for HostInfo {
     fn wake_at(&self) -> Option<Instant> {
         self.next_check
     }
+}
+
+fn list_value(texts: BTreeSet<String>) -> Value {
+    Value::List(texts.into_iter().map(Value::from).collect())
 }

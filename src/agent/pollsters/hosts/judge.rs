@@ -23,10 +23,11 @@ pub fn address(
     (count, accepted_loss): (u16, f64),
 ) -> PingVerdict {
     let result = weigh(tally, count, accepted_loss)?;
-    // A fault of the observer's own path says nothing about the probed host.
+    // The observer lost its own link or route while sending, which says nothing about the probed host.
     if result.status == GatewayStatus::LocalPathLost {
         return Err(FailReason::ProbesNotSent);
     }
+    // The probes were sent, but the observer's link or route is broken now, which may explain the missing replies.
     if !result.is_up() && path != PathState::Usable {
         return Err(FailReason::NoWitness);
     }
@@ -35,25 +36,29 @@ pub fn address(
 
 /// Like [`address`], but the address counts as up if it sent any reply, even a late one.
 pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16) -> PingVerdict {
-    match tally {
-        Some(tally) if tally.answered + tally.too_late > 0 => Ok(PingResult {
+    if let Some(tally) = tally
+        && tally.answered + tally.too_late > 0
+    {
+        return Ok(PingResult {
             status: GatewayStatus::Answered,
             loss_ratio: 1.0 - f64::from(tally.answered) / f64::from(tally.sent.max(1)),
             rtt: tally.rtt,
-        }),
-        // Nothing replied, so `address` only has to find out why. 1.0 is the accepted loss.
-        _ => address(path, tally, (count, 1.0)),
+        });
     }
+    // Without a reply, the address is never up, whatever loss is accepted. `address` only has to find out why.
+    let accepted_loss = 1.0;
+    address(path, tally, (count, accepted_loss))
 }
 
 /// Checks lost addresses against the other results of the same round, to rule out a local fault. An address counts as
-/// lost only if most other responding addresses on its interface answered every probe.
+/// lost only if most other responding addresses on its interface answered every probe. Each verdict is paired
+/// with the index of the interface through which its probes were sent.
 ///
 /// The pollster does not use this function. It is kept because it is part of the released API.
 #[doc(hidden)]
 pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
     let checked = verdicts.iter().map(|(interface, verdict)| match verdict {
-        Ok(result) if !result.is_up() && !is_witnessed(result, *interface, verdicts) => {
+        Ok(result) if !result.is_up() && !is_loss_confirmed(result, *interface, verdicts) => {
             Err(FailReason::NoWitness)
         }
         other => *other,
@@ -64,25 +69,26 @@ pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
 /// Returns the reasons why a network has missing readings. Each reason is paired with the index of the affected host. A
 /// reason that affects the whole network is returned once, with `None` as the index.
 pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
-    let mut local_faults =
-        verdicts
-            .iter()
-            .enumerate()
-            .filter_map(|(index, verdict)| match verdict {
-                Ok(_) | Err(FailReason::NoWitness) => None,
-                Err(reason) => Some((Some(index), *reason)),
-            });
-    // Report a fault that affects every host only once. It is more specific than `NoWitness`.
+    let mut local_faults = Vec::new();
+    let mut lacks_witness = false;
+    for (host_index, verdict) in verdicts.iter().enumerate() {
+        match verdict {
+            Ok(_) => {}
+            Err(FailReason::NoWitness) => lacks_witness = true,
+            Err(reason) => local_faults.push((Some(host_index), *reason)),
+        }
+    }
+
+    // If no host has a reading, the first local fault stands for the whole network. It says more than `NoWitness`.
     if verdicts.iter().all(Result::is_err)
-        && let Some((_, reason)) = local_faults.next()
+        && let Some((_, reason)) = local_faults.first()
     {
-        return vec![(None, reason)];
+        return vec![(None, *reason)];
     }
-    let mut reasons = Vec::new();
-    if verdicts.contains(&Err(FailReason::NoWitness)) {
-        reasons.push((None, FailReason::NoWitness));
+    let mut reasons = local_faults;
+    if lacks_witness {
+        reasons.insert(0, (None, FailReason::NoWitness));
     }
-    reasons.extend(local_faults);
     reasons
 }
 
@@ -91,30 +97,34 @@ pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
 pub fn host(networks: &[PingVerdict]) -> Option<bool> {
     let is_up = |verdict: &PingVerdict| verdict.is_ok_and(|result| result.is_up());
     if networks.iter().any(is_up) {
-        return Some(true);
+        Some(true)
+    } else if networks.is_empty() || networks.iter().any(Result::is_err) {
+        None
+    } else {
+        Some(false)
     }
-    let is_known = !networks.is_empty() && networks.iter().all(Result::is_ok);
-    is_known.then_some(false)
 }
 
-/// Whether most other responding addresses on this interface answered every probe.
-fn is_witnessed(
+/// Whether most other responding addresses on this interface answered every probe. `verdicts` includes `lost` itself.
+fn is_loss_confirmed(
     lost: &PingResult,
     interface: Option<u32>,
     verdicts: &[(Option<u32>, PingVerdict)],
 ) -> bool {
-    let answering = verdicts
-        .iter()
-        .filter(|(other_interface, _)| *other_interface == interface)
-        .filter_map(|(_, verdict)| verdict.ok())
-        .filter(|result| result.loss_ratio < 1.0);
-    let mut others = answering.clone().count();
-    if lost.loss_ratio < 1.0 {
-        // The lost address answered some probes, so it was counted too.
-        others = others.saturating_sub(1);
+    let has_any_reply = |result: &PingResult| result.loss_ratio < 1.0;
+    let mut responding: usize = 0;
+    let mut lossless: usize = 0;
+    for (other_interface, verdict) in verdicts {
+        if *other_interface == interface
+            && let Ok(result) = verdict
+        {
+            responding += usize::from(has_any_reply(result));
+            lossless += usize::from(result.loss_ratio <= 0.0);
+        }
     }
-    let witnesses = answering.filter(|result| result.loss_ratio <= 0.0).count();
-    witnesses * 2 > others
+    // The lost address may have answered a few probes, and must not count as one of the others.
+    let other_responding = responding.saturating_sub(usize::from(has_any_reply(lost)));
+    lossless * 2 > other_responding
 }
 
 #[cfg(test)]

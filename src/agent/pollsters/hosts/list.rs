@@ -8,8 +8,6 @@
 //! A network is one failure domain, and the probe results of its hosts are compared with each other. Each network must
 //! use a single address family, because IPv4 and IPv6 can fail independently. Addresses must be unique, so that a reply
 //! from one host never counts for another host.
-//!
-//! The agent that pings these hosts is called the *observer*.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,8 +17,8 @@ use std::path::Path;
 use ha_config::pipeline::quoted;
 use ha_config::{FILE_BYTES_MAX, Problem, Severity, is_dns_name};
 
-/// Maximum number of addresses that one observer probes in a round; the prober was benchmarked at this size. A longer
-/// list is rejected and must be split among observers.
+/// Maximum number of addresses that one agent probes in a round; the prober was benchmarked at this size. A longer
+/// list is rejected and must be split among agents.
 pub const ADDRESSES_MAX: usize = 1_000;
 /// Maximum number of networks. A real cloud has only a few. A list with more networks probably has swapped columns, and
 /// is rejected.
@@ -50,27 +48,17 @@ pub struct HostAddress {
 impl HostAddress {
     /// Parses a resource URL. Returns one message for each error.
     pub fn from_url(url: &str) -> Result<Self, Vec<String>> {
-        let malformed = || vec![format!("found {}, expected {EXPECTED_URL}", quoted(url))];
-        let rest = url.strip_prefix(SCHEME).ok_or_else(malformed)?;
-        let (authority, query) = rest.split_once('?').ok_or_else(malformed)?;
-        let authority = authority.strip_suffix('/').unwrap_or(authority);
-        let in_brackets = authority
-            .strip_prefix('[')
-            .and_then(|rest| rest.strip_suffix(']'));
-        let address = in_brackets.unwrap_or(authority);
-        // The two options may come in either order. Sorting puts `host=` before `network=`.
-        let mut options: Vec<&str> = query.split('&').collect();
-        options.sort_unstable();
-        let [host, network] = options[..] else {
-            return Err(malformed());
-        };
-        let host = host.strip_prefix("host=").ok_or_else(malformed)?;
-        let network = network.strip_prefix("network=").ok_or_else(malformed)?;
-        // An IPv6 address needs brackets, and no other address may have them.
-        if in_brackets.is_some() != address.contains(':') {
-            return Err(malformed());
+        match split_url(url) {
+            Some(UrlFields {
+                host,
+                network,
+                address,
+            }) => HostAddress::new(host, network, address),
+            None => Err(vec![format!(
+                "found {}, expected {EXPECTED_URL}",
+                quoted(url)
+            )]),
         }
-        HostAddress::new(host, network, address)
     }
 
     /// Parses a line of the hosts file whose comment has been stripped.
@@ -100,7 +88,7 @@ impl HostAddress {
                 quoted(network)
             ));
         }
-        match usable(address) {
+        match parse_remote_address(address) {
             Ok(address) if errors.is_empty() => Ok(HostAddress {
                 host: host.to_owned(),
                 network: network.to_owned(),
@@ -113,6 +101,40 @@ impl HostAddress {
             }
         }
     }
+}
+
+/// The fields of a resource URL, not yet validated.
+struct UrlFields<'a> {
+    host: &'a str,
+    network: &'a str,
+    address: &'a str,
+}
+
+/// Splits `icmp://ADDRESS?host=HOST&network=NETWORK` into its fields. Returns `None` for a URL of any other form.
+fn split_url(url: &str) -> Option<UrlFields<'_>> {
+    let (authority, query) = url.strip_prefix(SCHEME)?.split_once('?')?;
+    let authority = authority.strip_suffix('/').unwrap_or(authority);
+    let in_brackets = authority
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let address = in_brackets.unwrap_or(authority);
+    // An IPv6 address needs brackets, and no other address may have them.
+    let is_ipv6 = address.contains(':');
+    if in_brackets.is_some() != is_ipv6 {
+        return None;
+    }
+
+    // The two options may come in either order. Sorting puts `host=` before `network=`.
+    let mut options: Vec<&str> = query.split('&').collect();
+    options.sort_unstable();
+    let [host, network] = options[..] else {
+        return None;
+    };
+    Some(UrlFields {
+        host: host.strip_prefix("host=")?,
+        network: network.strip_prefix("network=")?,
+        address,
+    })
 }
 
 impl fmt::Display for HostAddress {
@@ -144,8 +166,28 @@ struct ParsedEntry {
     target: Result<HostAddress, Vec<String>>,
 }
 
+/// Parses one line of the hosts file at `path`. Returns `None` for a line that is blank or only a comment.
+fn parse_file_line(path: &Path, number: usize, line: &str) -> Option<ParsedEntry> {
+    let without_comment = line.split('#').next().unwrap_or_default().trim();
+    let length = line.len();
+    let target = if length > LINE_BYTES_MAX {
+        Err(vec![format!(
+            "line too long: {length} bytes, the limit is {LINE_BYTES_MAX}"
+        )])
+    } else if without_comment.is_empty() {
+        return None;
+    } else {
+        HostAddress::from_line(without_comment)
+    };
+    Some(ParsedEntry {
+        line: Some(number),
+        origin: format!("line {number} of {}", path.display()),
+        target,
+    })
+}
+
 impl List {
-    /// Parses the text of a hosts file. `path` is used only in messages.
+    /// Adds the valid entries of a hosts file, and returns the problems with the others. `path` is only for messages.
     pub fn read_file(&mut self, path: &Path, text: &str) -> Vec<Problem> {
         let problem = |line, severity, message| Problem::new(severity, message).in_file(path, line);
         let length = text.len();
@@ -155,29 +197,13 @@ impl List {
             );
             return vec![problem(None, Severity::Error, message)];
         }
-        let entries = (1..).zip(text.lines()).filter_map(|(number, line)| {
-            let content = line.split('#').next()?.trim();
-            let origin = format!("line {number} of {}", path.display());
-            let length = line.len();
-            let target = if length > LINE_BYTES_MAX {
-                Err(vec![format!(
-                    "line too long: {length} bytes, the limit is {LINE_BYTES_MAX}"
-                )])
-            } else if content.is_empty() {
-                return None;
-            } else {
-                HostAddress::from_line(content)
-            };
-            Some(ParsedEntry {
-                line: Some(number),
-                origin,
-                target,
-            })
-        });
+        let entries = (1..)
+            .zip(text.lines())
+            .filter_map(|(number, line)| parse_file_line(path, number, line));
         self.add_entries(entries, problem)
     }
 
-    /// Parses the resources of a pipeline source.
+    /// Adds the valid resources of a pipeline source, and returns the problems with the others.
     pub fn read_resources(
         &mut self,
         pipeline: &Path,
@@ -306,7 +332,7 @@ fn is_valid_network_name(name: &str) -> bool {
 
 /// Parses an address and returns its canonical form. Fails unless it is a unicast address that could belong to a remote
 /// host.
-pub(super) fn usable(text: &str) -> Result<IpAddr, String> {
+pub(super) fn parse_remote_address(text: &str) -> Result<IpAddr, String> {
     let Ok(address) = text.parse::<IpAddr>() else {
         let found = quoted(text);
         return Err(if is_dns_name(text) {

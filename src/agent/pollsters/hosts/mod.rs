@@ -40,7 +40,7 @@ use super::{Context, Pollster, failed};
 /// The pollster's name, also used in `pollster.failed` when a whole round fails.
 pub const NAME: &str = "host.connectivity";
 /// Prefix of the `pollster.failed` resource ID for a network, or for one host on a network.
-const NETWORK: &str = "host_network";
+const NETWORK_PREFIX: &str = "host_network";
 
 /// Probes other hosts.
 pub struct HostsPollster {
@@ -51,7 +51,7 @@ pub struct HostsPollster {
     watcher: Watcher,
     networks: Networks,
     /// The last round's probe counts, until `record` adds them to the metrics.
-    probes: attempt::Probes,
+    probe_counts: attempt::Probes,
 }
 
 impl HostsPollster {
@@ -72,7 +72,7 @@ impl HostsPollster {
         let gateways = compute
             .storage_server_address
             .iter()
-            .filter_map(|gateway| list::usable(gateway).ok());
+            .filter_map(|gateway| list::parse_remote_address(gateway).ok());
         HostsPollster {
             observer: settings.host.clone(),
             plan: Plan {
@@ -85,29 +85,13 @@ impl HostsPollster {
             interval: context.interval,
             watcher: Watcher::start(observer, &settings.state_path, gateways.collect()),
             networks: Networks::default(),
-            probes: attempt::Probes::default(),
+            probe_counts: attempt::Probes::default(),
         }
     }
 
     /// Converts a round's findings, keyed by network name, into the samples for each host and each of its networks.
     fn build_samples(&self, networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
-        let mut hosts: BTreeMap<&str, Vec<PingVerdict>> = BTreeMap::new();
-        for finding in networks.values().flatten() {
-            // An undecided network counts as unknown, which keeps the host from being reported as down.
-            let verdict = finding.verdict.unwrap_or(Err(FailReason::NoWitness));
-            hosts.entry(&finding.host).or_default().push(verdict);
-        }
-        let mut samples = Vec::new();
-        for (host, verdicts) in hosts {
-            if let Some(is_up) = judge::host(&verdicts) {
-                samples.push(Sample::of_host(
-                    meters::HOST_CONNECTIVITY,
-                    is_up.into(),
-                    host,
-                    at,
-                ));
-            }
-        }
+        let mut samples = connectivity_samples(networks, at);
         for (network, findings) in networks {
             for finding in findings {
                 if let Some(Ok(result)) = &finding.verdict {
@@ -125,16 +109,16 @@ impl HostsPollster {
             .iter()
             .filter_map(|finding| Some((&finding.host, finding.verdict?)))
             .unzip();
-        let failures = judge::missing(&verdicts)
-            .into_iter()
-            .map(|(index, reason)| {
-                let pollster = match index.and_then(|index| hosts.get(index)) {
-                    Some(host) => format!("{NETWORK}/{host}/{network}"),
-                    None => format!("{NETWORK}/{network}"),
-                };
-                failed(&self.observer, &pollster, reason, at)
-            });
-        failures.collect()
+        let mut samples = Vec::new();
+        for (host_index, reason) in judge::missing(&verdicts) {
+            // A reason without a host affects the whole network.
+            let subject = match host_index.and_then(|index| hosts.get(index)) {
+                Some(host) => format!("{NETWORK_PREFIX}/{host}/{network}"),
+                None => format!("{NETWORK_PREFIX}/{network}"),
+            };
+            samples.push(failed(&self.observer, &subject, reason, at));
+        }
+        samples
     }
 
     fn round_failed(&self, reason: FailReason) -> Vec<Sample> {
@@ -145,34 +129,40 @@ impl HostsPollster {
 impl Pollster for HostsPollster {
     fn poll(&mut self, due: Instant) -> Vec<Sample> {
         let list = self.watcher.list.get();
-        let mut attempts = plan_attempts(self.networks.due(&list.targets, due));
-        if attempts.is_empty() && !list.is_learning {
+        let due_targets = self.networks.start_round(&list.targets, due);
+        let mut attempts = plan_attempts(due_targets);
+        // With a targets file, an empty list is no error: the hosts have just not reported their addresses yet.
+        if attempts.is_empty() && !list.has_targets_file {
             return self.round_failed(FailReason::NoHosts);
         }
-        let void_reason = probe(
+
+        // `probe` stores each result in its attempt. It returns a reason if a local problem spoiled the whole round.
+        let unreliable_reason = probe(
             &mut attempts,
-            |address| self.networks.is_lossless(address),
+            |address| self.networks.may_stop_at_first_reply(address),
             // No source addresses are given, so the kernel chooses them.
             |probe_targets| prober::probe(self.plan, probe_targets, &[]),
         );
         let tallies = attempts.iter().map(|attempt| attempt.tally);
-        self.probes = count_probes(self.plan.count, tallies, void_reason.is_some());
-        // A void (inconclusive) round does not reset the count of silent rounds. An overloaded observer may have a void
-        // round every few seconds, and would otherwise never report a real loss.
-        if let Some(reason) = void_reason {
-            self.networks.void_round(&attempts);
+        self.probe_counts = count_probes(self.plan.count, tallies, unreliable_reason.is_some());
+        // An unreliable round does not reset the count of silent rounds. An overloaded observer may have one every few
+        // seconds, and would otherwise never report a real loss.
+        if let Some(reason) = unreliable_reason {
+            self.networks.record_unreliable_round(&attempts);
             return self.round_failed(reason);
         }
+
+        // Look up the routes of lost probes again, because a local link may have gone down during the round.
         let mut routes = Routes::open();
         look_again(&mut attempts, |attempt| {
             path_to(&mut routes, attempt.target)
         });
         let findings = self
             .networks
-            .round(&attempts, self.plan.count, self.interval);
+            .record_round(&attempts, self.plan.count, self.interval);
         let samples = self.build_samples(&findings, clock::utc());
         if samples.is_empty()
-            && let Some(reason) = self.networks.unreachable()
+            && let Some(reason) = self.networks.reason_if_none_ever_replied()
         {
             return self.round_failed(reason);
         }
@@ -180,7 +170,7 @@ impl Pollster for HostsPollster {
     }
 
     fn record(&mut self, labels: [&str; 2]) {
-        attempt::record(std::mem::take(&mut self.probes), labels);
+        attempt::record(std::mem::take(&mut self.probe_counts), labels);
     }
 }
 
@@ -196,6 +186,31 @@ fn plan_attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
     attempts
         .filter(|attempt| !attempt.path.is_ok_and(is_local))
         .collect()
+}
+
+/// Returns a `host.connectivity` sample for each host that is known to be up or down, judging by all its networks.
+fn connectivity_samples(networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
+    let mut verdicts_by_host: BTreeMap<&str, Vec<PingVerdict>> = BTreeMap::new();
+    for finding in networks.values().flatten() {
+        // An undecided network counts as unknown, which keeps the host from being reported as down.
+        let verdict = finding.verdict.unwrap_or(Err(FailReason::NoWitness));
+        verdicts_by_host
+            .entry(&finding.host)
+            .or_default()
+            .push(verdict);
+    }
+    let mut samples = Vec::new();
+    for (host, verdicts) in verdicts_by_host {
+        if let Some(is_up) = judge::host(&verdicts) {
+            samples.push(Sample::of_host(
+                meters::HOST_CONNECTIVITY,
+                is_up.into(),
+                host,
+                at,
+            ));
+        }
+    }
+    samples
 }
 
 /// Returns the connectivity and status samples of one host on one network.

@@ -27,6 +27,8 @@ const RETRY_EVERY: Duration = Duration::from_secs(30);
 /// Minimum number of addresses in a network for probing to stop at an address's first reply. In a smaller network,
 /// every address gets all `ping_count` probes in every round, so that packet loss can be measured.
 const EARLY_STOP_ADDRESSES_MIN: usize = 16;
+/// Number of responding machines remembered per network. With two, every host has a witness other than itself.
+const RESPONDERS_MAX: usize = 2;
 
 /// One host's result on one network.
 #[derive(Debug)]
@@ -41,18 +43,18 @@ pub(super) struct Finding {
 #[derive(Debug, Default)]
 pub(super) struct Networks {
     networks: BTreeMap<String, Network>,
-    /// Addresses that lost no probe in the last round. One reply from such an address is enough.
+    /// The addresses in large networks that lost no probe in the last round; see [`EARLY_STOP_ADDRESSES_MIN`].
     lossless: BTreeSet<IpAddr>,
-    /// The last local fault on a network on which no address has ever replied.
-    fault: Option<FailReason>,
+    /// Why the last round had no results on a network on which no address has ever replied.
+    failure_reason: Option<FailReason>,
 }
 
 #[derive(Debug, Default)]
 struct Network {
     first_probed: Option<Instant>,
     last_probed: Option<Instant>,
-    /// The host names of up to two machines that have ever replied on this network. Two are enough for every host to
-    /// have a witness other than itself. `None` stands for a router or storage gateway.
+    /// The host names of up to [`RESPONDERS_MAX`] machines that have ever replied on this network. `None` stands for a
+    /// router or storage gateway.
     responders: BTreeSet<Option<String>>,
     /// The recent rounds, keyed by the index of the interface through which the probes were sent.
     by_interface: BTreeMap<Option<u32>, SilenceTracker>,
@@ -61,7 +63,11 @@ struct Network {
 impl Networks {
     /// Returns the targets to probe in the round that is due `now`, and records their networks as probed. Forgets the
     /// networks that no longer have a target.
-    pub(super) fn due<'t>(&mut self, targets: &'t [Target], now: Instant) -> Vec<&'t Target> {
+    pub(super) fn start_round<'t>(
+        &mut self,
+        targets: &'t [Target],
+        now: Instant,
+    ) -> Vec<&'t Target> {
         let is_configured_by_name: BTreeMap<&String, bool> = targets
             .iter()
             .map(|target| (&target.network, target.is_configured))
@@ -84,26 +90,26 @@ impl Networks {
             .collect()
     }
 
-    /// Whether one reply from this address is enough.
-    pub(super) fn is_lossless(&self, address: IpAddr) -> bool {
+    /// Whether the remaining probes of this address can be skipped once it has replied.
+    pub(super) fn may_stop_at_first_reply(&self, address: IpAddr) -> bool {
         self.lossless.contains(&address)
     }
 
-    /// Records the replies of a void round: one whose results are unreliable because of a local problem, such as late
-    /// timers. A reply still proves that the address is alive, but missing replies are ignored.
-    pub(super) fn void_round(&mut self, attempts: &[Attempt<&Target>]) {
+    /// Records the replies of a round whose results are unreliable because of a local problem, such as late timers.
+    /// A reply still proves that the address is alive, but missing replies are ignored.
+    pub(super) fn record_unreliable_round(&mut self, attempts: &[Attempt<&Target>]) {
         for attempt in attempts {
             let has_reply = attempt.tally.is_some_and(|tally| tally.answered > 0);
             if has_reply && let Some(network) = self.networks.get_mut(&attempt.target.network) {
                 for tracker in network.by_interface.values_mut() {
-                    tracker.replied(attempt.address);
+                    tracker.record_reply(attempt.address);
                 }
             }
         }
     }
 
     /// Records a round of `count` probes per address, and returns the reportable findings by network.
-    pub(super) fn round<'t>(
+    pub(super) fn record_round<'t>(
         &mut self,
         attempts: &[Attempt<&'t Target>],
         count: u16,
@@ -123,11 +129,9 @@ impl Networks {
                     .extend(lossless.map(|attempt| attempt.address));
             }
             let network = self.networks.entry(name.to_owned()).or_default();
-            let verdicts = network.judge(&attempts, count, interval);
-            if network.responders.is_empty() {
-                self.fault = verdicts
-                    .iter()
-                    .find_map(|(_, verdict)| verdict.and_then(Result::err));
+            let verdicts = network.evaluate_round(&attempts, count, interval);
+            if !network.has_ever_replied() {
+                self.failure_reason = first_failure_reason(&verdicts);
             }
             findings.insert(name, network.best_finding_per_host(verdicts));
         }
@@ -135,15 +139,12 @@ impl Networks {
     }
 
     /// Returns the failure reason if no address has ever replied on any network.
-    pub(super) fn unreachable(&self) -> Option<FailReason> {
-        let has_responders = self
-            .networks
-            .values()
-            .any(|network| !network.responders.is_empty());
+    pub(super) fn reason_if_none_ever_replied(&self) -> Option<FailReason> {
+        let has_responders = self.networks.values().any(Network::has_ever_replied);
         if self.networks.is_empty() || has_responders {
             return None;
         }
-        self.fault
+        self.failure_reason
     }
 }
 
@@ -151,39 +152,56 @@ impl Networks {
 /// down.
 type Verdicts<'t> = Vec<(&'t Target, Option<PingVerdict>)>;
 
+fn first_failure_reason(verdicts: &Verdicts<'_>) -> Option<FailReason> {
+    verdicts.iter().find_map(|(_, verdict)| match verdict {
+        Some(Err(reason)) => Some(*reason),
+        _ => None,
+    })
+}
+
+/// The targets that a round probed through one interface, and their results in the same order.
+#[derive(Default)]
+struct InterfaceGroup<'t> {
+    targets: Vec<&'t Target>,
+    observations: Vec<Observation>,
+}
+
 impl Network {
+    fn has_ever_replied(&self) -> bool {
+        !self.responders.is_empty()
+    }
+
     /// Whether to probe a learned network now. It is probed in every round if it is new or anything has ever replied on
     /// it, and otherwise only every [`RETRY_EVERY`].
     fn is_due_if_learned(&self, now: Instant) -> bool {
-        let has_responders = !self.responders.is_empty();
         let is_new = self
             .first_probed
             .is_none_or(|at| now.saturating_duration_since(at) <= SETTLE);
         let is_retry_due = self
             .last_probed
             .is_some_and(|at| now.saturating_duration_since(at) >= RETRY_EVERY);
-        has_responders || is_new || is_retry_due
+        self.has_ever_replied() || is_new || is_retry_due
     }
 
-    /// Evaluates a round. Addresses are compared only with others that were probed through the same interface.
-    fn judge<'t>(
+    /// Records and evaluates a round. An address is compared only with those probed through the same interface.
+    fn evaluate_round<'t>(
         &mut self,
         attempts: &[&Attempt<&'t Target>],
         count: u16,
         interval: Duration,
     ) -> Verdicts<'t> {
-        let mut groups: BTreeMap<Option<u32>, (Vec<&Target>, Vec<Observation>)> = BTreeMap::new();
+        let mut groups: BTreeMap<Option<u32>, InterfaceGroup<'t>> = BTreeMap::new();
         for attempt in attempts {
             let Attempt { path, tally, .. } = **attempt;
             let verdict = path.and_then(|path| judge::any_reply(path.state, tally.as_ref(), count));
-            // Two responders are enough for every host to have a witness other than itself.
-            if verdict.is_ok_and(|result| result.is_up()) && self.responders.len() < 2 {
+            let has_replied = verdict.is_ok_and(|result| result.is_up());
+            if has_replied && self.responders.len() < RESPONDERS_MAX {
                 self.responders.insert(attempt.target.host.clone());
             }
             let interface = path.ok().and_then(|path| path.interface);
-            let (targets, observations) = groups.entry(interface).or_default();
-            targets.push(attempt.target);
-            observations.push(Observation {
+            let group = groups.entry(interface).or_default();
+            group.targets.push(attempt.target);
+            group.observations.push(Observation {
                 address: attempt.address,
                 verdict,
                 tally: tally.unwrap_or_default(),
@@ -191,10 +209,10 @@ impl Network {
         }
         self.by_interface.retain(|key, _| groups.contains_key(key));
         let mut verdicts = Vec::new();
-        for (interface, (targets, observations)) in groups {
+        for (interface, group) in groups {
             let tracker = self.by_interface.entry(interface).or_default();
-            let judged = tracker.round(&observations, interval);
-            verdicts.extend(targets.into_iter().zip(judged));
+            let judged = tracker.record_round(&group.observations, interval);
+            verdicts.extend(group.targets.into_iter().zip(judged));
         }
         verdicts
     }
@@ -226,12 +244,18 @@ impl Network {
 
     /// Whether a target's verdict means anything. It does not if the observer may just lack access to this network.
     fn is_reportable(&self, target: &Target, verdict: Option<PingVerdict>) -> bool {
-        let has_replied = rank(verdict) == Rank::Up;
+        // The operator expects a configured network to be reachable.
+        if target.is_configured {
+            return true;
+        }
         let has_witness = self.responders.iter().any(|other| *other != target.host);
-        let has_worked_before = !self.responders.is_empty();
-        let is_local_fault =
-            matches!(verdict, Some(Err(reason)) if reason != FailReason::NoWitness);
-        has_replied || target.is_configured || has_witness || (has_worked_before && is_local_fault)
+        match verdict {
+            Some(Ok(result)) if result.is_up() => true,
+            // A local fault, such as a firewall rule, matters only on a network that has worked before.
+            Some(Err(reason)) if reason != FailReason::NoWitness => self.has_ever_replied(),
+            // The target did not reply, which counts only if another machine on this network ever has.
+            _ => has_witness,
+        }
     }
 }
 
@@ -289,7 +313,7 @@ mod tests {
         let attempts: Vec<_> = targets.iter().enumerate().map(attempt).collect();
         let mut last = BTreeMap::new();
         for _ in 0..5 {
-            last = networks.round(&attempts, 4, SECOND);
+            last = networks.record_round(&attempts, 4, SECOND);
         }
         let findings = last.into_iter().flat_map(|(network, findings)| {
             findings.into_iter().map(move |finding| {
@@ -305,10 +329,13 @@ mod tests {
         let targets = learned(&[("a", "m"), ("b", "m"), ("a", "s"), ("b", "s")]);
         let mut networks = Networks::default();
         assert_eq!(rounds(&mut networks, &targets, &[]), [""; 0]);
-        assert_eq!(networks.unreachable(), Some(FailReason::NoWitness));
+        assert_eq!(
+            networks.reason_if_none_ever_replied(),
+            Some(FailReason::NoWitness)
+        );
         let management = ["a/m Ok(false)", "b/m Ok(true)"];
         assert_eq!(rounds(&mut networks, &targets, &[1]), management);
-        assert_eq!(networks.unreachable(), None);
+        assert_eq!(networks.reason_if_none_ever_replied(), None);
         assert_eq!(rounds(&mut networks, &targets, &[1, 2])[2], "a/s Ok(true)");
         let found = rounds(&mut networks, &targets, &[1]);
         assert_eq!(found[2..], ["b/s Err(NoWitness)"]);
@@ -326,7 +353,11 @@ mod tests {
         let targets = learned(&[("a", "m")]);
         let start = clock::now();
         let mut networks = Networks::default();
-        let is_due = |second: &u32| !networks.due(&targets, start + SECOND * *second).is_empty();
+        let is_due = |second: &u32| {
+            !networks
+                .start_round(&targets, start + SECOND * *second)
+                .is_empty()
+        };
         let due: Vec<u32> = (0..70).filter(is_due).collect();
         assert_eq!(due, [0, 1, 2, 3, 33, 63]);
     }

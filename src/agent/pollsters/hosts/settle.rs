@@ -20,24 +20,28 @@ pub const SETTLE: Duration = Duration::from_secs(3);
 /// Tracks the time at which each network last became observable, meaning that probes of it gave valid results.
 #[derive(Debug, Clone, Default)]
 pub struct SettleTimer {
-    clear_since: BTreeMap<String, Instant>,
+    observable_since: BTreeMap<String, Instant>,
 }
 
 impl SettleTimer {
     /// Filters one network's verdicts for the round due at `now`. Losses within [`SETTLE`] of the network becoming
-    /// observable are replaced by `NoWitness`.
+    /// observable are replaced by `NoWitness`, which means that the host's state is unknown.
     pub fn settled(
         &mut self,
         network: &str,
         verdicts: Vec<PingVerdict>,
         now: Instant,
     ) -> Vec<PingVerdict> {
+        // `missing` lists the reasons for unknown verdicts. A reason without a host affects the whole network.
         let has_network_failure = missing(&verdicts).iter().any(|(host, _)| host.is_none());
         if has_network_failure {
-            self.clear_since.remove(network);
+            self.observable_since.remove(network);
             return verdicts;
         }
-        let since = *self.clear_since.entry(network.to_owned()).or_insert(now);
+        let since = *self
+            .observable_since
+            .entry(network.to_owned())
+            .or_insert(now);
         if now.saturating_duration_since(since) >= SETTLE {
             return verdicts;
         }

@@ -17,13 +17,12 @@ use ha_model::FailReason;
 
 use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::PingVerdict;
-use super::settle::SETTLE;
+use super::settle::SETTLE as SILENCE_MIN;
 
-/// Significance level. Missing replies count as an outage once the probability that packet loss alone caused them is at
-/// most this value.
-const SIGNIFICANCE_LEVEL: f64 = 1e-6;
+/// Missing replies count as an outage once the probability that packet loss alone caused them is at most this value.
+const FALSE_ALARM_PROBABILITY: f64 = 1e-6;
 /// Minimum number of silent rounds before an address counts as down. One round is not enough, because an outage of the
-/// observer can begin or end in the middle of a round.
+/// prober can begin or end in the middle of a round.
 const ROUNDS_MIN: u32 = 2;
 /// Weight of the latest round in the packet loss estimate if the loss increased. The estimate rises quickly and falls
 /// slowly, so that it tends to be too high rather than too low.
@@ -57,11 +56,11 @@ impl Observation {
 #[derive(Debug, Default)]
 pub(super) struct SilenceTracker {
     /// The estimated probability that a probe of a live address gets no reply.
-    loss: f64,
+    estimated_loss: f64,
     /// Number of addresses that replied in the most recent round with replies. Zero while the network is unreachable.
-    witnesses: u32,
+    witness_count: u32,
     /// Number of unanswered probes to the witnesses since the most recent round with replies.
-    missed_by_witnesses: u32,
+    probes_missed_by_witnesses: u32,
     /// The addresses that are currently not replying.
     silent: BTreeMap<IpAddr, Silence>,
 }
@@ -82,19 +81,26 @@ impl Silence {
         self.rounds = self.rounds.saturating_add(1);
         self.probes = self.probes.saturating_add(lost_probes);
         let has_lasted_long_enough =
-            self.rounds >= ROUNDS_MIN && interval.saturating_mul(self.rounds) >= SETTLE;
-        self.is_down = has_lasted_long_enough && is_significant(self.probes, loss);
+            self.rounds >= ROUNDS_MIN && interval.saturating_mul(self.rounds) >= SILENCE_MIN;
+        self.is_down = has_lasted_long_enough && rules_out_packet_loss(self.probes, loss);
     }
 }
 
 impl SilenceTracker {
-    /// Records a round and returns a verdict for each observation, or `None` while its silence is not yet significant.
-    pub(super) fn round(
+    /// Records a round and returns a verdict for each observation, or `None` while it is too early to tell.
+    pub(super) fn record_round(
         &mut self,
         observations: &[Observation],
         interval: Duration,
     ) -> Vec<Option<PingVerdict>> {
-        let is_witnessed = self.measure_witnesses(observations);
+        let has_any_reply = observations.iter().any(Observation::has_reply);
+        if has_any_reply {
+            self.record_witnesses(observations);
+        } else {
+            self.record_round_without_replies(observations);
+        }
+
+        // Only the addresses that are still silent are put back.
         let previous_silences = std::mem::take(&mut self.silent);
         let mut verdicts = Vec::with_capacity(observations.len());
         for observation in observations {
@@ -103,7 +109,8 @@ impl SilenceTracker {
                 verdicts.push(Some(observation.verdict));
                 continue;
             }
-            if self.witnesses == 0 {
+            // The whole network is unreachable, so the fault may be the prober's own.
+            if self.witness_count == 0 {
                 verdicts.push(Some(Err(FailReason::NoWitness)));
                 continue;
             }
@@ -111,8 +118,8 @@ impl SilenceTracker {
             let previous = previous_silences.get(&observation.address);
             let mut silence = previous.copied().unwrap_or_default();
             // A round in which nothing replied neither extends the silence nor ends it.
-            if is_witnessed && !silence.is_down {
-                silence.add_round(observation.tally.sent, interval, self.loss);
+            if has_any_reply && !silence.is_down {
+                silence.add_round(observation.tally.sent, interval, self.estimated_loss);
             }
             self.silent.insert(observation.address, silence);
             verdicts.push(silence.is_down.then_some(observation.verdict));
@@ -120,13 +127,13 @@ impl SilenceTracker {
         verdicts
     }
 
-    /// Records a reply that arrived in a void (inconclusive) round.
-    pub(super) fn replied(&mut self, address: IpAddr) {
+    /// Ends the silence of an address that replied in a round which was otherwise discarded.
+    pub(super) fn record_reply(&mut self, address: IpAddr) {
         self.silent.remove(&address);
     }
 
-    /// Updates the loss estimate and the witness count. Returns whether anything replied.
-    fn measure_witnesses(&mut self, observations: &[Observation]) -> bool {
+    /// Counts the addresses that replied, and updates the loss estimate, a moving average, from their replies.
+    fn record_witnesses(&mut self, observations: &[Observation]) {
         let mut witnesses = 0;
         let mut sent = 0;
         let mut answered = 0;
@@ -138,20 +145,15 @@ impl SilenceTracker {
             sent += observation.tally.sent;
             answered += observation.tally.answered + observation.tally.too_late;
         }
-        if witnesses == 0 {
-            self.record_round_without_replies(observations);
-            return false;
-        }
-        let loss = 1.0 - f64::from(answered) / f64::from(sent.max(1));
-        let weight = if loss > self.loss {
+        let round_loss = 1.0 - f64::from(answered) / f64::from(sent.max(1));
+        let weight = if round_loss > self.estimated_loss {
             RISING_LOSS_WEIGHT
         } else {
             FALLING_LOSS_WEIGHT
         };
-        self.loss += weight * (loss - self.loss);
-        self.witnesses = witnesses;
-        self.missed_by_witnesses = 0;
-        true
+        self.estimated_loss += weight * (round_loss - self.estimated_loss);
+        self.witness_count = witnesses;
+        self.probes_missed_by_witnesses = 0;
     }
 
     /// Adds up the probes that the previous witnesses have missed. The witnesses are kept while packet loss can explain
@@ -160,19 +162,21 @@ impl SilenceTracker {
         let probes_per_address = observations
             .iter()
             .map(|observation| observation.tally.sent)
-            .max();
-        self.missed_by_witnesses += self.witnesses * probes_per_address.unwrap_or(0);
-        if is_significant(self.missed_by_witnesses, self.loss.max(WITNESS_LOSS_MIN)) {
-            self.witnesses = 0;
+            .max()
+            .unwrap_or(0);
+        self.probes_missed_by_witnesses += self.witness_count * probes_per_address;
+        let assumed_loss = self.estimated_loss.max(WITNESS_LOSS_MIN);
+        if rules_out_packet_loss(self.probes_missed_by_witnesses, assumed_loss) {
+            self.witness_count = 0;
         }
     }
 }
 
 /// Whether packet loss alone is too unlikely an explanation for this many lost probes in a row. If each probe is lost
 /// with probability `loss`, all are lost with probability `loss` to the power of `lost_probes`. At 20 % loss, for
-/// example, that falls below [`SIGNIFICANCE_LEVEL`] at nine probes.
-fn is_significant(lost_probes: u32, loss: f64) -> bool {
-    loss.powf(f64::from(lost_probes)) <= SIGNIFICANCE_LEVEL
+/// example, that falls below [`FALSE_ALARM_PROBABILITY`] at nine probes.
+fn rules_out_packet_loss(lost_probes: u32, loss: f64) -> bool {
+    loss.powf(f64::from(lost_probes)) <= FALSE_ALARM_PROBABILITY
 }
 
 #[cfg(test)]
@@ -201,7 +205,7 @@ mod tests {
             }
         };
         let observations: Vec<_> = (1..).zip(replies).map(observe).collect();
-        let verdicts = tracker.round(&observations, interval).into_iter();
+        let verdicts = tracker.record_round(&observations, interval).into_iter();
         let letters = verdicts.map(|verdict| match verdict {
             Some(Ok(result)) if result.is_up() => '1',
             Some(Ok(_)) => '0',

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use ha_model::is_host_name;
 use ipnet::IpNet;
 
-use super::list::{HostAddress, usable};
+use super::list::{HostAddress, parse_remote_address};
 
 /// Maximum number of learned (agent-reported) addresses that one observer probes. A host whose addresses do not all fit
 /// is skipped entirely. If it were probed on only some of its networks, it could be reported as down while it is
@@ -51,9 +51,21 @@ pub(super) struct Observer {
     pub(super) capacity: usize,
 }
 
-/// An address reported by an agent, and its subnet. The subnet is `None` if it is too small to be shared with other
-/// hosts.
-type Reported = (IpAddr, Option<IpNet>);
+impl Observer {
+    pub(super) fn configured_targets(&self) -> Vec<Target> {
+        let targets = self.configured.iter().map(|entry| Target {
+            host: Some(entry.host.clone()),
+            network: entry.network.clone(),
+            address: entry.address,
+            is_configured: true,
+        });
+        targets.collect()
+    }
+}
+
+/// The addresses that one agent reported, each with its subnet. The subnet is `None` if it is too small to be shared
+/// with other hosts.
+type ReportedAddresses = BTreeMap<IpAddr, Option<IpNet>>;
 
 /// An address that is probed although it is not configured.
 struct Learned<'a> {
@@ -71,26 +83,19 @@ pub(super) fn select(
     witnesses: &BTreeSet<IpAddr>,
     is_local: impl FnMut(IpAddr) -> bool,
 ) -> Selection {
-    let configured = observer.configured.iter().map(|entry| Target {
-        host: Some(entry.host.clone()),
-        network: entry.network.clone(),
-        address: entry.address,
-        is_configured: true,
-    });
-    let mut targets: Vec<Target> = configured.collect();
+    let mut targets = observer.configured_targets();
     let mut skipped = Vec::new();
-    // The number of addresses that still fit into a round.
-    let mut room = observer
+    let mut free_slots = observer
         .capacity
         .saturating_sub(targets.len())
         .min(LEARNED_ADDRESSES_MAX);
     let mut learned = Vec::new();
     for (host, addresses) in candidate_hosts(observer, reported, is_local) {
-        if let Some(why) = reason_to_skip(host, addresses.len(), room) {
+        if let Some(why) = reason_to_skip(host, addresses.len(), free_slots) {
             skipped.push((host.to_owned(), why));
             continue;
         }
-        room -= addresses.len();
+        free_slots -= addresses.len();
         learned.extend(addresses.into_iter().map(|(address, subnet)| Learned {
             host: Some(host),
             address,
@@ -98,6 +103,7 @@ pub(super) fn select(
         }));
     }
 
+    // Fill the remaining slots with the witnesses that share a subnet with a learned host.
     let subnets: BTreeSet<IpNet> = learned.iter().filter_map(|target| target.subnet).collect();
     let learned_addresses = learned.iter().map(|target| target.address);
     let configured_addresses = targets.iter().map(|target| target.address);
@@ -106,7 +112,7 @@ pub(super) fn select(
     let useful_witnesses = witnesses
         .difference(&probed_addresses)
         .filter_map(|&address| witness_in(&subnets, address));
-    learned.extend(useful_witnesses.take(room));
+    learned.extend(useful_witnesses.take(free_slots));
 
     targets.extend(assign_networks(learned, &subnets, &observer.configured));
     Selection { targets, skipped }
@@ -152,13 +158,13 @@ fn assign_networks(
     targets
 }
 
-/// Returns why a reported host is not probed, if `room` more addresses fit into a round.
-fn reason_to_skip(host: &str, addresses: usize, room: usize) -> Option<&'static str> {
+/// Returns why a reported host is not probed, if `free_slots` more addresses fit into a round.
+fn reason_to_skip(host: &str, addresses: usize, free_slots: usize) -> Option<&'static str> {
     if host.len() > HOST_BYTES_MAX || !is_host_name(host) {
         Some("invalid host name")
     } else if addresses == 0 {
         Some("no address that belongs to it alone")
-    } else if addresses > room {
+    } else if addresses > free_slots {
         Some("too many addresses")
     } else {
         None
@@ -179,11 +185,11 @@ fn candidate_hosts<'a>(
     observer: &Observer,
     reported: &'a BTreeMap<String, Vec<String>>,
     mut is_local: impl FnMut(IpAddr) -> bool,
-) -> Vec<(&'a str, Vec<Reported>)> {
+) -> Vec<(&'a str, ReportedAddresses)> {
     let mut owner_counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     let mut hosts = Vec::new();
     for (host, texts) in reported {
-        let addresses: BTreeMap<_, _> = texts
+        let addresses: ReportedAddresses = texts
             .iter()
             .filter_map(|text| parse_reported_address(text))
             .collect();
@@ -192,6 +198,8 @@ fn candidate_hosts<'a>(
         }
         hosts.push((host.as_str(), addresses));
     }
+
+    // A host is already covered if it is the observer, or if the operator has configured its name or an address.
     let configured = &observer.configured;
     let covered_names: BTreeSet<String> = configured
         .iter()
@@ -210,18 +218,23 @@ fn candidate_hosts<'a>(
                 .keys()
                 .any(|address| covered_addresses.contains(address));
         if !is_covered {
-            candidates.push((host, addresses.into_iter().collect()));
+            candidates.push((host, addresses));
         }
     }
     candidates
 }
 
-/// Parses a reported address such as `10.0.0.21/24`. Returns `None` if it is malformed or cannot be probed.
-fn parse_reported_address(text: &str) -> Option<Reported> {
+/// Parses a reported address such as `10.0.0.21/24` into an entry of [`ReportedAddresses`]. Returns `None` if it is
+/// malformed or cannot be probed.
+fn parse_reported_address(text: &str) -> Option<(IpAddr, Option<IpNet>)> {
     let (address, prefix) = text.split_once('/')?;
-    let subnet = IpNet::new(usable(address).ok()?, prefix.parse().ok()?).ok()?;
-    let is_shared = subnet.max_prefix_len() - subnet.prefix_len() >= HOST_BITS_MIN;
-    Some((subnet.addr(), is_shared.then(|| subnet.trunc())))
+    let address = parse_remote_address(address).ok()?;
+    let subnet = IpNet::new(address, prefix.parse().ok()?).ok()?.trunc();
+    let host_bits = subnet.max_prefix_len() - subnet.prefix_len();
+    if host_bits < HOST_BITS_MIN {
+        return Some((address, None));
+    }
+    Some((address, Some(subnet)))
 }
 
 struct NetworkName {

@@ -33,42 +33,39 @@ const LOGGED_HOSTS_MAX: usize = 10;
 #[derive(Debug)]
 pub(super) struct TargetList {
     pub(super) targets: Vec<Target>,
-    /// Whether a collector maintains the targets file. If it does, an empty list is not an error: no host has reported
-    /// yet.
-    pub(super) is_learning: bool,
+    /// Whether the targets file exists. If it does, an empty list is not an error: no host has reported yet.
+    pub(super) has_targets_file: bool,
 }
 
 /// Handle of the watcher thread, which exits when this is dropped.
 pub(super) struct Watcher {
     pub(super) list: Shared<TargetList>,
-    _running: Sender<()>,
+    _stop_on_drop: Sender<()>,
 }
 
 impl Watcher {
     /// Starts the watcher thread. `gateways` are the storage gateways, which are probed to show that their network
     /// works.
     pub(super) fn start(observer: Observer, state_path: &Path, gateways: BTreeSet<IpAddr>) -> Self {
-        // Until the file has been read, probe only the configured hosts. There are no reported hosts or witnesses yet,
-        // so the check for local addresses is not needed.
-        let configured = select(&observer, &BTreeMap::new(), &BTreeSet::new(), |_| false);
+        // Until the file has been read, probe only the configured hosts.
         let list = Shared::new(TargetList {
-            targets: configured.targets,
-            is_learning: false,
+            targets: observer.configured_targets(),
+            has_targets_file: false,
         });
         let mut reader = Reader {
             observer,
             path: state_path.join(ProbeTargets::FILE),
             gateways,
             list: list.clone(),
-            last: None,
+            last_inputs: None,
         };
         // Nothing is sent on these channels. Each signals by disconnecting when its sender is dropped.
-        let (running, watcher_dropped) = mpsc::channel();
-        let (first_read, first_read_done) = mpsc::channel::<()>();
+        let (stop_on_drop, watcher_dropped) = mpsc::channel();
+        let (first_read_pending, first_read_done) = mpsc::channel::<()>();
         let thread = std::thread::Builder::new().name("probe-targets".to_owned());
         let spawned = thread.spawn(move || {
             reader.refresh();
-            drop(first_read);
+            drop(first_read_pending);
             while watcher_dropped.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
                 reader.refresh();
             }
@@ -79,7 +76,7 @@ impl Watcher {
         let _ = first_read_done.recv_timeout(FIRST_READ_WAIT);
         Watcher {
             list,
-            _running: running,
+            _stop_on_drop: stop_on_drop,
         }
     }
 }
@@ -91,7 +88,7 @@ struct Reader {
     gateways: BTreeSet<IpAddr>,
     list: Shared<TargetList>,
     /// The inputs from which the current list was built.
-    last: Option<Inputs>,
+    last_inputs: Option<Inputs>,
 }
 
 #[derive(PartialEq)]
@@ -103,11 +100,11 @@ struct Inputs {
 
 impl Reader {
     fn refresh(&mut self) {
-        // This runs every second, so `now_and_then` rate-limits the warning. There is only one file, so the limiter's
-        // subject is empty.
-        if let Err(error) = self.try_refresh()
-            && let Some(suppressed) = now_and_then("probe_targets_unreadable", "", clock::now())
-        {
+        let Err(error) = self.try_refresh() else {
+            return;
+        };
+        // This runs every second, so rate-limit the warning.
+        if let Some(suppressed) = now_and_then("probe_targets_unreadable", "", clock::now()) {
             let file = self.path.display();
             tracing::warn!(
                 kept_back = suppressed, %file, %error,
@@ -119,7 +116,7 @@ impl Reader {
     /// Reads the targets file and the routing table, and rebuilds the target list if either has changed.
     fn try_refresh(&mut self) -> io::Result<()> {
         let inputs = self.read_inputs()?;
-        if self.last.as_ref() == Some(&inputs) {
+        if self.last_inputs.as_ref() == Some(&inputs) {
             return Ok(());
         }
         let Inputs { text, witnesses } = &inputs;
@@ -137,9 +134,9 @@ impl Reader {
         }
         self.list.set(TargetList {
             targets: selection.targets,
-            is_learning: text.is_some(),
+            has_targets_file: text.is_some(),
         });
-        self.last = Some(inputs);
+        self.last_inputs = Some(inputs);
         Ok(())
     }
 
@@ -187,7 +184,11 @@ fn parse_routers(table: &str) -> impl Iterator<Item = IpAddr> {
     table.lines().filter_map(|line| {
         // The third column is the router in hexadecimal, or 0 for a route without one.
         let router = u32::from_str_radix(line.split_whitespace().nth(2)?, 16).ok()?;
-        (router != 0).then(|| Ipv4Addr::from(router.to_ne_bytes()).into())
+        if router == 0 {
+            return None;
+        }
+        // The kernel prints the address's four bytes as a native-endian integer.
+        Some(IpAddr::V4(Ipv4Addr::from(router.to_ne_bytes())))
     })
 }
 
@@ -208,9 +209,9 @@ mod tests {
             gateways: BTreeSet::new(),
             list: Shared::new(TargetList {
                 targets: Vec::new(),
-                is_learning: false,
+                has_targets_file: false,
             }),
-            last: None,
+            last_inputs: None,
         };
         for (text, is_valid) in [
             (r#"{"version":1,"hosts":{"a":["198.51.100.77/32"]}}"#, true),
@@ -224,6 +225,6 @@ mod tests {
         fs::remove_file(&reader.path).unwrap();
         reader.try_refresh().unwrap();
         let list = reader.list.get();
-        assert!(list.targets.is_empty() && !list.is_learning);
+        assert!(list.targets.is_empty() && !list.has_targets_file);
     }
 }

@@ -36,7 +36,7 @@ pub struct Ipmi {
     host: String,
     settings: IpmiSettings,
     /// The time limit for both ipmitool runs of a round together.
-    time: Duration,
+    timeout: Duration,
     /// Set when the agent shuts down.
     ending: Arc<AtomicBool>,
     /// The previous round's failure, so that each failure is logged only once.
@@ -57,7 +57,7 @@ impl Ipmi {
         Ipmi {
             host: context.settings.host.clone(),
             settings: settings.clone(),
-            time: settings.timeout.min(context.interval),
+            timeout: settings.timeout.min(context.interval),
             ending: Arc::clone(&context.ending),
             last_failure: None,
         }
@@ -66,17 +66,18 @@ impl Ipmi {
     /// Queries chassis power and then the sensors, under one shared deadline. Samples collected before a failure are
     /// kept.
     fn query(&mut self, deadline: Instant, samples: &mut Vec<Sample>) -> Result<(), IpmiFailure> {
-        let power = self.run_ipmitool(&["chassis", "power", "status"], deadline);
-        let is_on = parse_report(&power, read::power)?;
+        let power_output = self.run_ipmitool(&["chassis", "power", "status"], deadline);
+        let is_on = parse_report(&power_output, read::power)?;
         let now = clock::utc();
         let meter = meters::IPMI_CHASSIS_POWER;
         samples.push(Sample::of_host(meter, is_on.into(), &self.host, now));
-        let sensors = self.run_ipmitool(&["sdr", "elist", "full"], deadline);
-        let list = parse_report(&sensors, read::sensors)?;
+
+        let sensor_output = self.run_ipmitool(&["sdr", "elist", "full"], deadline);
+        let sensors = parse_report(&sensor_output, read::sensors)?;
         let now = clock::utc();
-        let measured = list.measured.into_iter();
+        let measured = sensors.measured.into_iter();
         samples.extend(measured.map(|sensor| self.sensor_sample(sensor, now)));
-        tracing::debug!(left_out = ?list.left_out, "read the BMC sensors");
+        tracing::debug!(left_out = ?sensors.left_out, "read the BMC sensors");
         Ok(())
     }
 
@@ -107,7 +108,7 @@ impl Ipmi {
 impl Pollster for Ipmi {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let mut samples = Vec::new();
-        let result = self.query(clock::now() + self.time, &mut samples);
+        let result = self.query(clock::now() + self.timeout, &mut samples);
         let (failure, errors) = match result {
             Ok(()) => (None, String::new()),
             Err(IpmiFailure { reason, stderr }) => (reason, stderr),
@@ -135,27 +136,32 @@ impl Pollster for Ipmi {
 /// fail on an occasional sensor.
 fn parse_report<T>(
     report: &CommandReport,
-    read: impl Fn(&str) -> Option<T>,
+    parse: impl Fn(&str) -> Option<T>,
 ) -> Result<T, IpmiFailure> {
     let failure = |reason| IpmiFailure {
-        reason,
+        reason: Some(reason),
         stderr: report.errors.clone(),
     };
     let status = match report.end {
         CommandEnd::Exited(status) => status,
-        CommandEnd::TimedOut => return Err(failure(Some(FailReason::BmcSilent))),
-        other => return Err(failure(other.failure())),
+        CommandEnd::TimedOut => return Err(failure(FailReason::BmcSilent)),
+        other => {
+            return Err(IpmiFailure {
+                reason: other.failure(),
+                stderr: report.errors.clone(),
+            });
+        }
     };
 
     let has_failed = status != 0;
     // Empty output is a valid sensor list, but not if ipmitool has failed.
     if has_failed && report.output.is_empty() {
-        return Err(failure(Some(FailReason::BmcSilent)));
+        return Err(failure(FailReason::BmcSilent));
     }
-    match read(&String::from_utf8_lossy(&report.output)) {
+    match parse(&String::from_utf8_lossy(&report.output)) {
         Some(parsed) => Ok(parsed),
-        None if has_failed => Err(failure(Some(FailReason::BmcSilent))),
-        None => Err(failure(Some(FailReason::PluginGarbage))),
+        None if has_failed => Err(failure(FailReason::BmcSilent)),
+        None => Err(failure(FailReason::PluginGarbage)),
     }
 }
 

@@ -52,44 +52,68 @@ pub(super) struct Sensors {
 /// Parses the output of `ipmitool sdr elist full`, whose lines are `name | number | status | entity | reading`.
 /// Disabled and discrete sensors are ignored. Returns `None` for non-empty output without any sensor line.
 pub(super) fn sensors(text: &str) -> Option<Sensors> {
-    let mut is_sensor_list = text.trim().is_empty();
+    let lines: Vec<SensorLine<'_>> = text.lines().filter_map(split_sensor_line).collect();
+    if lines.is_empty() && !text.trim().is_empty() {
+        return None;
+    }
+
     let mut seen_ids: BTreeSet<String> = BTreeSet::new();
     let mut sensors = Sensors::default();
-    for line in text.lines() {
-        // Split from the right, because a name may contain `|`.
-        let fields: Vec<&str> = line.rsplitn(5, '|').map(str::trim).collect();
-        let [reading, _entity, _status, number, name] = fields[..] else {
-            continue;
-        };
-        let Some(number) = number.strip_suffix('h').filter(|hex| is_sensor_number(hex)) else {
-            continue;
-        };
-        is_sensor_list = true;
+    for SensorLine {
+        name,
+        number,
+        reading,
+    } in lines
+    {
         let Some((value, unit)) = parse_reading(reading) else {
             continue;
         };
-        let why_skipped = match build_sensor(name, number, value, unit) {
-            Err(why) => why,
-            Ok(_) if sensors.measured.len() >= SENSORS_MAX => "too many sensors",
-            Ok(sensor) if seen_ids.contains(&sensor.id) => "duplicate sensor name and number",
+        let accepted = match build_sensor(name, number, value, unit) {
+            Ok(_) if sensors.measured.len() >= SENSORS_MAX => Err("too many sensors"),
+            Ok(sensor) if seen_ids.contains(&sensor.id) => Err("duplicate sensor name and number"),
+            other => other,
+        };
+        match accepted {
             Ok(sensor) => {
                 seen_ids.insert(sensor.id.clone());
                 sensors.measured.push(sensor);
-                continue;
             }
-        };
-        sensors
-            .left_out
-            .push(format!("{name}: {value} {unit}, {why_skipped}"));
+            Err(why) => sensors
+                .left_out
+                .push(format!("{name}: {value} {unit}, {why}")),
+        }
     }
-    is_sensor_list.then_some(sensors)
+    Some(sensors)
+}
+
+/// The fields of a line such as `CPU Temp | 01h | ok | 3.1 | 41 degrees C`.
+struct SensorLine<'a> {
+    name: &'a str,
+    /// Hexadecimal, without the `h`.
+    number: &'a str,
+    reading: &'a str,
+}
+
+/// Splits a line into its fields. Returns `None` if it does not describe a sensor.
+fn split_sensor_line(line: &str) -> Option<SensorLine<'_>> {
+    // Split from the right, because a name may contain `|`.
+    let fields: Vec<&str> = line.rsplitn(5, '|').map(str::trim).collect();
+    let [reading, _entity, _status, number, name] = fields[..] else {
+        return None;
+    };
+    let number = number.strip_suffix('h')?;
+    is_sensor_number(number).then_some(SensorLine {
+        name,
+        number,
+        reading,
+    })
 }
 
 fn is_sensor_number(hex: &str) -> bool {
     (1..=4).contains(&hex.len()) && hex.chars().all(|c| c.is_ascii_hexdigit())
 }
 
-/// Extracts the value and unit of a reading. ipmitool appends the sensor's states after commas.
+/// Extracts the value and unit of a reading such as `110 Watts, Presence detected`. Returns `None` if it has no number.
 fn parse_reading(reading: &str) -> Option<(f64, &str)> {
     let (value, unit) = reading.split(',').next()?.split_once(' ')?;
     Some((value.parse().ok()?, unit.trim()))
@@ -118,11 +142,11 @@ fn build_sensor(name: &str, number: &str, value: f64, unit: &str) -> Result<Sens
 /// Returns the meter for a unit, and the value converted to the meter's unit. Fan speeds in percent are unsupported,
 /// because a meter has only one unit.
 fn meter_for_unit(unit: &str, value: f64) -> Option<(Meter, f64)> {
-    let celsius = |degrees: f64| (degrees * 1000.0).round() / 1000.0;
+    let rounded = |degrees: f64| (degrees * 1000.0).round() / 1000.0;
     match unit {
         "degrees C" => Some((meters::IPMI_TEMPERATURE, value)),
-        "degrees F" => Some((meters::IPMI_TEMPERATURE, celsius((value - 32.0) / 1.8))),
-        "degrees K" => Some((meters::IPMI_TEMPERATURE, celsius(value - 273.15))),
+        "degrees F" => Some((meters::IPMI_TEMPERATURE, rounded((value - 32.0) / 1.8))),
+        "degrees K" => Some((meters::IPMI_TEMPERATURE, rounded(value - 273.15))),
         "Volts" => Some((meters::IPMI_VOLTAGE, value)),
         "Amps" => Some((meters::IPMI_CURRENT, value)),
         "RPM" => Some((meters::IPMI_FAN, value)),

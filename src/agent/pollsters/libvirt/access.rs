@@ -29,29 +29,36 @@ pub(crate) enum AccessProblem {
 impl AccessProblem {
     /// Classifies libvirt's `message` about a failed connection to `uri`. May read the auth file.
     pub(crate) fn diagnose(uri: &str, message: &str) -> Option<Self> {
-        let has = |fragments: &[&str]| fragments.iter().any(|text| message.contains(text));
+        let mentions_any = |fragments: &[&str]| fragments.iter().any(|text| message.contains(text));
         let path = auth_file(uri);
-        if has(&["polkit", "PolicyKit", "org.libvirt.unix.", "system bus"]) {
+        if mentions_any(&["polkit", "PolicyKit", "org.libvirt.unix.", "system bus"]) {
             Some(Self::Polkit)
-        } else if has(&["no mechanism available"]) {
+        } else if mentions_any(&["no mechanism available"]) {
             Some(Self::NoMechanism)
-        } else if has(&["No authentication callback", "All-whitespace username"]) {
+        } else if mentions_any(&["No authentication callback", "All-whitespace username"]) {
             Some(Self::NoCredentials(path))
-        } else if has(&["authentication failed: authentication failed"]) {
+        } else if mentions_any(&["authentication failed: authentication failed"]) {
             Some(Self::Rejected(path))
-        } else if has(&["the cause is unknown", &format!("'{path}'")]) {
-            // libvirt reports no specific error when it cannot load the auth file. An unreadable default file is not
-            // the cause, because libvirt skips it.
-            let cause = match has_byte_order_mark(&path) {
-                Ok(true) => "it starts with a byte order mark".to_owned(),
-                Ok(false) => "invalid syntax".to_owned(),
-                Err(_) if path == DEFAULT_AUTH_FILE && !uri.contains("authfile=") => return None,
-                Err(error) => error.to_string(),
-            };
-            Some(Self::AuthFile { path, cause })
+        } else if mentions_any(&["the cause is unknown", &format!("'{path}'")]) {
+            // libvirt reports no specific error when it cannot load the auth file.
+            Self::diagnose_auth_file(uri, path)
         } else {
             None
         }
+    }
+
+    /// Reads the auth file at `path` to find out why libvirt could not load it. Returns `None` if it is not the cause.
+    fn diagnose_auth_file(uri: &str, path: String) -> Option<Self> {
+        let is_default_file = path == DEFAULT_AUTH_FILE && !uri.contains("authfile=");
+        let cause = match has_byte_order_mark(&path) {
+            Ok(true) => "it starts with a byte order mark".to_owned(),
+            // The file is readable, so libvirt must have rejected its contents.
+            Ok(false) => "invalid syntax".to_owned(),
+            // libvirt skips the default file if it cannot read it.
+            Err(_) if is_default_file => return None,
+            Err(error) => error.to_string(),
+        };
+        Some(Self::AuthFile { path, cause })
     }
 
     /// Returns the remedy to show to the operator.
@@ -84,15 +91,22 @@ impl AccessProblem {
 /// Returns the auth file for `uri`, using libvirt's order of precedence. The per-user file is not considered, because
 /// the service user has no home directory.
 fn auth_file(uri: &str) -> String {
-    let from_uri = || {
-        let mut parameters = uri.split_once('?')?.1.split(['&', ';']);
-        let path = parameters.find_map(|parameter| parameter.strip_prefix("authfile="))?;
-        Some(percent_decode_str(path).decode_utf8_lossy().into_owned())
-    };
-    let configured = std::env::var("LIBVIRT_AUTH_FILE").ok().or_else(from_uri);
-    configured.unwrap_or_else(|| DEFAULT_AUTH_FILE.to_owned())
+    if let Ok(path) = std::env::var("LIBVIRT_AUTH_FILE") {
+        return path;
+    }
+    authfile_parameter(uri).unwrap_or_else(|| DEFAULT_AUTH_FILE.to_owned())
 }
 
+/// Returns the decoded value of `authfile=` in the query of `uri`.
+fn authfile_parameter(uri: &str) -> Option<String> {
+    let (_, query) = uri.split_once('?')?;
+    let path = query
+        .split(['&', ';'])
+        .find_map(|parameter| parameter.strip_prefix("authfile="))?;
+    Some(percent_decode_str(path).decode_utf8_lossy().into_owned())
+}
+
+/// Whether the file starts like the byte order mark of UTF-8, UTF-16LE or UTF-16BE.
 fn has_byte_order_mark(path: &str) -> std::io::Result<bool> {
     let mut start = Vec::new();
     File::open(path)?.take(2).read_to_end(&mut start)?;

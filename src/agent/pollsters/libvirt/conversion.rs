@@ -84,15 +84,17 @@ pub fn samples(
         at,
         samples: Vec::new(),
     };
-    builder.add_processors_and_memory();
+    builder.add_processors();
+    builder.add_memory();
     for disk in &domain.disks {
         let extra_metadata = metadata_of([("disk_name", disk.as_str().into())]);
         let resource = format!("{}-{disk}", domain.uuid);
         builder.add_device("block", disk, DISK_COUNTERS, &resource, &extra_metadata);
     }
     for interface in &domain.interfaces {
-        let resource = format!("{}-{}-{}", domain.name, domain.uuid, interface.name);
-        let resource = interface.fref.as_ref().unwrap_or(&resource);
+        // As in Ceilometer, the name of the interface's network filter (`fref`) is the resource ID, if there is one.
+        let default_resource = format!("{}-{}-{}", domain.name, domain.uuid, interface.name);
+        let resource = interface.fref.as_ref().unwrap_or(&default_resource);
         builder.add_device(
             "net",
             &interface.name,
@@ -109,6 +111,15 @@ pub fn samples(
     builder.samples
 }
 
+/// Returns the prefix of a device's counters. libvirt numbers the devices of each kind: if `block.2.name` is `vdc`, the
+/// counters of that disk start with `block.2`.
+fn counter_prefix(counters: &Counters, kind: &str, name: &str) -> Option<String> {
+    let count = counters.number(&format!("{kind}.count")).unwrap_or(0);
+    (0..count.min(DEVICES_MAX))
+        .map(|index| format!("{kind}.{index}"))
+        .find(|prefix| counters.text(&format!("{prefix}.name")) == Some(name))
+}
+
 /// Builder for the samples of one domain.
 struct SampleBuilder<'a> {
     domain: &'a Domain,
@@ -119,9 +130,22 @@ struct SampleBuilder<'a> {
 }
 
 impl SampleBuilder<'_> {
-    fn add_processors_and_memory(&mut self) {
+    fn add_processors(&mut self) {
+        let vcpus = self.counters.number("vcpu.current");
+        let cpu_number = vcpus.map_or(Value::Null, |count| Value::Int(count.into()));
+        let extra_metadata = metadata_of([("cpu_number", cpu_number)]);
+        let uuid = &self.domain.uuid;
+        self.add(
+            "cpu",
+            self.cpu_time().map(Volume::Int),
+            uuid,
+            extra_metadata,
+        );
+        self.add_integer("vcpus", vcpus);
+    }
+
+    fn add_memory(&mut self) {
         let number = |name: &str| self.counters.number(name);
-        let vcpus = number("vcpu.current");
         let available = number("balloon.available");
         let free = number("balloon.usable").or(number("balloon.unused"));
         let used = match (available, free) {
@@ -142,10 +166,6 @@ impl SampleBuilder<'_> {
             ("memory.swap.out", swap_out),
         ];
         let uuid = &self.domain.uuid;
-        let cpu_number = vcpus.map_or(Value::Null, |count| Value::Int(count.into()));
-        let cpu_number = metadata_of([("cpu_number", cpu_number)]);
-        self.add("cpu", self.cpu_time().map(Volume::Int), uuid, cpu_number);
-        self.add_integer("vcpus", vcpus);
         for (meter, kibibytes) in memory {
             #[allow(clippy::cast_precision_loss)] // memory sizes are far below 2^53 KiB
             let mebibytes = kibibytes.map(|kibibytes| Volume::ratio(kibibytes as f64 / 1024.0));
@@ -157,12 +177,16 @@ impl SampleBuilder<'_> {
     fn cpu_time(&self) -> Option<i64> {
         let number = |name: &str| self.counters.number(name);
         let maximum = number("vcpu.maximum").unwrap_or(0).min(DEVICES_MAX);
-        let of_vcpu = |vcpu: i64| {
-            let run = number(&format!("vcpu.{vcpu}.time"))?;
-            Some(run.saturating_add(number(&format!("vcpu.{vcpu}.wait"))?))
-        };
-        let times: Vec<i64> = (0..maximum).filter_map(of_vcpu).collect();
-        if number("vcpu.current") == i64::try_from(times.len()).ok() {
+        let mut times = Vec::new();
+        for vcpu in 0..maximum {
+            if let Some(run) = number(&format!("vcpu.{vcpu}.time"))
+                && let Some(wait) = number(&format!("vcpu.{vcpu}.wait"))
+            {
+                times.push(run.saturating_add(wait));
+            }
+        }
+        let have_all_vcpus_reported = number("vcpu.current") == i64::try_from(times.len()).ok();
+        if have_all_vcpus_reported {
             Some(times.into_iter().fold(0, i64::saturating_add))
         } else {
             number("cpu.time")
@@ -179,16 +203,13 @@ impl SampleBuilder<'_> {
         extra_metadata: &Metadata,
     ) {
         let counters = self.counters;
-        let count = counters.number(&format!("{kind}.count")).unwrap_or(0);
-        let mut devices = (0..count.min(DEVICES_MAX)).map(|device| format!("{kind}.{device}"));
-        let has_name = |device: &String| counters.text(&format!("{device}.name")) == Some(name);
-        let Some(device) = devices.find(has_name) else {
+        let Some(prefix) = counter_prefix(counters, kind, name) else {
             return;
         };
         for (meter, counter) in meters {
-            let number = |counter: &str| counters.number(&format!("{device}.{counter}"));
+            let number = |counter: &str| counters.number(&format!("{prefix}.{counter}"));
             let volume = match *counter {
-                // libvirt rounds a CD-ROM's capacity down, but not its physical size.
+                // libvirt rounds a CD-ROM's capacity down, but not its physical size, so take the larger.
                 "capacity" => number("capacity").max(number("physical")),
                 counter => number(counter),
             };

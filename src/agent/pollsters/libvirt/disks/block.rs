@@ -36,60 +36,62 @@ impl BlockDevices {
     /// Returns the backing storage of a path in `/dev`.
     pub(super) fn by_path(&self, path: &str) -> Vec<Backing> {
         let parts: Vec<&str> = path.split('/').collect();
-        let alias = |alias: &str| self.aliases().get(alias).cloned();
-        let name = match parts[..] {
-            // The link name is `ip-PORTAL-iscsi-IQN-lun-N`, optionally preceded by a PCI address.
-            ["", "dev", "disk", "by-path", link] => {
-                if let Some((_, rest)) = link.split_once("-iscsi-")
-                    && let Some((target, _)) = rest.rsplit_once("-lun-")
-                {
-                    return vec![Backing::Iscsi(target.to_owned())];
-                }
-                None
-            }
-            ["", "dev", "rbd", pool, _, ..] => return vec![Backing::Rbd(pool.to_owned())],
-            // For an encrypted volume, the link name contains the device path, with each `/` replaced by `+`.
-            ["", "dev", "disk", "by-id", link] => match link.strip_prefix("os-brick+") {
-                Some(device) => return self.by_path(&format!("/{}", device.replace('+', "/"))),
-                None => alias(link),
+        match parts[..] {
+            ["", "dev", "disk", "by-path", link] => match iscsi_target_in(link) {
+                Some(target) => vec![Backing::Iscsi(target.to_owned())],
+                None => Backing::unknown("block"),
             },
-            ["", "dev", "mapper", name] => alias(&format!("dm-name-{name}")),
+            ["", "dev", "rbd", pool, _, ..] => vec![Backing::Rbd(pool.to_owned())],
+            ["", "dev", "disk", "by-id", link] => match link.strip_prefix("os-brick+") {
+                // For an encrypted volume, the link name contains the device path, with each `/` replaced by `+`.
+                Some(device) => self.by_path(&format!("/{}", device.replace('+', "/"))),
+                None => self.by_alias(link),
+            },
+            ["", "dev", "mapper", name] => self.by_alias(&format!("dm-name-{name}")),
             ["", "dev", group, volume] => {
                 // LVM doubles the hyphens within both names, because a single one separates them.
                 let group = group.replace('-', "--");
                 let volume = volume.replace('-', "--");
-                alias(&format!("dm-name-{group}-{volume}"))
+                self.by_alias(&format!("dm-name-{group}-{volume}"))
             }
-            ["", "dev", name] => Some(name.to_owned()),
-            _ => None,
-        };
-        match name {
-            Some(name) => self.trace(&self.sys.join("class/block").join(name), LAYERS_MAX),
+            ["", "dev", name] => self.by_kernel_name(name),
+            _ => Backing::unknown("block"),
+        }
+    }
+
+    /// Returns the backing storage of the device that udev links to as `/dev/disk/by-id/ALIAS`.
+    fn by_alias(&self, alias: &str) -> Vec<Backing> {
+        let aliases = self.aliases.get_or_init(|| self.read_aliases());
+        match aliases.get(alias) {
+            Some(name) => self.by_kernel_name(name),
             None => Backing::unknown("block"),
         }
     }
 
-    /// Returns the kernel's device name for each name that udev would give a symlink. The map is built on first use.
-    fn aliases(&self) -> &BTreeMap<String, String> {
-        self.aliases.get_or_init(|| {
-            let mut aliases = BTreeMap::new();
-            for device in list_directory(&self.sys.join("class/block")) {
-                let mut add = |link: String| aliases.insert(link, name_of(&device).to_owned());
-                let wwid = read_attribute(&device.join("device/wwid"));
-                if let Some(name) = read_attribute(&device.join("dm/name")) {
-                    add(format!("dm-name-{name}"));
-                }
-                if let Some(uuid) = read_attribute(&device.join("dm/uuid")) {
-                    add(format!("dm-uuid-{uuid}"));
-                }
-                // For a SCSI disk whose world-wide ID is `naa.HEX`, udev creates the links `scsi-3HEX` and `wwn-0xHEX`.
-                if let Some(naa) = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa.")) {
-                    add(format!("scsi-3{naa}"));
-                    add(format!("wwn-0x{naa}"));
-                }
+    /// Returns the backing storage of a device such as `sda` or `dm-3`.
+    fn by_kernel_name(&self, name: &str) -> Vec<Backing> {
+        self.trace(&self.sys.join("class/block").join(name), LAYERS_MAX)
+    }
+
+    /// Returns the kernel's device name for each name that udev would give a symlink.
+    fn read_aliases(&self) -> BTreeMap<String, String> {
+        let mut aliases = BTreeMap::new();
+        for device in list_directory(&self.sys.join("class/block")) {
+            let mut add = |link: String| aliases.insert(link, name_of(&device).to_owned());
+            let wwid = read_attribute(&device.join("device/wwid"));
+            if let Some(name) = read_attribute(&device.join("dm/name")) {
+                add(format!("dm-name-{name}"));
             }
-            aliases
-        })
+            if let Some(uuid) = read_attribute(&device.join("dm/uuid")) {
+                add(format!("dm-uuid-{uuid}"));
+            }
+            // For a SCSI disk whose world-wide ID is `naa.HEX`, udev creates the links `scsi-3HEX` and `wwn-0xHEX`.
+            if let Some(naa) = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa.")) {
+                add(format!("scsi-3{naa}"));
+                add(format!("wwn-0x{naa}"));
+            }
+        }
+        aliases
     }
 
     /// Returns the backing storage of the device at the sysfs path `link`. Follows device-mapper and RAID devices down
@@ -98,9 +100,9 @@ impl BlockDevices {
         let Ok(mut device) = link.canonicalize() else {
             return Backing::unknown("block");
         };
-        let Some(left) = layers_left.checked_sub(1) else {
+        if layers_left == 0 {
             return Backing::unknown("block");
-        };
+        }
         // In sysfs, a partition is a subdirectory of its disk.
         if device.join("partition").exists() {
             device.pop();
@@ -112,7 +114,7 @@ impl BlockDevices {
         if !lower.is_empty() && (name.starts_with("dm-") || name.starts_with("md")) {
             return lower
                 .iter()
-                .flat_map(|below| self.trace(below, left))
+                .flat_map(|below| self.trace(below, layers_left - 1))
                 .collect();
         }
         match self.classify_disk(&device) {
@@ -121,17 +123,17 @@ impl BlockDevices {
         }
     }
 
-    /// Classifies a disk by its place in the device tree.
+    /// Classifies a disk by its place in the device tree. Returns `None` if its storage cannot be identified.
     fn classify_disk(&self, device: &Path) -> Option<Backing> {
         let name = name_of(device);
         let below_sys = device.strip_prefix(&self.sys).ok()?;
-        let ancestor = |prefix: &str| {
+        let ancestor_starting_with = |prefix: &str| {
             let mut names = below_sys.ancestors().map(name_of);
             names.find(|name| name.starts_with(prefix))
         };
         let class = |class: &str, entry: &str| self.sys.join("class").join(class).join(entry);
         // An iSCSI disk is below a directory `sessionN`.
-        if let Some(session) = ancestor("session") {
+        if let Some(session) = ancestor_starting_with("session") {
             return read_attribute(&class("iscsi_session", session).join("targetname"))
                 .map(Backing::Iscsi);
         }
@@ -140,7 +142,7 @@ impl BlockDevices {
                 .map(Backing::Rbd);
         }
         // A Fibre Channel disk is below a remote port, `rport-…`.
-        if ancestor("rport-").is_some() {
+        if ancestor_starting_with("rport-").is_some() {
             return Some(Backing::Unknown("fc".to_owned()));
         }
         let is_local = if name.starts_with("nvme") {
@@ -148,11 +150,19 @@ impl BlockDevices {
         } else {
             // Any other disk is local, unless it is a virtual device (such as a loop device) or is attached through SRP
             // (SCSI over RDMA).
-            let is_srp = ancestor("host").is_some_and(|host| class("srp_host", host).exists());
-            ancestor("virtual").is_none() && !is_srp
+            let is_srp =
+                ancestor_starting_with("host").is_some_and(|host| class("srp_host", host).exists());
+            ancestor_starting_with("virtual").is_none() && !is_srp
         };
         is_local.then(|| Backing::Local(name.to_owned()))
     }
+}
+
+/// Returns the IQN in a link name of the form `ip-PORTAL-iscsi-IQN-lun-N`, which a PCI address may precede.
+fn iscsi_target_in(link: &str) -> Option<&str> {
+    let (_portal, rest) = link.split_once("-iscsi-")?;
+    let (target, _lun) = rest.rsplit_once("-lun-")?;
+    Some(target)
 }
 
 /// Whether an NVMe disk is attached only through PCIe, and not over a network. `parent` is the disk's parent in sysfs:

@@ -20,8 +20,9 @@ pub(super) struct CephClient {
 /// A cluster as one client sees it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CephCluster {
+    /// The cluster's UUID.
     pub(super) fsid: Option<String>,
-    /// The probe names of the monitors.
+    /// The monitors, each as the name of a probe, such as `ceph://10.0.0.1:3300`.
     pub(super) monitors: Vec<String>,
 }
 
@@ -44,7 +45,7 @@ impl CephClient {
     }
 
     pub(super) fn read(&self) -> io::Result<CephCluster> {
-        Ok(self.parse(&read_file(&self.conf)?))
+        self.read_at(&self.conf)
     }
 
     /// Reads the cluster that Nova uses. There are two sources: Nova's `ceph.conf`, and the excerpt of it that the
@@ -54,37 +55,41 @@ impl CephClient {
     /// the host's file at that path may belong to another cluster. If there is an excerpt, the file is therefore used
     /// only if it has the same fsid and lists monitors.
     pub(super) fn read_as_nova(&self, mounts: &[ContainerMount]) -> io::Result<CephCluster> {
-        let read = |path: PathBuf| read_file(&path).map(|text| self.parse(&text));
-        let from_file = read(ContainerMount::host_path(mounts, &self.conf));
-        let from_excerpt = read(excerpt("ceph.conf")).unwrap_or_default();
-        let matches_excerpt = |from_file: &CephCluster| {
-            from_file.fsid == from_excerpt.fsid && !from_file.monitors.is_empty()
-        };
-        if from_excerpt == CephCluster::default() || from_file.as_ref().is_ok_and(matches_excerpt) {
-            from_file
-        } else {
-            Ok(from_excerpt)
+        let from_file = self.read_at(&ContainerMount::host_path(mounts, &self.conf));
+        let from_excerpt = self.read_at(&excerpt("ceph.conf")).unwrap_or_default();
+        let has_excerpt = from_excerpt != CephCluster::default();
+        if !has_excerpt {
+            return from_file;
         }
+        match from_file {
+            Ok(cluster) if cluster.fsid == from_excerpt.fsid && !cluster.monitors.is_empty() => {
+                Ok(cluster)
+            }
+            _ => Ok(from_excerpt),
+        }
+    }
+
+    fn read_at(&self, path: &Path) -> io::Result<CephCluster> {
+        Ok(self.parse(&read_file(path)?))
     }
 
     fn parse(&self, text: &str) -> CephCluster {
         let conf = CephConf::parse(text);
         let fsid = conf.client_option(&self.user, "fsid");
         let fsid = fsid.and_then(|id| uuid::Uuid::try_parse(id).ok());
-        let names = |list| services_of(ProbeKind::Ceph, &with_cluster_name(list, &self.conf));
-
+        let mut monitors = Vec::new();
+        for list in conf.monitors(&self.user) {
+            let list = with_cluster_name(list, &self.conf);
+            monitors.extend(services_of(ProbeKind::Ceph, &list));
+        }
         CephCluster {
             fsid: fsid.map(|id| id.to_string()),
-            monitors: conf
-                .monitors(&self.user)
-                .into_iter()
-                .flat_map(names)
-                .collect(),
+            monitors,
         }
     }
 }
 
-/// Expands `$cluster`, which Ceph takes from the name of the file.
+/// Expands `$cluster`, which Ceph takes from the name of the file: it is `az1` for `/etc/ceph/az1.conf`.
 fn with_cluster_name(value: &str, conf: &Path) -> String {
     let name = conf.file_stem().unwrap_or_default().to_string_lossy();
     value

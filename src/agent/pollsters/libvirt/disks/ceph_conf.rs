@@ -15,7 +15,8 @@ pub(super) struct CephConf(BTreeMap<String, BTreeMap<String, String>>);
 impl CephConf {
     /// Parses a file. Repeated sections are merged, and the last assignment wins.
     pub(super) fn parse(text: &str) -> Self {
-        let text = text.trim_start_matches('\u{feff}');
+        let byte_order_mark = '\u{feff}';
+        let text = text.trim_start_matches(byte_order_mark);
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let mut conf = CephConf::default();
         let mut section = conf.0.entry("global".to_owned()).or_default();
@@ -41,18 +42,28 @@ impl CephConf {
 
     /// Returns the values that name the monitors of `client.USER`, each in the syntax of `mon_host`.
     pub(super) fn monitors(&self, user: &str) -> Vec<&str> {
-        let mut keys = ["mon_host_override", "mon_host"].into_iter();
-        if let Some(list) = keys.find_map(|key| self.client_option(user, key)) {
-            return vec![list];
+        for key in ["mon_host_override", "mon_host"] {
+            if let Some(list) = self.client_option(user, key) {
+                return vec![list];
+            }
         }
-        // Only the monitor itself reads `public_addr`, but it listens there.
-        let address = |section: &String| {
-            let mut keys = ["mon_addr", "public_addrv", "public_addr"].into_iter();
-            keys.find_map(|key| self.first_value(&[section], key))
-        };
-        let sections = self.0.keys().filter(|name| name.starts_with("mon."));
-        let has_monitor_without_address = sections.clone().any(|name| address(name).is_none());
-        let mut addresses: Vec<&str> = sections.filter_map(address).collect();
+        self.addresses_in_monitor_sections()
+    }
+
+    /// Returns the addresses of the monitors that have a section of their own, such as `[mon.a]`.
+    fn addresses_in_monitor_sections(&self) -> Vec<&str> {
+        let mut addresses = Vec::new();
+        let mut has_monitor_without_address = false;
+        for section in self.0.keys().filter(|name| name.starts_with("mon.")) {
+            // Ceph's clients read only `mon_addr`. The monitor listens on its public address, so that works too.
+            let address = ["mon_addr", "public_addrv", "public_addr"]
+                .into_iter()
+                .find_map(|key| self.first_value(&[section.as_str()], key));
+            match address {
+                Some(address) => addresses.push(address),
+                None => has_monitor_without_address = true,
+            }
+        }
         // A monitor section without an address of its own inherits `mon_addr`.
         if has_monitor_without_address {
             addresses.extend(self.first_value(&["mon", "global"], "mon_addr"));
@@ -72,25 +83,25 @@ impl CephConf {
 /// Consumes one line and its continuations. Returns it without its comment, escapes and quotes.
 fn read_logical_line(rest: &mut impl Iterator<Item = char>) -> String {
     let mut line = String::new();
-    let mut quote = None;
-    let mut follows_equals = false;
+    let mut open_quote = None;
+    let mut is_at_value_start = false;
     while let Some(c) = rest.next() {
         match c {
             '\n' => break,
             // A backslash escapes the next character. Before a newline, it continues the line.
             '\\' => line.extend(rest.next().filter(|next| *next != '\n')),
-            '#' | ';' if quote.is_none() => {
+            '#' | ';' if open_quote.is_none() => {
                 // Skip the comment. A backslash does not continue it.
                 rest.find(|next| *next == '\n');
                 break;
             }
-            '"' | '\'' if quote == Some(c) => quote = None,
-            '"' | '\'' if quote.is_none() && follows_equals => quote = Some(c),
+            '"' | '\'' if open_quote == Some(c) => open_quote = None,
+            '"' | '\'' if open_quote.is_none() && is_at_value_start => open_quote = Some(c),
             _ => line.push(c),
         }
-        // A quote is special only at the start of a value.
+        // A quote opens only at the start of a value: after `=` and any whitespace or line continuations.
         let is_padding = c == '\\' || c.is_whitespace();
-        follows_equals = c == '=' || (follows_equals && is_padding);
+        is_at_value_start = c == '=' || (is_at_value_start && is_padding);
     }
     line
 }

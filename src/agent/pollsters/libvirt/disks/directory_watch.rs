@@ -28,27 +28,29 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Watches a set of directories until it is dropped.
 pub(in crate::pollsters::libvirt) struct DirectoryWatch {
-    watched: Arc<Watched>,
+    shared: Arc<SharedState>,
     /// Dropping this sender ends the thread. It is `None` until there is a directory to watch.
-    thread: Option<Sender<()>>,
+    stop_on_drop: Option<Sender<()>>,
 }
 
 /// The state that the watch shares with its thread.
-struct Watched {
+struct SharedState {
+    /// How paths in Nova's container map to paths on the host.
     container: Vec<ContainerMount>,
     /// The watched directories, keyed by their path as Nova sees it.
     directories: Mutex<BTreeMap<PathBuf, Directory>>,
     has_changed: AtomicBool,
+    /// The callback that wakes the pollster.
     waker: Bell,
 }
 
 /// The result of a directory's latest check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Directory {
-    /// The directory's storage locations, according to the mount table.
+    /// The directory's storage locations according to the mount table, such as `nfs:filer:/nova`.
     stores: Vec<String>,
-    /// The shared storage that the directory was last seen on.
-    share: Option<String>,
+    /// The shared storage that the directory was last seen on. It is kept after that storage is unmounted.
+    last_share: Option<String>,
     /// Why that storage is unavailable.
     fault: Option<String>,
 }
@@ -56,22 +58,22 @@ struct Directory {
 impl DirectoryWatch {
     /// Creates a watch that calls `waker` after each change.
     pub(in crate::pollsters::libvirt) fn new(container: &[ContainerMount], waker: Bell) -> Self {
-        let watched = Watched {
+        let shared = SharedState {
             container: container.to_vec(),
             directories: Mutex::default(),
             has_changed: AtomicBool::new(false),
             waker,
         };
         DirectoryWatch {
-            watched: Arc::new(watched),
-            thread: None,
+            shared: Arc::new(shared),
+            stop_on_drop: None,
         }
     }
 
     /// Replaces the set of directories. New ones are looked up in the mount table at once.
     pub(in crate::pollsters::libvirt) fn watch(&mut self, paths: &BTreeSet<PathBuf>) {
-        let resolver = Resolver::for_nova(&self.watched.container);
-        let mut directories = self.watched.directories.lock();
+        let resolver = Resolver::for_nova(&self.shared.container);
+        let mut directories = self.shared.directories.lock();
         directories.retain(|path, _| paths.contains(path));
         for path in paths {
             directories.entry(path.clone()).or_insert_with(|| {
@@ -79,20 +81,20 @@ impl DirectoryWatch {
             });
         }
         drop(directories);
-        if self.thread.is_none() && !paths.is_empty() {
+        if self.stop_on_drop.is_none() && !paths.is_empty() {
             self.start_thread();
         }
     }
 
     /// Returns whether a directory has changed since the last call.
     pub(in crate::pollsters::libvirt) fn take_change(&self) -> bool {
-        self.watched.has_changed.swap(false, Ordering::SeqCst)
+        self.shared.has_changed.swap(false, Ordering::SeqCst)
     }
 
     /// Returns the directories' storage locations, with [`UNAVAILABLE_STORE`] for a lost mount.
     pub(in crate::pollsters::libvirt) fn stores(&self) -> Vec<String> {
         let mut stores = Vec::new();
-        for directory in self.watched.directories.lock().values() {
+        for directory in self.shared.directories.lock().values() {
             if directory.fault.is_some() {
                 stores.push(UNAVAILABLE_STORE.to_owned());
             } else {
@@ -104,18 +106,18 @@ impl DirectoryWatch {
 
     /// Returns the path of a directory that is shared, or was until it lost its mount.
     pub(in crate::pollsters::libvirt) fn shared_path(&self) -> Option<String> {
-        let directories = self.watched.directories.lock();
+        let directories = self.shared.directories.lock();
         let (path, _) = directories
             .iter()
-            .find(|(_, directory)| directory.share.is_some())?;
-        // Nova's configuration may have a trailing slash, which a disk's path has not.
+            .find(|(_, directory)| directory.last_share.is_some())?;
+        // Nova's configuration may have a trailing slash, unlike the paths of disks. Rebuilding the path drops it.
         let path: PathBuf = path.components().collect();
         Some(path.to_string_lossy().into_owned())
     }
 
     /// Describes a lost mount, if there is one.
     pub(in crate::pollsters::libvirt) fn fault(&self) -> Option<String> {
-        let directories = self.watched.directories.lock();
+        let directories = self.shared.directories.lock();
         directories.iter().find_map(|(path, directory)| {
             let fault = directory.fault.as_ref()?;
             Some(format!("{}: {fault}", path.display()))
@@ -124,30 +126,32 @@ impl DirectoryWatch {
 
     fn start_thread(&mut self) {
         let (sender, receiver) = mpsc::channel();
-        let watched = Arc::clone(&self.watched);
+        let shared = Arc::clone(&self.shared);
         let run = move || {
             while receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                watched.check_directories();
+                shared.check_directories();
             }
         };
         match thread::Builder::new().name("mount watch".into()).spawn(run) {
-            Ok(_) => self.thread = Some(sender),
+            Ok(_) => self.stop_on_drop = Some(sender),
             Err(error) => tracing::warn!(%error, "failed to watch Nova's instances directory"),
         }
     }
 }
 
-impl Watched {
+impl SharedState {
     /// Checks every directory, and wakes the pollster if the state of one has changed.
     fn check_directories(&self) {
         // Work on a copy, because a check can block and must not hold the lock meanwhile.
         let directories = self.directories.lock().clone();
         for (path, before) in directories {
-            let after = before.check_mount(&path, &Resolver::for_nova(&self.container));
+            let after = before.probe(&path, &Resolver::for_nova(&self.container));
             if after != before {
                 let mut directories = self.directories.lock();
                 // `watch` may have removed the directory in the meantime, so do not insert it again.
-                directories.entry(path).and_modify(|known| *known = after);
+                if let Some(directory) = directories.get_mut(&path) {
+                    *directory = after;
+                }
                 drop(directories);
                 self.has_changed.store(true, Ordering::SeqCst);
                 (self.waker)();
@@ -159,10 +163,10 @@ impl Watched {
 impl Directory {
     /// Checks the mount table and whether the shared mount responds, and returns the directory's new state. This may
     /// block for [`TIMEOUT`].
-    fn check_mount(&self, path: &Path, resolver: &Resolver) -> Self {
+    fn probe(&self, path: &Path, resolver: &Resolver) -> Self {
         let mut next = self.with_stores(resolver.directory_storage(path));
-        let is_mounted_share = next.share.is_some() && next.fault.is_none();
-        if is_mounted_share
+        let is_on_shared_storage = next.stores.iter().any(|store| is_shared_directory(store));
+        if is_on_shared_storage
             && let Some(located) = resolver.locate(path)
             && let Some(mount) = resolver.mount(&located)
         {
@@ -184,15 +188,18 @@ impl Directory {
     fn with_stores(&self, stores: Vec<String>) -> Self {
         if let Some(share) = stores.iter().find(|store| is_shared_directory(store)) {
             return Directory {
-                share: Some(share.clone()),
+                last_share: Some(share.clone()),
                 fault: None,
                 stores,
             };
         }
-        let lost = self.share.as_ref();
+        let fault = self
+            .last_share
+            .as_ref()
+            .map(|share| format!("{share} is no longer mounted"));
         Directory {
-            share: self.share.clone(),
-            fault: lost.map(|share| format!("{share} is no longer mounted")),
+            last_share: self.last_share.clone(),
+            fault,
             stores,
         }
     }
