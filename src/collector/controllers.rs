@@ -18,7 +18,7 @@ const POLL_EVERY: Duration = Duration::from_secs(2);
 const FIRST_POLL_WAIT: Duration = Duration::from_secs(1);
 
 /// A callback that receives the configuration, with the controllers added to its observers.
-type Apply = Box<dyn Fn(&Configuration) + Send>;
+type Callback = Box<dyn Fn(&Configuration) + Send>;
 
 /// Applies the configuration again whenever the set of controllers changes.
 #[derive(Clone, Default)]
@@ -28,21 +28,30 @@ pub(super) struct Controllers(Arc<Mutex<State>>);
 struct State {
     /// The controllers that have a host key, as of the last successful poll.
     hosts: BTreeSet<String>,
-    /// The arguments of the latest call to [`Controllers::configure`].
-    current: Option<(Configuration, Apply)>,
+    /// `None` until [`Controllers::configure`] is called.
+    subscriber: Option<Subscriber>,
+}
+
+struct Subscriber {
+    /// The configuration as it was loaded, without the controllers.
+    configuration: Configuration,
+    callback: Callback,
 }
 
 impl Controllers {
-    /// Calls `apply` with the configuration, in which the controllers are added to the observers. Calls it again
+    /// Calls `callback` with the configuration, in which the controllers are added to the observers. Calls it again
     /// whenever the set of controllers changes.
     pub(super) fn configure(
         &self,
         configuration: &Configuration,
-        apply: impl Fn(&Configuration) + Send + 'static,
+        callback: impl Fn(&Configuration) + Send + 'static,
     ) {
         let mut state = self.0.lock();
-        state.current = Some((configuration.clone(), Box::new(apply)));
-        state.apply();
+        state.subscriber = Some(Subscriber {
+            configuration: configuration.clone(),
+            callback: Box::new(callback),
+        });
+        state.notify_subscriber();
     }
 
     /// Polls the database once, and then in the background.
@@ -66,7 +75,7 @@ impl Controllers {
             let mut state = self.0.lock();
             if state.hosts != hosts {
                 state.hosts = hosts;
-                state.apply();
+                state.notify_subscriber();
             }
         }
     }
@@ -74,25 +83,27 @@ impl Controllers {
 
 impl State {
     fn uses_host_keys(&self) -> bool {
-        let Some((configuration, _)) = &self.current else {
+        let Some(subscriber) = &self.subscriber else {
             return false;
         };
-        configuration
-            .settings
-            .collector
-            .trust
-            .host_keys_file
-            .is_some()
+        let trust = &subscriber.configuration.settings.collector.trust;
+        trust.host_keys_file.is_some()
     }
 
-    /// Calls the callback with a copy of the configuration that lists the controllers as observers.
-    fn apply(&self) {
-        if let Some((configuration, apply)) = &self.current {
-            let mut extended = configuration.clone();
-            let settings = Arc::make_mut(&mut extended.settings);
-            let trust = &mut Arc::make_mut(&mut settings.base).collector.trust;
-            trust.observers.extend(self.hosts.iter().cloned());
-            apply(&extended);
+    fn notify_subscriber(&self) {
+        if let Some(subscriber) = &self.subscriber {
+            let extended = with_added_observers(&subscriber.configuration, &self.hosts);
+            (subscriber.callback)(&extended);
         }
     }
+}
+
+/// Returns a copy of the configuration that also lists `hosts` as observers.
+fn with_added_observers(configuration: &Configuration, hosts: &BTreeSet<String>) -> Configuration {
+    let mut extended = configuration.clone();
+    // The clone shares its settings with the original, so `make_mut` copies them before they are changed.
+    let settings = Arc::make_mut(&mut extended.settings);
+    let trust = &mut Arc::make_mut(&mut settings.base).collector.trust;
+    trust.observers.extend(hosts.iter().cloned());
+    extended
 }

@@ -14,9 +14,9 @@ use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 
 /// The pause between migration attempts after a transient error.
-const RETRY_TRANSIENT: Duration = Duration::from_secs(1);
+const PAUSE_AFTER_TRANSIENT_ERROR: Duration = Duration::from_secs(1);
 /// The pause after an error that an operator has to fix, such as a missing privilege.
-const RETRY_PERMANENT: Duration = Duration::from_secs(10);
+const PAUSE_AFTER_PERMANENT_ERROR: Duration = Duration::from_secs(10);
 
 /// How often a collector checks whether the other collectors now allow the quiet layout.
 const SWITCH_EVERY: Duration = Duration::from_secs(10);
@@ -42,8 +42,8 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
     };
     log_actions(&actions);
 
-    if switch_layout(connection).await == Switch::RetryLater {
-        tokio::spawn(retry_switch(connection.clone()));
+    if try_switch_layout(connection).await == Switch::RetryLater {
+        tokio::spawn(retry_layout_switch(connection.clone()));
     }
     let (database, outage) = Database::open_or_wait(connection)
         .await
@@ -61,14 +61,16 @@ async fn open_unmigrated(connection: &Secret, error: StoreError) -> Result<Datab
         // The error is transient, for example because the server is down. Start without a connection.
         StoreErrorKind::Passing => {
             log_outage(&error);
-            let is_written = true;
-            Database::new(connection, is_written).map_err(failed)?
+            let is_writable = true;
+            Database::new(connection, is_writable).map_err(failed)?
         }
         // The error is permanent, for example a missing privilege. A migration that only adds to the schema leaves the
         // old schema usable if it fails, so try to open the database as it is rather than stop monitoring.
-        StoreErrorKind::Lasting => Database::open(connection)
-            .await
-            .map_err(|_| failed(error))?,
+        StoreErrorKind::Lasting => match Database::open(connection).await {
+            Ok(database) => database,
+            // Report the migration's error, which is the one that the operator has to fix.
+            Err(_) => return Err(failed(error)),
+        },
     };
     tokio::spawn(retry_migration(connection.clone()));
     Ok(database)
@@ -76,19 +78,19 @@ async fn open_unmigrated(connection: &Secret, error: StoreError) -> Result<Datab
 
 /// Retries the migration until it succeeds, and then continues with the switch to the quiet layout.
 async fn retry_migration(connection: Secret) {
-    let mut pause = RETRY_TRANSIENT;
+    let mut pause = PAUSE_AFTER_TRANSIENT_ERROR;
     loop {
         tokio::time::sleep(pause).await;
         match Database::upgrade(&connection).await {
             Ok(actions) => {
                 log_actions(&actions);
-                return retry_switch(connection).await;
+                return retry_layout_switch(connection).await;
             }
             Err(error) => {
                 log_migration_failure(&error);
                 pause = match error.kind() {
-                    StoreErrorKind::Passing => RETRY_TRANSIENT,
-                    StoreErrorKind::Lasting => RETRY_PERMANENT,
+                    StoreErrorKind::Passing => PAUSE_AFTER_TRANSIENT_ERROR,
+                    StoreErrorKind::Lasting => PAUSE_AFTER_PERMANENT_ERROR,
                 };
             }
         }
@@ -103,35 +105,31 @@ enum Switch {
 }
 
 /// Tries to switch the database to the quiet layout.
-async fn switch_layout(connection: &Secret) -> Switch {
+async fn try_switch_layout(connection: &Secret) -> Switch {
     match Database::switch_layout(connection).await {
-        Ok(SwitchState::Waiting(_) | SwitchState::Outdated) => Switch::RetryLater,
+        // Collectors of an earlier release are still running.
+        Ok(SwitchState::Waiting(_)) => Switch::RetryLater,
+        // The schema must be migrated first.
+        Ok(SwitchState::Outdated) => Switch::RetryLater,
         Ok(state) => {
             log_actions(state.outcome().as_slice());
             Switch::Finished
         }
         Err(error) => {
-            let is_permanent = error.kind() == StoreErrorKind::Lasting;
-            // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
-            if is_permanent && let Some(kept_back) = now_and_then("switch_failed", "", clock::now())
-            {
-                tracing::warn!(
-                    kept_back,
-                    "unchanged readings are still written, because the switch to the quiet layout failed: {}; \
-                     with separate accounts, run compute-ha setup-database",
-                    Chain(&error)
-                );
+            // A transient error needs no action from the operator.
+            if error.kind() == StoreErrorKind::Lasting {
+                log_switch_failure(&error);
             }
             Switch::RetryLater
         }
     }
 }
 
-/// Calls [`switch_layout`] periodically until it succeeds.
-async fn retry_switch(connection: Secret) {
+/// Calls [`try_switch_layout`] periodically until it succeeds.
+async fn retry_layout_switch(connection: Secret) {
     loop {
         tokio::time::sleep(SWITCH_EVERY).await;
-        if switch_layout(&connection).await == Switch::Finished {
+        if try_switch_layout(&connection).await == Switch::Finished {
             return;
         }
     }
@@ -146,6 +144,18 @@ fn log_actions(actions: &[String]) {
 fn log_outage(error: &StoreError) {
     let why = Chain(error);
     tracing::warn!("the database is unavailable: {why}; buffering readings and retrying");
+}
+
+fn log_switch_failure(error: &StoreError) {
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
+    if let Some(kept_back) = now_and_then("switch_failed", "", clock::now()) {
+        tracing::warn!(
+            kept_back,
+            "unchanged readings are still written, because the switch to the quiet layout failed: {}; \
+             with separate accounts, run compute-ha setup-database",
+            Chain(error)
+        );
+    }
 }
 
 fn log_migration_failure(error: &StoreError) {

@@ -1,6 +1,6 @@
 //! Implements `ceilometer-collector-ha expire`, which deletes expired history once.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ha_app::{ConfigArgs, DaemonError, check_config, output, signals};
 use ha_config::{Loaded, Problem, Problems, Scope, Settings, Severity};
@@ -21,26 +21,31 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
     let outcome = signals::runtime()?
         .block_on(expire_history(&settings, is_dry))
         .map_err(|error| DaemonError::failed("deleting expired samples", error))?;
-    let Some(Outcome { keep, expired }) = outcome else {
-        let problem = Problem::new(
-            Severity::Error,
-            "no retention period is set, so samples never expire; set it in seconds",
-        );
-        let problem = problem.about("[database] metering_time_to_live");
-        return Err(DaemonError::Config(Problems::new(vec![problem])));
+    let Some(Outcome { period, expired }) = outcome else {
+        return Err(missing_period_error());
     };
     let verb = if is_dry { "would delete" } else { "deleted" };
     output::print_line!(
         "{verb} data older than {} s: {}",
-        keep.as_secs(),
+        period.as_secs(),
         format_counts(expired, is_dry)
     )
+}
+
+fn missing_period_error() -> DaemonError {
+    let problem = Problem::new(
+        Severity::Error,
+        "no retention period is set, so samples never expire; set it in seconds",
+    );
+    let problem = problem.about("[database] metering_time_to_live");
+    DaemonError::Config(Problems::new(vec![problem]))
 }
 
 /// The result of a completed run.
 struct Outcome {
     /// The retention period.
-    keep: Duration,
+    period: Duration,
+    /// The number of expired rows of each kind.
     expired: Expired,
 }
 
@@ -54,44 +59,42 @@ async fn expire_history(settings: &Settings, is_dry: bool) -> Result<Option<Outc
     };
     // A database that was taken over from Ceilometer or release 0.1 has no default retention period.
     let is_taken_over = database.is_taken_over().await?;
-    let Some(keep) = settings.database.history().keep(is_taken_over) else {
+    let Some(period) = settings.database.history().keep(is_taken_over) else {
         database.close().await;
         return Ok(None);
     };
-    let expired = sweep_to_end(&database, keep, is_dry).await?;
+    let expired = delete_older_than(&database, period, is_dry).await?;
     database.close().await;
-    Ok(Some(Outcome { keep, expired }))
+    Ok(Some(Outcome { period, expired }))
 }
 
-/// Deletes all history that is older than `keep`, and returns the row counts. With `is_dry`, it only counts.
-async fn sweep_to_end(
+/// Deletes all history that is older than `period`, and returns the row counts. With `is_dry`, it only counts.
+async fn delete_older_than(
     database: &Database,
-    keep: Duration,
+    period: Duration,
     is_dry: bool,
 ) -> Result<Expired, StoreError> {
     let mut sweep = if is_dry {
-        Sweep::dry(keep)
+        Sweep::dry(period)
     } else {
         // Scan every sample, starting from the lowest possible ID.
-        Sweep::new(Some(keep), Reach::Whole, i64::MIN)
+        Sweep::new(Some(period), Reach::Whole, i64::MIN)
     };
+    // The rows are deleted in short steps, so that running collectors can write in between.
     let mut expired = Expired::default();
     let mut last_report = clock::now();
     while !sweep.is_over() {
         expired.add(retention::step(database, &mut sweep).await?);
-        report_progress(&mut last_report, expired, is_dry);
+        let now = clock::now();
+        if now.saturating_duration_since(last_report) >= PROGRESS_EVERY {
+            last_report = now;
+            output::print_to_stderr(format_args!("so far: {}", format_counts(expired, is_dry)));
+        }
     }
     Ok(expired)
 }
 
-fn report_progress(last_report: &mut Instant, expired: Expired, is_dry: bool) {
-    let now = clock::now();
-    if now.saturating_duration_since(*last_report) >= PROGRESS_EVERY {
-        *last_report = now;
-        output::print_to_stderr(format_args!("so far: {}", format_counts(expired, is_dry)));
-    }
-}
-
+/// Formats the row counts. A dry run reports only samples, resources and meters.
 fn format_counts(expired: Expired, is_dry: bool) -> String {
     let Expired {
         samples,
@@ -99,14 +102,15 @@ fn format_counts(expired: Expired, is_dry: bool) -> String {
         meters,
         changes,
         notifications,
-        seen,
-        messages,
+        seen: agent_epochs,
+        messages: message_ids,
     } = expired;
     let history = format!("{samples} samples, {resources} resources, {meters} meters");
     if is_dry {
         return history;
     }
     format!(
-        "{history}, {changes} changes, {notifications} notifications, {seen} agent epochs, {messages} message ids"
+        "{history}, {changes} changes, {notifications} notifications, {agent_epochs} agent epochs, \
+         {message_ids} message ids"
     )
 }

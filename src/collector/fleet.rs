@@ -35,15 +35,15 @@ metrics! {
     HOSTS = Gauge::new("ceilometer_ha_fleet_hosts", &["cluster", "state"],
         "Hosts that report storage connectivity, by cluster and state; hosts in maintenance count only as such")
         .last_label_is(|| state_labels().collect());
-    LOST = Age::new("ceilometer_ha_host_lost_seconds", &["cluster", "host"],
+    STORAGE_LOST_FOR = Age::new("ceilometer_ha_host_lost_seconds", &["cluster", "host"],
         "Time since a host lost storage connectivity; absent for other hosts and during maintenance");
-    SILENT = Age::new("ceilometer_ha_host_silent_seconds", &["cluster", "host"],
+    SILENT_FOR = Age::new("ceilometer_ha_host_silent_seconds", &["cluster", "host"],
         "How long a host has been silent; absent for other hosts, during maintenance and during an announced reboot");
-    MAINTAINED = Gauge::new("ceilometer_ha_host_maintenance", &["cluster", "host"],
+    EXCUSED_HOSTS = Gauge::new("ceilometer_ha_host_maintenance", &["cluster", "host"],
         "1 for each host in maintenance or an announced reboot, up to 100; use it to mute alerts");
-    UNNAMED = Gauge::new("ceilometer_ha_fleet_unnamed_hosts", &[],
+    HOSTS_WITHOUT_SERIES = Gauge::new("ceilometer_ha_fleet_unnamed_hosts", &[],
         "Hosts that lost storage or are silent but exceed the limit of 100 per-host series");
-    AGE = Age::new("ceilometer_ha_fleet_age_seconds", &[],
+    SNAPSHOT_AGE = Age::new("ceilometer_ha_fleet_age_seconds", &[],
         "Time since the fleet metrics were last refreshed, or since startup");
 }
 
@@ -67,31 +67,31 @@ fn state_labels() -> impl Iterator<Item = &'static str> {
         .chain([MAINTENANCE])
 }
 
-/// Removes the fleet series if the last snapshot is older than `AGE_MAX`.
-pub(super) fn measure(now: Instant) {
+/// Removes the fleet series if the last snapshot is older than `AGE_MAX`. Called before each scrape.
+pub(super) fn expire_stale_series(now: Instant) {
     // Create this series now, so that it is exported before the first snapshot.
-    UNNAMED.one(&[]);
-    if AGE.of(&[], now) > AGE_MAX.as_secs_f64() {
+    HOSTS_WITHOUT_SERIES.one(&[]);
+    if !is_fresh(now) {
         clear_series();
     }
 }
 
 fn clear_series() {
     HOSTS.clear();
-    LOST.clear();
-    SILENT.clear();
-    MAINTAINED.clear();
-    UNNAMED.set(&[], 0_u32);
+    STORAGE_LOST_FOR.clear();
+    SILENT_FOR.clear();
+    EXCUSED_HOSTS.clear();
+    HOSTS_WITHOUT_SERIES.set(&[], 0_u32);
 }
 
-/// Keeps the current fleet metrics from expiring, after the caller has found that the fleet is unchanged. Returns false
-/// if they are already older than `AGE_MAX`. They may have been removed by then, so a new snapshot is needed.
-pub(super) fn keep_fresh(now: Instant) -> bool {
-    let is_fresh = AGE.of(&[], now) <= AGE_MAX.as_secs_f64();
-    if is_fresh {
-        AGE.restart(&[], now);
-    }
-    is_fresh
+/// Whether the fleet metrics were refreshed within `AGE_MAX`. If not, their series may have been removed.
+pub(super) fn is_fresh(now: Instant) -> bool {
+    SNAPSHOT_AGE.of(&[], now) <= AGE_MAX.as_secs_f64()
+}
+
+/// Keeps the current fleet metrics from expiring, after the caller has found that the fleet is unchanged.
+pub(super) fn mark_fresh(now: Instant) {
+    SNAPSHOT_AGE.restart(&[], now);
 }
 
 /// Updates the metrics from a new fleet snapshot.
@@ -113,19 +113,24 @@ pub(super) fn export(fleet: &FleetStatus, now: Instant) {
         }
         for host in excused.take(HOSTS_NAMED_MAX) {
             let cluster = host.cluster.as_deref().unwrap_or_default();
-            MAINTAINED.set(&[cluster, &host.host], 1_u32);
+            EXCUSED_HOSTS.set(&[cluster, &host.host], 1_u32);
         }
-        for (index, series) in host_series.iter().enumerate() {
-            if index < HOSTS_NAMED_MAX {
-                series
-                    .metric
-                    .restart(&[series.cluster, series.host], series.since);
-            } else {
-                UNNAMED.one(&[]).inc();
-            }
-        }
-        AGE.restart(&[], now);
+        export_host_series(&host_series);
+        mark_fresh(now);
     });
+}
+
+/// Exports the first `HOSTS_NAMED_MAX` series, and only counts the rest.
+fn export_host_series(host_series: &[HostSeries<'_>]) {
+    for (index, series) in host_series.iter().enumerate() {
+        if index < HOSTS_NAMED_MAX {
+            // An `Age` metric reports the seconds since the time at which it was restarted.
+            let labels = [series.cluster, series.host];
+            series.metric.restart(&labels, series.since);
+        } else {
+            HOSTS_WITHOUT_SERIES.one(&[]).inc();
+        }
+    }
 }
 
 /// Counts the hosts of each cluster by state. A host in maintenance counts only as such.
@@ -152,40 +157,51 @@ fn count_by_cluster(fleet: &FleetStatus) -> BTreeMap<String, StateCounts> {
 
 /// Returns a series for each urgent problem of a host that lost storage or is silent.
 fn collect_host_series(fleet: &FleetStatus, now: Instant) -> Vec<HostSeries<'_>> {
-    let last_seen: BTreeMap<&str, UtcTime> = fleet
-        .hosts
-        .iter()
-        .filter(|host| host.state() == Some(HostState::Silent))
-        .filter_map(|host| Some((host.host.as_str(), fleet.now.before(host.heard_seconds?))))
-        .collect();
-
+    let last_seen = last_seen_of_silent_hosts(fleet);
     let mut series = Vec::new();
     for problem in fleet.problems.iter().filter(|problem| problem.urgent) {
         let metric = match problem.kind {
-            ProblemKind::StorageLost => &LOST,
-            ProblemKind::HostDead | ProblemKind::HostSilent => &SILENT,
+            ProblemKind::StorageLost => &STORAGE_LOST_FOR,
+            ProblemKind::HostDead | ProblemKind::HostSilent => &SILENT_FOR,
             _ => continue,
         };
         let Some(host) = problem.host.as_deref() else {
             continue;
         };
         // When a silent host is declared dead, its silence still counts from when it was last seen.
-        let began = if problem.kind == ProblemKind::HostDead {
+        let began_at = if problem.kind == ProblemKind::HostDead {
             last_seen.get(host).copied().or(problem.since)
         } else {
             problem.since
         };
-        // The snapshot's times come from the database's clock, so only their differences apply to the local clock.
-        let seconds = began.map_or(0.0, |began| fleet.now.seconds_since(began));
-        let lasted = Duration::from_secs_f64(seconds.max(0.0));
         series.push(HostSeries {
             metric,
             cluster: problem.cluster.as_deref().unwrap_or_default(),
             host,
-            since: now.checked_sub(lasted).unwrap_or(now),
+            since: began_at.map_or(now, |time| to_local_clock(time, fleet, now)),
         });
     }
     series
+}
+
+/// When the last reading of each silent host was received, by host name.
+fn last_seen_of_silent_hosts(fleet: &FleetStatus) -> BTreeMap<&str, UtcTime> {
+    let mut last_seen = BTreeMap::new();
+    for host in &fleet.hosts {
+        if host.state() == Some(HostState::Silent)
+            && let Some(seconds_ago) = host.heard_seconds
+        {
+            last_seen.insert(host.host.as_str(), fleet.now.before(seconds_ago));
+        }
+    }
+    last_seen
+}
+
+/// Converts a time in the snapshot, which comes from the database's clock, to the instant with the same age.
+fn to_local_clock(time: UtcTime, fleet: &FleetStatus, now: Instant) -> Instant {
+    let age_seconds = fleet.now.seconds_since(time).max(0.0);
+    let age = Duration::from_secs_f64(age_seconds);
+    now.checked_sub(age).unwrap_or(now)
 }
 
 /// Keeps the `CLUSTERS_MAX` largest clusters and sums the rest under `OTHER_CLUSTERS`.
@@ -245,7 +261,7 @@ mod tests {
     }
 
     fn rendered(now: Instant) -> Vec<String> {
-        let text = metrics::render(&[METRICS], now, || measure(now));
+        let text = metrics::render(&[METRICS], now, || expire_stale_series(now));
         let lines = text
             .lines()
             .filter_map(|line| line.strip_prefix("ceilometer_ha_"));

@@ -21,6 +21,7 @@ pub(super) struct CollectorHealth {
     metrics: &'static [Metrics],
     readiness: Mutex<Readiness>,
     observers: Mutex<Observers>,
+    /// The write queue, which is held only to report its length.
     intake: Outlet,
 }
 
@@ -49,12 +50,12 @@ impl CollectorHealth {
 
     /// Time since a received message was last dropped. Zero while the collector's own clock is wrong, because every
     /// reading is then rejected for its timestamp.
-    pub(super) fn lost_ago(&self, now: Instant) -> Option<Duration> {
+    pub(super) fn time_since_message_loss(&self, now: Instant) -> Option<Duration> {
         if self.clock_trouble(now).is_some() {
             return Some(Duration::ZERO);
         }
-        let lost = self.receivers.lost()?;
-        Some(now.saturating_duration_since(lost))
+        let lost_at = self.receivers.last_loss_at()?;
+        Some(now.saturating_duration_since(lost_at))
     }
 
     /// Returns a warning if so many hosts show clock skew that the collector's own clock is probably wrong.
@@ -65,11 +66,13 @@ impl CollectorHealth {
 }
 
 impl Health for CollectorHealth {
+    /// The reasons for `/healthz` to fail.
     fn stuck(&self) -> Vec<String> {
         let stuck = self.readiness().stuck(clock::now());
         stuck.into_iter().collect()
     }
 
+    /// The reasons for `/readyz` to fail.
     fn not_ready(&self) -> Vec<String> {
         let now = clock::now();
         let mut troubles = self.readiness().troubles(now);
@@ -80,11 +83,12 @@ impl Health for CollectorHealth {
 
     fn metrics(&self, is_ready: bool) -> String {
         let now = clock::now();
+        // The closure updates the gauges that are computed only when they are scraped.
         metrics::render(self.metrics, now, || {
             process_metrics::measure(is_ready);
             self.intake.measure();
             self.observers().measure(now);
-            fleet::measure(now);
+            fleet::expire_stale_series(now);
         })
     }
 }

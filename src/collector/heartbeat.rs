@@ -1,15 +1,15 @@
 //! Sends and records the collector's heartbeat, which distinguishes a silent host from a failed collector.
 //!
-//! Every 0.75 s a signed reading passes through the collector's own socket and queue. When it reaches the writer, all
-//! earlier messages have been stored. The collector then checks which hosts were seen, through a recently opened
-//! connection. It records in `ha_collector` that it was able to receive up to the time of this heartbeat.
-//!
-//! A host is silent only once every collector has stored a heartbeat from after its timeout. Heartbeats are therefore
-//! more frequent in the second that follows a timeout.
-//!
 //! ```text
-//! send ──► own socket ──► queue ──► writer ──► recent connection ──► ha_collector
+//! run_sender ──► own socket ──► write queue ──► writer ──► run_recorder ──► table ha_collector
 //! ```
+//!
+//! Every 0.75 s the collector sends itself a signed reading, along the same path as the hosts' readings. The heartbeat
+//! is *completed* when it reaches the writer, because all earlier messages have been stored by then. The recorder then
+//! writes to the database that this collector was able to receive up to the time of the heartbeat.
+//!
+//! A host counts as silent only once every collector has recorded a heartbeat from after the host's timeout. To shorten
+//! that wait, the recorder asks the sender for an *additional* heartbeat when a timeout is about to expire.
 
 use std::error::Error;
 use std::io;
@@ -29,6 +29,7 @@ use tokio::sync::watch;
 use tokio::time::Interval;
 
 use super::health::CollectorHealth;
+use super::readiness::TotalSilence;
 use crate::receiver::intake::Inlet;
 use crate::receiver::verdicts::refused_so_far;
 
@@ -36,9 +37,12 @@ use crate::receiver::verdicts::refused_so_far;
 /// interval is therefore also the write interval and the maximum delay of those frames.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(750);
 
-/// The shortest pause before an additional heartbeat, which is one that is sent ahead of the regular interval because a
-/// host's timeout is about to expire.
+/// The shortest pause before an additional heartbeat.
 const PAUSE_MIN: Duration = Duration::from_millis(60);
+
+/// The pause before an additional heartbeat is at least this multiple of the time that the last heartbeat took from
+/// sending to recording. On a slow database, the next regular heartbeat then comes first.
+const PAUSE_FACTOR: u32 = 3;
 
 /// The key ID that authenticates heartbeats when host keys are in use. It is never issued to a host.
 const KEY_ID: u32 = u32::MAX;
@@ -51,14 +55,13 @@ const METER: Meter = Meter::new("collector.sign_of_life", MeterType::Cumulative,
 pub(super) struct Heartbeat {
     /// The key that authenticates heartbeats. It is generated at startup and known only to this process.
     key: HostKey,
-    /// The start time. A heartbeat's sequence number is the microseconds elapsed since then.
-    began: Instant,
-    /// The sequence number of the latest heartbeat that has reached the writer.
+    /// When the collector started. A heartbeat's number is the microseconds from then until it is sent.
+    started_at: Instant,
+    /// The number of the latest heartbeat that has reached the writer.
     completed: Arc<watch::Sender<u64>>,
-    /// Lets [`Self::store_completed`] ask [`Self::send`] for an additional heartbeat. The value is the number of the
-    /// last stored heartbeat. The request is ignored if a later heartbeat has been sent since, because that one serves
-    /// the same purpose.
-    requested: Arc<watch::Sender<Option<u64>>>,
+    /// A request from the recorder to the sender: "send an additional heartbeat after the one with this number". It is
+    /// ignored if a later heartbeat has been sent since, because that one serves the same purpose.
+    additional_after: Arc<watch::Sender<Option<u64>>>,
 }
 
 /// How heartbeats reach the writer.
@@ -76,9 +79,9 @@ impl Heartbeat {
         let observer = format!("collector@{host}");
         Ok(Heartbeat {
             key: HostKey::new(&observer, KEY_ID, secret::random()?),
-            began: clock::now(),
+            started_at: clock::now(),
             completed: Arc::new(watch::Sender::new(0)),
-            requested: Arc::default(),
+            additional_after: Arc::default(),
         })
     }
 
@@ -107,21 +110,21 @@ impl Heartbeat {
     }
 
     /// Sends heartbeats periodically until the task is aborted.
-    pub(super) async fn send(
+    pub(super) async fn run_sender(
         self,
         transport: HeartbeatTransport,
         signing: Shared<Signing>,
         health: Arc<CollectorHealth>,
     ) {
-        health.readiness().expect_signs(clock::now());
+        health.readiness().expect_heartbeats(clock::now());
         let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut requested = self.requested.subscribe();
+        let mut requested = self.additional_after.subscribe();
         let mut number = 0;
         loop {
             wait_until_due(&mut ticks, &mut requested, number).await;
             let now = clock::now();
-            let elapsed = now.saturating_duration_since(self.began).as_micros();
+            let elapsed = now.saturating_duration_since(self.started_at).as_micros();
             number = u64::try_from(elapsed).unwrap_or(u64::MAX);
             match &transport {
                 HeartbeatTransport::Socket(socket) => {
@@ -161,73 +164,90 @@ impl Heartbeat {
     }
 
     /// Writes a database record for each heartbeat that reaches the writer. Runs until `stop` is set.
-    pub(super) async fn store_completed(
+    pub(super) async fn run_recorder(
         self,
-        mut listener: ListeningCollector,
+        mut collector: ListeningCollector,
         database: Arc<Database>,
         health: Arc<CollectorHealth>,
         stop: Stop,
     ) {
         let mut completed = self.completed.subscribe();
-        // `lost` is the time since a message was last lost. The first record sets it to zero, meaning just now, because
-        // whatever hosts sent before this collector started was not received.
-        let mut heartbeat = CollectorHeartbeat {
-            age: Duration::ZERO,
-            lost: Some(Duration::ZERO),
-            clocks_off: Vec::new(),
-            refused: refused_so_far(),
-        };
+        let mut record = startup_record();
         let mut number = 0;
         let mut sent_at = clock::now();
         while !stop.is_set() {
-            let result = database.prove_listening(&mut listener, heartbeat).await;
+            let result = database.prove_listening(&mut collector, record).await;
             record_outcome(result, &health);
 
-            if let Some(due_in) = listener.silence_due_in.take() {
-                self.request_additional(due_in, number, sent_at, completed.clone())
+            // The database call sets `silence_due_in` if a host's timeout is about to expire.
+            if let Some(timeout_in) = collector.silence_due_in.take() {
+                let pause = pause_before_additional(timeout_in, sent_at);
+                self.request_additional(pause, number, completed.clone())
                     .await;
             }
 
+            // Wait for the next heartbeat to reach the writer, and prepare its record.
             if completed.changed().await.is_err() {
                 return;
             }
             number = *completed.borrow_and_update();
-            sent_at = self.began + Duration::from_micros(number);
+            sent_at = self.started_at + Duration::from_micros(number);
             let now = clock::now();
-            health.readiness().sign_came_back(now);
-            listener.refused_hosts = health.receivers.refused_hosts(now);
-            heartbeat = CollectorHeartbeat {
-                age: now.saturating_duration_since(sent_at),
-                lost: health.lost_ago(now),
-                clocks_off: health.receivers.clocks_off(now),
-                refused: refused_so_far(),
-            };
+            health.readiness().record_heartbeat_received(now);
+            collector.refused_hosts = health.receivers.refused_hosts(now);
+            record = heartbeat_record(sent_at, &health, now);
         }
     }
 
-    /// Requests an additional heartbeat when a host's timeout expires, which is in `due_in`, because only a heartbeat
-    /// from after that moment can show that the host is silent. Does nothing if a regular heartbeat completes first.
+    /// Requests an additional heartbeat after `pause`, unless a regular one completes first. `last_number` is the
+    /// number of the last recorded heartbeat.
     ///
-    /// `number` and `sent_at` belong to the last stored heartbeat. `completed` must be a clone of the caller's
-    /// receiver, because waiting on it marks a completed heartbeat as seen.
+    /// `completed` must be a clone of the caller's receiver, because waiting on it marks a completed heartbeat as seen.
     async fn request_additional(
         &self,
-        due_in: Duration,
-        number: u64,
-        sent_at: Instant,
+        pause: Duration,
+        last_number: u64,
         mut completed: watch::Receiver<u64>,
     ) {
-        // Wait at least three times as long as the last heartbeat took from sending to storing. On a slow database the
-        // next regular heartbeat then comes first.
-        let took = clock::now().saturating_duration_since(sent_at);
-        let pause = due_in.max(PAUSE_MIN).max(3 * took);
         let timed_out = tokio::time::timeout(pause, completed.changed())
             .await
             .is_err();
         if timed_out {
-            self.requested.send_replace(Some(number));
+            self.additional_after.send_replace(Some(last_number));
         }
     }
+}
+
+/// The record that is written before the first heartbeat. It reports a message loss just now, because whatever hosts
+/// sent before this collector started was not received.
+fn startup_record() -> CollectorHeartbeat {
+    CollectorHeartbeat {
+        age: Duration::ZERO,
+        lost: Some(Duration::ZERO),
+        clocks_off: Vec::new(),
+        refused: refused_so_far(),
+    }
+}
+
+/// The record of a heartbeat that was sent at `sent_at`, with the receivers' current problems.
+fn heartbeat_record(
+    sent_at: Instant,
+    health: &CollectorHealth,
+    now: Instant,
+) -> CollectorHeartbeat {
+    CollectorHeartbeat {
+        age: now.saturating_duration_since(sent_at),
+        lost: health.time_since_message_loss(now),
+        clocks_off: health.receivers.clocks_off(now),
+        refused: refused_so_far(),
+    }
+}
+
+/// How long to wait before an additional heartbeat, if a host's timeout expires in `timeout_in`. Only a heartbeat from
+/// after that moment can show that the host is silent.
+fn pause_before_additional(timeout_in: Duration, last_sent_at: Instant) -> Duration {
+    let last_took = clock::now().saturating_duration_since(last_sent_at);
+    timeout_in.max(PAUSE_MIN).max(last_took * PAUSE_FACTOR)
 }
 
 /// Waits until the next heartbeat is due. `latest` is the number of the last heartbeat sent. The next is due after the
@@ -252,18 +272,19 @@ fn record_outcome(result: Result<Listened, StoreError>, health: &CollectorHealth
     let now = clock::now();
     match result {
         Ok(listened) => {
-            // The collector is *deaf* while it gets no readings from any host, which suggests a fault on its own side.
-            // Readiness needs the start of that condition, and the number of hosts that should be reporting.
-            let deaf = listened.deaf_for.map(|lasted| {
-                let since = now.checked_sub(lasted).unwrap_or(now);
-                (since, listened.hosts)
+            // `deaf_for` is the time since any host last reported. It is set only if all hosts are silent.
+            let total_silence = listened.deaf_for.map(|lasted| TotalSilence {
+                since: now.checked_sub(lasted).unwrap_or(now),
+                hosts: listened.hosts,
             });
-            health.readiness().proven(Ok(deaf), now);
+            health
+                .readiness()
+                .record_heartbeat_stored(total_silence, now);
             log_problems(&listened, now);
         }
         Err(error) => {
             let why = Chain(&error).to_string();
-            health.readiness().proven(Err(why), now);
+            health.readiness().record_heartbeat_error(why);
             warn_failure("failed to store the collector heartbeat", &error, now);
         }
     }
@@ -289,7 +310,8 @@ fn log_problems(listened: &Listened, now: Instant) {
             "no readings from any host, so all hosts are reported as unknown; check this collector's network, clock and telemetry_secret"
         );
     }
-    if listened.is_double && now_and_then("double_name", "", now).is_some() {
+    let has_duplicate_name = listened.is_double;
+    if has_duplicate_name && now_and_then("double_name", "", now).is_some() {
         tracing::error!(
             "another collector on this database has the same name, so silent hosts cannot be detected: give each a unique \
              [DEFAULT] host and restart both"

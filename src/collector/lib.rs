@@ -23,6 +23,7 @@ mod polling;
 mod probe_targets;
 pub mod readiness;
 pub mod receiver;
+mod released_names;
 pub(crate) mod retention;
 mod secondary_secret;
 mod socket_activation;
@@ -108,11 +109,11 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             &service,
             vec![collector.part()],
         )?;
-        tokio::spawn(http::serve(
-            settings.collector.http_listen,
-            reloads.watch(collector.health()),
-        ));
-        tokio::spawn(reloads.at(hangups));
+        // A failed reload also makes the collector report that it is not ready.
+        let health = reloads.watch(collector.health());
+        tokio::spawn(http::serve(settings.collector.http_listen, health));
+        let reload_on_sighup = reloads.at(hangups);
+        tokio::spawn(reload_on_sighup);
         shutdown.wait().await;
         service.stopping();
         collector.stop().await;
@@ -215,6 +216,7 @@ pub struct Collector {
     gnocchi: Option<JoinHandle<()>>,
     /// The task that sends the collector's heartbeat. `None` if no transport is configured.
     heartbeat: Option<JoinHandle<()>>,
+    /// Tells the UDP thread, the writer and the heartbeat recorder that shutdown has begun.
     stop: Stop,
 }
 
@@ -223,7 +225,7 @@ pub struct Collector {
 struct Reloadable {
     verifier: Shared<Verifier>,
     /// The hosts that are known to authenticate with a host key of their own.
-    owners: KeyOwners,
+    key_owners: KeyOwners,
     /// The hosts that still run an agent of release 0.1.
     legacy_hosts: LegacyHosts,
     heartbeat: Heartbeat,
@@ -245,14 +247,20 @@ impl Reloadable {
         database: &Arc<Database>,
     ) -> Result<Self, DaemonError> {
         let settings = &configuration.settings;
-        let (owners, legacy_hosts) = polling::watch_authentication(Arc::clone(database)).await;
+        let (key_owners, legacy_hosts) = polling::watch_authentication(Arc::clone(database)).await;
         let heartbeat = Heartbeat::for_host(&settings.host).map_err(|error| {
             DaemonError::failed("generating the collector's heartbeat key", error)
         })?;
-        let verifier = build_verifier(configuration, secret, &owners, &legacy_hosts, &heartbeat);
+        let verifier = build_verifier(
+            configuration,
+            secret,
+            &key_owners,
+            &legacy_hosts,
+            &heartbeat,
+        );
         let reloadable = Reloadable {
             verifier: Shared::new(verifier),
-            owners,
+            key_owners,
             legacy_hosts,
             signing: Shared::new(heartbeat.signing(configuration, secret)),
             heartbeat,
@@ -271,11 +279,12 @@ impl Reloadable {
     fn configure_verifier(&self, configuration: &Configuration, secret: &Secret) {
         let shared = self.verifier.clone();
         let secret = secret.clone();
-        let owners = self.owners.clone();
+        let key_owners = self.key_owners.clone();
         let legacy_hosts = self.legacy_hosts.clone();
         let heartbeat = self.heartbeat.clone();
         self.controllers.configure(configuration, move |extended| {
-            let verifier = build_verifier(extended, &secret, &owners, &legacy_hosts, &heartbeat);
+            let verifier =
+                build_verifier(extended, &secret, &key_owners, &legacy_hosts, &heartbeat);
             shared.set(verifier);
         });
     }
@@ -309,10 +318,7 @@ impl Collector {
         metrics::begin(METRICS, &[("transport", udp::TRANSPORT)]);
 
         let name = heartbeat::name(settings);
-        let database = database::open(settings).await?.of_collector(&name);
-        database.set_history(settings.database.history());
-        database.set_sparse_history(settings.sparse_history);
-        let database = Arc::new(database);
+        let database = open_database(settings, &name).await?;
         // The quiet route keeps datagrams with unchanged readings in memory, so that they bypass the write queue.
         inlet.set_quiet_route(database.quiet_route());
 
@@ -330,8 +336,22 @@ impl Collector {
         let stop = Stop::default();
         let mut receivers = Workers::default();
         let verifier = &reloadable.verifier;
-        let transport =
-            start_udp_receiver(settings, verifier, &inlet, &health, &stop, &mut receivers)?;
+        let heartbeat_transport = match settings.collector.udp_address {
+            Some(ip) => {
+                let address = SocketAddr::new(ip, settings.collector.udp_port);
+                let socket =
+                    start_udp_receiver(address, verifier, &inlet, &health, &stop, &mut receivers)?;
+                Some(HeartbeatTransport::Socket(socket))
+            }
+            // With neither UDP nor RabbitMQ, there is no receive path for a heartbeat to test.
+            None if settings.collector.topics.is_empty() => {
+                health.readiness().record_no_transport();
+                tracing::warn!("{NOTHING_RECEIVED}");
+                None
+            }
+            None => Some(HeartbeatTransport::Queue(inlet.clone())),
+        };
+
         let (stop_consuming, stopped) = watch::channel(false);
         let listeners = spawn_nova_listeners(configuration, &database, &stopped);
         let mut consumers = spawn_consumers(
@@ -339,7 +359,7 @@ impl Collector {
             verifier,
             &health.receivers,
             &inlet,
-            &reloadable.owners,
+            &reloadable.key_owners,
             &stopped,
         );
         // Only the receivers may hold `inlet` and `stopped`, so that these channels close when the receivers end.
@@ -347,7 +367,7 @@ impl Collector {
         consumers.extend(listeners);
 
         let retention = retention::spawn(Arc::clone(&database));
-        let heartbeat = transport.map(|transport| {
+        let heartbeat = heartbeat_transport.map(|transport| {
             let listener = ListeningCollector::new(name, &settings.host);
             spawn_heartbeat(transport, listener, &reloadable, &health, &stop)
         });
@@ -404,35 +424,36 @@ impl Collector {
             for consumer in self.consumers {
                 let _ = consumer.await;
             }
-            joined.is_ok_and(|still_running| still_running.is_empty()) && writer_result.is_ok()
+            let has_receiver_ended = joined.is_ok_and(|still_running| still_running.is_empty());
+            has_receiver_ended && writer_result.is_ok()
         });
-        match draining.await {
-            Ok(true) => tracing::info!("collector stopped"),
-            _ => tracing::warn!("collector shutdown timed out"),
+        let has_stopped_cleanly = draining.await.unwrap_or(false);
+        if has_stopped_cleanly {
+            tracing::info!("collector stopped");
+        } else {
+            tracing::warn!("collector shutdown timed out");
         }
     }
 }
 
-/// Starts the UDP receiver's thread, if UDP is enabled. Returns how collector heartbeats reach the writer, or `None`
-/// if the collector has neither UDP nor a topic to receive from.
+/// Opens the database for the collector with this name, and applies the history settings.
+async fn open_database(settings: &Settings, name: &str) -> Result<Arc<Database>, DaemonError> {
+    let database = database::open(settings).await?.of_collector(name);
+    database.set_history(settings.database.history());
+    database.set_sparse_history(settings.sparse_history);
+    Ok(Arc::new(database))
+}
+
+/// Starts the UDP receiver's thread. Returns a socket through which the collector can send heartbeats to it.
 fn start_udp_receiver(
-    settings: &Settings,
+    address: SocketAddr,
     verifier: &Shared<Verifier>,
     inlet: &Inlet,
     health: &CollectorHealth,
     stop: &Stop,
     receivers: &mut Workers,
-) -> Result<Option<HeartbeatTransport>, DaemonError> {
-    let Some(ip) = settings.collector.udp_address else {
-        if settings.collector.topics.is_empty() {
-            health.readiness().deaf();
-            tracing::warn!("{NOTHING_RECEIVED}");
-            return Ok(None);
-        }
-        return Ok(Some(HeartbeatTransport::Queue(inlet.clone())));
-    };
-
-    let mut receiver = bind_udp_receiver(ip, settings.collector.udp_port)?;
+) -> Result<UdpSocket, DaemonError> {
+    let mut receiver = bind_udp_receiver(address)?;
     let heartbeat_socket = receiver
         .own_sender()
         .map_err(|error| DaemonError::failed("opening the collector's heartbeat socket", error))?;
@@ -443,7 +464,7 @@ fn start_udp_receiver(
     receivers.spawn("receive udp".into(), move || {
         receiver.run(&verifier, &inlet, &health, &stop_flag);
     })?;
-    Ok(Some(HeartbeatTransport::Socket(heartbeat_socket)))
+    Ok(heartbeat_socket)
 }
 
 /// Starts the heartbeat's two tasks. One sends it through the collector's own receive path, and the other records it
@@ -457,9 +478,9 @@ fn spawn_heartbeat(
 ) -> JoinHandle<()> {
     let recorder = reloadable.heartbeat.clone();
     let database = Arc::clone(&reloadable.database);
-    tokio::spawn(recorder.store_completed(listener, database, Arc::clone(health), stop.clone()));
+    tokio::spawn(recorder.run_recorder(listener, database, Arc::clone(health), stop.clone()));
     let sender = reloadable.heartbeat.clone();
-    tokio::spawn(sender.send(transport, reloadable.signing.clone(), Arc::clone(health)))
+    tokio::spawn(sender.run_sender(transport, reloadable.signing.clone(), Arc::clone(health)))
 }
 
 /// Starts the topic consumers. Each waits until the database has reported how each host authenticates. Waiting is safe
@@ -469,7 +490,7 @@ fn spawn_consumers(
     verifier: &Shared<Verifier>,
     health: &Arc<ReceiverHealth>,
     inlet: &Inlet,
-    owners: &KeyOwners,
+    key_owners: &KeyOwners,
     stopped: &watch::Receiver<bool>,
 ) -> Vec<JoinHandle<()>> {
     let broker = Arc::new(settings.broker.clone());
@@ -484,9 +505,9 @@ fn spawn_consumers(
         };
         let inlet = inlet.clone();
         let mut stopped = stopped.clone();
-        let owners = owners.clone();
+        let key_owners = key_owners.clone();
         tokio::spawn(async move {
-            while !owners.are_loaded() {
+            while !key_owners.are_loaded() {
                 let wait_for_stop = tokio::time::timeout(KEYS_EVERY_AT_FIRST, stopped.changed());
                 let is_stopped = wait_for_stop.await.is_ok();
                 if is_stopped {
@@ -535,7 +556,7 @@ fn spawn_nova_listeners(
 fn build_verifier(
     configuration: &Configuration,
     secret: &Secret,
-    owners: &KeyOwners,
+    key_owners: &KeyOwners,
     legacy_hosts: &LegacyHosts,
     heartbeat: &Heartbeat,
 ) -> Verifier {
@@ -555,7 +576,7 @@ fn build_verifier(
     };
     let accept_legacy = configuration.settings.accept_legacy_agents;
     let secondary = configuration.settings.secondary_secret.clone();
-    Verifier::with(secret.clone(), policy, owners)
+    Verifier::with(secret.clone(), policy, key_owners)
         .accepting_legacy(accept_legacy, legacy_hosts)
         .with_secondary(secondary, secondary_secret::record_use)
 }
@@ -569,18 +590,18 @@ fn batch_limits(settings: &CollectorSettings) -> Limits {
 }
 
 /// Uses the socket that systemd passed for this address, or binds a new one.
-fn bind_udp_receiver(ip: std::net::IpAddr, port: u16) -> Result<UdpReceiver, DaemonError> {
-    let address = SocketAddr::new(ip, port);
+fn bind_udp_receiver(address: SocketAddr) -> Result<UdpReceiver, DaemonError> {
     let failed = |error| DaemonError::failed(format!("binding UDP {address}"), error);
     let socket = match socket_activation::udp_socket(address) {
         Some(socket) => socket,
         None => {
             let socket = UdpSocket::bind(address).map_err(failed)?;
+            // systemd passes the socket to the next process, so that a restart loses no datagrams.
             systemd::keep(&socket);
             socket
         }
     };
     let receiver = UdpReceiver::new(socket).map_err(failed)?;
-    receiver.tell();
+    receiver.log_listening();
     Ok(receiver)
 }

@@ -29,44 +29,51 @@ metrics! {
         "Host names used by two agents in the last minute");
 }
 
-/// Tracks when each observer was last seen.
+/// The observers that were seen in the last minute. An *observer* is a host whose agent sends readings.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
-    /// Each observer's clock offset: the collector's time minus the agent's, in seconds.
-    offsets: TtlMap<f64, OBSERVERS_MAX>,
+    /// How far each observer's clock is behind the collector's. Negative if it is ahead.
+    seconds_behind: TtlMap<f64, OBSERVERS_MAX>,
+    /// The host names that two agents use.
     conflicts: TtlMap<(), CONFLICTS_MAX>,
 }
 
 impl Observers {
-    /// Records the arrival of a reading. `observed` is the agent's timestamp, and `wall` is the arrival time on the
-    /// collector's clock.
+    /// Records the arrival of a reading. `observed_at` is on the agent's clock, and `arrived_at` on the collector's.
     pub(super) fn record_reading(
         &mut self,
         observer: &str,
-        observed: UtcTime,
-        wall: UtcTime,
-        at: Instant,
+        observed_at: UtcTime,
+        arrived_at: UtcTime,
+        now: Instant,
     ) {
-        self.offsets
-            .note(observer, wall.seconds_since(observed), at);
+        let seconds_behind = arrived_at.seconds_since(observed_at);
+        self.seconds_behind.note(observer, seconds_behind, now);
     }
 
     /// Records that two agents use this host name. Returns true if the conflict is new.
-    pub(super) fn conflict(&mut self, observer: &str, now: Instant) -> bool {
+    pub(super) fn record_conflict(&mut self, observer: &str, now: Instant) -> bool {
         self.conflicts.note(observer, (), now)
     }
 
     /// The names of recently seen observers.
     pub(super) fn names(&self, now: Instant) -> impl Iterator<Item = &str> {
-        self.offsets.all(now).map(|(name, _, _)| name)
+        self.seconds_behind.all(now).map(|(name, _, _)| name)
     }
 
     /// Updates the gauges for the number of observers, the maximum clock offsets and the number of conflicts.
     pub(super) fn measure(&self, now: Instant) {
-        let offsets = || self.offsets.all(now).map(|(_, offset, _)| *offset);
-        OBSERVERS.set(&[], offsets().count());
-        CLOCK_AHEAD.set(&[], offsets().map(|offset| -offset).fold(0.0, f64::max));
-        CLOCK_BEHIND.set(&[], offsets().fold(0.0, f64::max));
+        let mut count = 0_usize;
+        let mut most_ahead = 0.0_f64;
+        let mut most_behind = 0.0_f64;
+        for (_, &seconds_behind, _) in self.seconds_behind.all(now) {
+            count += 1;
+            most_ahead = most_ahead.max(-seconds_behind);
+            most_behind = most_behind.max(seconds_behind);
+        }
+        OBSERVERS.set(&[], count);
+        CLOCK_AHEAD.set(&[], most_ahead);
+        CLOCK_BEHIND.set(&[], most_behind);
         CONFLICTS.set(&[], self.conflicts.all(now).count());
     }
 }

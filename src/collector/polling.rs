@@ -4,7 +4,7 @@
 //! Failures are not logged here, because the writer already logs the same database errors.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ha_db::{ChangeFeed, Database};
 use ha_status::FleetStatus;
@@ -49,51 +49,64 @@ pub(super) const KEYS_EVERY_AT_FIRST: Duration = Duration::from_secs(1);
 
 /// Keeps the sample ID headroom gauge up to date. Updates it once before returning.
 pub(super) async fn watch_headroom(database: Arc<Database>) {
-    let update = async move || {
-        if let Ok(headroom) = database.sample_id_headroom().await {
-            HEADROOM.set(&[], headroom);
-        }
-    };
-    update().await;
+    update_headroom(&database).await;
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(HEADROOM_EVERY).await;
-            update().await;
+            update_headroom(&database).await;
         }
     });
+}
+
+async fn update_headroom(database: &Database) {
+    if let Ok(headroom) = database.sample_id_headroom().await {
+        HEADROOM.set(&[], headroom);
+    }
 }
 
 /// Keeps the fleet metrics up to date.
 ///
 /// The metrics are computed from a *snapshot*, which is the status of every host and is expensive to read. While the
-/// database reports no changes, only a *tally* is read: the number of hosts in each cluster and storage state, which
-/// costs a tenth as much. If the tally is unchanged too, the metrics keep their values and are confirmed as current.
+/// database reports no changes, a cheaper check is made now and then: it reads only the number of hosts in each cluster
+/// and storage state. If those counts are unchanged too, the metrics keep their values.
 pub(super) async fn watch_fleet(database: Arc<Database>) {
     let mut feed = ChangeFeed::default();
-    let mut due_at = clock::now();
-    // The tally that was read with the exported snapshot. It is `None` if the next poll must take a new snapshot.
-    let mut exported_tally = None;
+    let mut next_idle_check = clock::now();
+    // The host counts that were read with the exported snapshot. `None` forces a new snapshot at the next check.
+    let mut exported_counts = None;
     loop {
         let may_have_changed = poll_changes(&mut feed, &database).await;
-        let begun = clock::now();
-        if may_have_changed || begun >= due_at {
-            let tally = database.storage_tally().await.ok();
-            if let Some(tally) = &tally {
-                due_at = begun + IDLE_PAUSE_MAX.min(IDLE_PAUSE_PER_HOST * tally.hosts());
+        let started = clock::now();
+        if may_have_changed || started >= next_idle_check {
+            let counts = database.storage_tally().await.ok();
+            if let Some(counts) = &counts {
+                next_idle_check = started + idle_pause(counts.hosts());
             }
-            let has_same_tally = tally.is_some() && tally == exported_tally;
-            let is_unchanged = has_same_tally && !may_have_changed;
-            let are_metrics_current = is_unchanged && fleet::keep_fresh(clock::now());
-            if !are_metrics_current {
-                exported_tally = match export_snapshot(&database).await {
-                    Snapshot::ValidUntilChange => tally,
+
+            let has_same_counts = counts.is_some() && counts == exported_counts;
+            let now = clock::now();
+            if !may_have_changed && has_same_counts && fleet::is_fresh(now) {
+                fleet::mark_fresh(now);
+            } else {
+                exported_counts = match export_snapshot(&database).await {
+                    Snapshot::ValidUntilChange => counts,
                     Snapshot::MayExpire | Snapshot::Unavailable => None,
                 };
             }
         }
-        let took = clock::now().saturating_duration_since(begun);
-        tokio::time::sleep(FLEET_EVERY.max(took * PAUSE_FACTOR)).await;
+        pause_after_query(started, FLEET_EVERY).await;
     }
+}
+
+/// The pause between two checks of a fleet of this size, while the database reports no changes.
+fn idle_pause(hosts: u32) -> Duration {
+    IDLE_PAUSE_MAX.min(IDLE_PAUSE_PER_HOST * hosts)
+}
+
+/// Sleeps for `minimum`, or longer if the query that began at `started` was slow.
+async fn pause_after_query(started: Instant, minimum: Duration) {
+    let took = clock::now().saturating_duration_since(started);
+    tokio::time::sleep(minimum.max(took * PAUSE_FACTOR)).await;
 }
 
 /// Polls the database's log of state changes. Returns true if it has new entries, was reset or could not be read.
@@ -135,25 +148,28 @@ async fn read_snapshot(database: &Database) -> Option<FleetStatus> {
     status.await.ok()
 }
 
-/// Keeps comparing external probe results with what the agents report.
+/// Keeps comparing external probe results with what the agents report. The comparison runs after each change of state,
+/// and otherwise every [`IDLE_PAUSE_MAX`].
 pub(super) async fn run_cross_checks(database: Arc<Database>) {
-    // The latest change that the last comparison covered. It is `None` if the comparison must be repeated.
-    let mut compared_up_to = None;
-    let mut due_at = clock::now();
+    // The latest change of state that the last comparison covered. `None` forces another comparison.
+    let mut compared_change = None;
+    let mut next_idle_check = clock::now();
     loop {
-        let begun = clock::now();
-        // The position of the newest entry in the database's log of state changes. If it has not moved since the last
-        // comparison, the next one can wait until `due_at`.
-        let latest_change = database.news_mark().await.ok().map(|mark| mark.change);
-        let is_up_to_date = compared_up_to.is_some() && compared_up_to == latest_change;
-        if !is_up_to_date || begun >= due_at {
-            // A comparison is repeated if it fails, or if it returns true to ask for that.
-            let must_repeat = database.cross_check().await.unwrap_or(true);
-            compared_up_to = if must_repeat { None } else { latest_change };
-            due_at = begun + IDLE_PAUSE_MAX;
+        let started = clock::now();
+        // `news_mark` is the end of the database's log of state changes.
+        let cursor = database.news_mark().await.ok();
+        let latest_change = cursor.map(|cursor| cursor.change);
+        let is_up_to_date = compared_change.is_some() && compared_change == latest_change;
+        if !is_up_to_date || started >= next_idle_check {
+            compared_change = match database.cross_check().await {
+                // `true` asks for another comparison even if no state changes.
+                Ok(true) => None,
+                Ok(false) => latest_change,
+                Err(_) => None,
+            };
+            next_idle_check = started + IDLE_PAUSE_MAX;
         }
-        let took = clock::now().saturating_duration_since(begun);
-        tokio::time::sleep(CROSS_CHECK_EVERY.max(took * PAUSE_FACTOR)).await;
+        pause_after_query(started, CROSS_CHECK_EVERY).await;
     }
 }
 

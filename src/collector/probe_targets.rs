@@ -31,6 +31,9 @@ const LAST_PROBES_WITHIN: Duration = Duration::from_secs(8);
 /// The addresses of each host, by host name.
 type Hosts = BTreeMap<String, Vec<String>>;
 
+/// The forgotten hosts, each with the time at which its late probe results are to be removed.
+type Cleanups = BTreeMap<String, Instant>;
+
 /// Keeps the probe targets file up to date while `is_enabled` is true, and removes the file otherwise.
 pub(super) async fn maintain(
     database: Arc<Database>,
@@ -38,27 +41,25 @@ pub(super) async fn maintain(
     is_enabled: Shared<bool>,
 ) {
     let path = state_path.join(ProbeTargets::FILE);
-    let mut last_hosts: Option<Hosts> = None;
-    // The hosts that are no longer probed, with the time at which their last probe results can be removed.
-    let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
+    // `None` until the database has answered for the first time.
+    let mut known_hosts: Option<Hosts> = None;
+    let mut cleanups = Cleanups::new();
     loop {
         let is_enabled = *is_enabled.get();
-        let pause = pause_for(last_hosts.as_ref().map_or(0, Hosts::len));
+        let pause = pause_for(known_hosts.as_ref().map_or(0, Hosts::len));
         // Errors are ignored here, because the writer already logs database errors.
         if is_enabled && let Ok(hosts) = database.reported_addresses().await {
-            for host in last_hosts.iter().flat_map(Hosts::keys) {
-                if !hosts.contains_key(host) {
-                    removed.insert(host.clone(), clock::now() + pause + LAST_PROBES_WITHIN);
-                }
+            if let Some(previous_hosts) = &known_hosts {
+                schedule_cleanups(&mut cleanups, previous_hosts, &hosts, pause);
             }
-            last_hosts = Some(hosts);
+            known_hosts = Some(hosts);
         }
 
         let path = path.clone();
-        let hosts = last_hosts.clone();
+        let hosts = known_hosts.clone();
         let _ = tokio::task::spawn_blocking(move || update_file(&path, is_enabled, hosts)).await;
 
-        clean_up_removed_hosts(&database, &mut removed).await;
+        run_due_cleanups(&database, &mut cleanups).await;
         tokio::time::sleep(pause).await;
     }
 }
@@ -69,19 +70,29 @@ fn pause_for(hosts: usize) -> Duration {
     (PAUSE_PER_HOST * hosts).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Removes the last probe results of the hosts in `removed` whose time has come. After an error, the host stays listed.
-async fn clean_up_removed_hosts(database: &Database, removed: &mut BTreeMap<String, Instant>) {
+/// Schedules a cleanup for each host that has disappeared. Other collectors may take one more `pause` to update their
+/// files, and their observers then need time to read them.
+fn schedule_cleanups(cleanups: &mut Cleanups, previous: &Hosts, current: &Hosts, pause: Duration) {
+    for host in previous.keys() {
+        if !current.contains_key(host) {
+            cleanups.insert(host.clone(), clock::now() + pause + LAST_PROBES_WITHIN);
+        }
+    }
+}
+
+/// Runs the cleanups that are due. One that fails stays scheduled.
+async fn run_due_cleanups(database: &Database, cleanups: &mut Cleanups) {
     let now = clock::now();
-    let due: Vec<_> = removed.extract_if(.., |_, at| *at <= now).collect();
-    for (host, at) in due {
-        if remove_last_probes(database, &host).await.is_err() {
-            removed.insert(host, at);
+    let due: Vec<_> = cleanups.extract_if(.., |_, at| *at <= now).collect();
+    for (host, due_at) in due {
+        if remove_late_probes(database, &host).await.is_err() {
+            cleanups.insert(host, due_at);
         }
     }
 }
 
 /// Removes the probe results that arrived after a host was forgotten, unless the host has returned.
-async fn remove_last_probes(database: &Database, host: &str) -> Result<(), StoreError> {
+async fn remove_late_probes(database: &Database, host: &str) -> Result<(), StoreError> {
     let dry_run = ForgetOptions {
         force: true,
         dry_run: true,
@@ -90,12 +101,13 @@ async fn remove_last_probes(database: &Database, host: &str) -> Result<(), Store
         force: true,
         dry_run: false,
     };
-    // Forgetting the host a second time removes the late probe results. A dry run first shows what would be removed: if
-    // that includes anything that the host's own agent reported, the host is back and must stay.
-    if let Forgetting::Forgotten(would_remove) = database.forget(host, dry_run).await?
-        && would_remove.observers == 0
-        && would_remove.states == 0
-    {
+    // Forgetting the host a second time removes the late probe results. A dry run first shows what else would go.
+    let Forgetting::Forgotten(would_remove) = database.forget(host, dry_run).await? else {
+        return Ok(());
+    };
+    // These two kinds of rows come from the host's own agent.
+    let has_host_returned = would_remove.observers > 0 || would_remove.states > 0;
+    if !has_host_returned {
         database.forget(host, real_run).await?;
     }
     Ok(())

@@ -2,11 +2,11 @@
 //!
 //! The liveness check fails only if a database call hangs, because a restart would not fix any other fault.
 //!
-//! The writer calls [`Readiness::asked`] and [`Readiness::answered`] around each write, and then [`Readiness::stored`]
-//! or [`Readiness::unstored`]. The health endpoints read [`Readiness::troubles`] and [`Readiness::stuck`].
+//! The writer and the heartbeat task call the `record_` methods. The health endpoints read [`Readiness::troubles`] and
+//! [`Readiness::stuck`].
 //!
-//! The heartbeat, also called a *sign* in method names, is a message that the collector sends to itself through its own
-//! socket and write queue, and then records in the database. If it completes, the whole path works.
+//! The heartbeat is a message that the collector sends to itself through its own socket and write queue, and then
+//! records in the database. If it completes, the whole path works.
 //!
 //! Pure: no I/O and no clock.
 
@@ -49,10 +49,10 @@ struct WriteFailure {
 
 /// A period in which no readings arrive from any host, which suggests a fault on the collector's side.
 #[derive(Debug, Clone, Copy)]
-struct TotalSilence {
-    since: Instant,
+pub(crate) struct TotalSilence {
+    pub(crate) since: Instant,
     /// The number of hosts that are expected to report.
-    hosts: u64,
+    pub(crate) hosts: u64,
 }
 
 /// The status of the collector heartbeat.
@@ -69,28 +69,28 @@ struct HeartbeatStatus {
 
 impl Readiness {
     /// Records that no transport is configured, so nothing can be received.
-    pub fn deaf(&mut self) {
+    pub(crate) fn record_no_transport(&mut self) {
         self.has_no_transport = true;
     }
 
     /// Records a successful write. If writes had been failing, returns the time of the first failure.
-    pub fn stored(&mut self) -> Option<Instant> {
+    pub(crate) fn record_write_success(&mut self) -> Option<Instant> {
         self.write_failure.take().map(|failure| failure.since)
     }
 
     /// Records a failed write.
-    pub fn unstored(&mut self, why: String, now: Instant) {
+    pub(crate) fn record_write_failure(&mut self, why: String, now: Instant) {
         self.write_failure
             .get_or_insert(WriteFailure { since: now, why });
     }
 
     /// Records the start of a database write.
-    pub fn asked(&mut self, now: Instant) {
+    pub(crate) fn record_write_start(&mut self, now: Instant) {
         self.pending_since = Some(now);
     }
 
     /// Records the end of a database write, whether or not it succeeded.
-    pub fn answered(&mut self) {
+    pub(crate) fn record_write_end(&mut self) {
         self.pending_since = None;
     }
 
@@ -107,7 +107,7 @@ impl Readiness {
     }
 
     /// Starts expecting collector heartbeats.
-    pub fn expect_signs(&mut self, now: Instant) {
+    pub(crate) fn expect_heartbeats(&mut self, now: Instant) {
         self.heartbeat = Some(HeartbeatStatus {
             received_at: now,
             stored_at: now,
@@ -117,25 +117,24 @@ impl Readiness {
     }
 
     /// Records that a collector heartbeat reached the writer.
-    pub fn sign_came_back(&mut self, now: Instant) {
+    pub(crate) fn record_heartbeat_received(&mut self, now: Instant) {
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.received_at = now;
         }
     }
 
-    /// Records the result of storing a heartbeat and reading it back over a new connection. `Ok(Some((since, hosts)))`
-    /// means that no host has been seen since the time `since`, although `hosts` hosts are expected to report.
-    pub fn proven(&mut self, result: Result<Option<(Instant, u64)>, String>, now: Instant) {
-        let Some(heartbeat) = &mut self.heartbeat else {
-            return;
-        };
-        match result {
-            Ok(silence) => {
-                heartbeat.stored_at = now;
-                heartbeat.total_silence =
-                    silence.map(|(since, hosts)| TotalSilence { since, hosts });
-            }
-            Err(why) => heartbeat.last_error = why,
+    /// Records that a heartbeat was stored, and whether the database reported that all hosts are silent.
+    pub(crate) fn record_heartbeat_stored(&mut self, silence: Option<TotalSilence>, now: Instant) {
+        if let Some(heartbeat) = &mut self.heartbeat {
+            heartbeat.stored_at = now;
+            heartbeat.total_silence = silence;
+        }
+    }
+
+    /// Records why a heartbeat could not be stored.
+    pub(crate) fn record_heartbeat_error(&mut self, why: String) {
+        if let Some(heartbeat) = &mut self.heartbeat {
+            heartbeat.last_error = why;
         }
     }
 
@@ -163,6 +162,7 @@ impl HeartbeatStatus {
     fn trouble(&self, now: Instant) -> Option<String> {
         let missing_for = now.saturating_duration_since(self.stored_at);
         if missing_for >= HEARTBEAT_GRACE {
+            // If heartbeats still reach the writer, storing them fails. Otherwise they are lost on the way.
             let is_received = now.saturating_duration_since(self.received_at) < HEARTBEAT_GRACE;
             let why = if is_received {
                 self.last_error.as_str()
@@ -206,7 +206,7 @@ mod tests {
             readiness.troubles(start + SECOND * 99).is_empty(),
             "no heartbeat is expected yet"
         );
-        readiness.expect_signs(start);
+        readiness.expect_heartbeats(start);
         assert!(readiness.troubles(start + SECOND * 4).is_empty());
         let messages = readiness.troubles(start + SECOND * 5);
         assert!(
@@ -214,21 +214,25 @@ mod tests {
                 .ends_with("5 s: datagrams sent to the collector's own UDP socket do not arrive"),
             "{messages:?}"
         );
-        readiness.sign_came_back(start + SECOND * 6);
-        readiness.proven(Err("replaced".to_owned()), start + SECOND * 6);
+        readiness.record_heartbeat_received(start + SECOND * 6);
+        readiness.record_heartbeat_error("replaced".to_owned());
         let messages = readiness.troubles(start + SECOND * 7);
         assert_eq!(messages, ["collector heartbeat missing for 7 s: replaced"]);
         // A write failure also stops heartbeats, but is reported only once.
-        readiness.unstored("disk full".to_owned(), start);
+        readiness.record_write_failure("disk full".to_owned(), start);
         assert_eq!(readiness.troubles(start + SECOND * 7).len(), 1);
-        readiness.stored();
-        readiness.proven(Ok(Some((start, 3))), start + SECOND * 8);
+        readiness.record_write_success();
+        let silence = TotalSilence {
+            since: start,
+            hosts: 3,
+        };
+        readiness.record_heartbeat_stored(Some(silence), start + SECOND * 8);
         let messages = readiness.troubles(start + SECOND * 9);
         assert!(
             messages[0].starts_with("no readings from any of 3 hosts for 9 s"),
             "{messages:?}"
         );
-        readiness.proven(Ok(None), start + SECOND * 9);
+        readiness.record_heartbeat_stored(None, start + SECOND * 9);
         assert!(readiness.troubles(start + SECOND * 9).is_empty());
     }
 
@@ -236,14 +240,14 @@ mod tests {
     fn write_failures_report_the_first_error_until_a_write_succeeds() {
         let start = clock::now();
         let mut readiness = Readiness::default();
-        readiness.unstored("database is locked".to_owned(), start);
+        readiness.record_write_failure("database is locked".to_owned(), start);
         assert!(readiness.troubles(start).is_empty());
-        readiness.unstored("another".to_owned(), start + SECOND);
+        readiness.record_write_failure("another".to_owned(), start + SECOND);
         assert_eq!(
             readiness.troubles(start + SECOND * 2),
             ["database writes failing for 2 s: database is locked"]
         );
-        readiness.stored();
+        readiness.record_write_success();
         assert!(readiness.troubles(start + SECOND * 2).is_empty());
     }
 
@@ -251,7 +255,7 @@ mod tests {
     fn hung_write_fails_readiness_after_5_s_and_liveness_after_300_s() {
         let start = clock::now();
         let mut readiness = Readiness::default();
-        readiness.asked(start);
+        readiness.record_write_start(start);
         assert!(readiness.troubles(start + SECOND * 4).is_empty());
         assert_eq!(
             readiness.troubles(start + SECOND * 5),
@@ -264,8 +268,8 @@ mod tests {
             Some("the database has not answered for 300 s")
         );
         // A write that returns an error never causes a liveness failure, because a restart would not help.
-        readiness.answered();
-        readiness.unstored("database is locked".to_owned(), start);
+        readiness.record_write_end();
+        readiness.record_write_failure("database is locked".to_owned(), start);
         assert_eq!(readiness.stuck(start + SECOND * 900), None);
         assert_eq!(readiness.troubles(start + SECOND * 900).len(), 1);
     }
@@ -273,7 +277,7 @@ mod tests {
     #[test]
     fn collector_without_a_transport_is_not_ready() {
         let mut readiness = Readiness::default();
-        readiness.deaf();
+        readiness.record_no_transport();
         assert_eq!(readiness.troubles(clock::now()), [NOTHING_RECEIVED]);
     }
 }

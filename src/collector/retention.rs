@@ -1,8 +1,12 @@
 //! Deletes expired history in the background while the collector runs.
 //!
 //! Each *pass* deletes what has expired since the previous one, in short steps. Its [`Reach`] is how much it scans:
-//! usually only the oldest samples, sometimes also the *orphans* (rows that no sample refers to any more), and once a
-//! day every sample. A [`Sweep`] holds the progress of one pass.
+//!
+//! - `Front`, the usual case: only the oldest samples.
+//! - `FrontAndOrphans`, every ten minutes: also the *orphans*, which are rows that no sample refers to any more.
+//! - `Whole`, once a day: every sample, and the orphans.
+//!
+//! A [`Sweep`] holds the progress of one pass.
 //!
 //! A database is *taken over* if Ceilometer or release 0.1 started its history. That history expires only if the
 //! operator configures a retention period.
@@ -30,9 +34,9 @@ metrics! {
 }
 
 /// The maximum pause between retention passes.
-const PASS_EVERY: Duration = Duration::from_secs(60);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The minimum pause between retention passes.
-const PASS_EVERY_AT_LEAST: Duration = Duration::from_secs(1);
+const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 /// Number of passes per retention period, subject to the minimum and maximum pause. An expired sample may remain for up
 /// to one pause before it is deleted.
 const PASSES_PER_PERIOD: u32 = 20;
@@ -48,11 +52,11 @@ pub(super) fn spawn(database: Arc<Database>) -> JoinHandle<()> {
     let retention = Retention {
         history: database.history(),
         database,
-        keep: None,
-        floor: i64::MIN,
-        orphans_at: None,
-        full_scan_at: None,
-        has_warned: false,
+        period: None,
+        deleted_up_to_id: i64::MIN,
+        last_orphan_scan: None,
+        last_full_scan: None,
+        has_checked_takeover: false,
     };
     tokio::spawn(retention.run())
 }
@@ -60,18 +64,19 @@ pub(super) fn spawn(database: Arc<Database>) -> JoinHandle<()> {
 /// The state of the retention task.
 struct Retention {
     database: Arc<Database>,
-    /// The configured history settings. `keep` is the retention period that results from them.
+    /// The history settings as of the start of the current pass.
     history: HistorySettings,
-    keep: Option<Duration>,
+    /// The retention period that results from `history`. `None` if samples never expire.
+    period: Option<Duration>,
     /// The sample ID up to which every sample has been deleted, so that the next pass can start there. It is `i64::MIN`
     /// before the first pass.
-    floor: i64,
+    deleted_up_to_id: i64,
     /// When a pass last deleted the rows that no sample refers to.
-    orphans_at: Option<Instant>,
+    last_orphan_scan: Option<Instant>,
     /// When a pass last scanned all samples.
-    full_scan_at: Option<Instant>,
+    last_full_scan: Option<Instant>,
     /// Whether [`Self::warn_of_taken_over_history`] has been called.
-    has_warned: bool,
+    has_checked_takeover: bool,
 }
 
 impl Retention {
@@ -90,15 +95,16 @@ impl Retention {
                 }
             }
             self.wait_for_next_pass().await;
+            // New settings make the next pass a full scan.
             if self.have_settings_changed() {
-                self.full_scan_at = None;
+                self.last_full_scan = None;
             }
         }
     }
 
     /// Sleeps until the next pass is due, or until a reload changes the history settings.
     async fn wait_for_next_pass(&self) {
-        let next = clock::now() + pause_after(self.keep);
+        let next = clock::now() + pause_after(self.period);
         while clock::now() < next && !self.have_settings_changed() {
             let left = next.saturating_duration_since(clock::now());
             tokio::time::sleep(left.min(RELOAD_EVERY)).await;
@@ -113,23 +119,23 @@ impl Retention {
     async fn run_pass(&mut self) -> Result<(), StoreError> {
         let started = clock::now();
         let is_taken_over = self.database.is_taken_over().await?;
-        self.keep = self.history.keep(is_taken_over);
-        if is_taken_over && !self.has_warned {
-            self.has_warned = true;
+        self.period = self.history.keep(is_taken_over);
+        if is_taken_over && !self.has_checked_takeover {
+            self.has_checked_takeover = true;
             self.warn_of_taken_over_history();
         }
         let reach = self.choose_reach(started);
-        let mut sweep = Sweep::new(self.keep, reach, self.floor);
+        let mut sweep = Sweep::new(self.period, reach, self.deleted_up_to_id);
         let mut expired = Expired::default();
         // The steps before an error are committed, so they are recorded before the error is returned.
         let result = self.run_steps(&mut sweep, &mut expired).await;
-        if self.keep.is_some() {
-            self.floor = sweep.floor();
+        // Without a retention period, the pass has deleted no samples.
+        if self.period.is_some() {
+            self.deleted_up_to_id = sweep.floor();
         }
         let now = clock::now();
         if sweep.is_over() {
             self.record_completed_pass(reach, now);
-            AGE.restart(&[], now);
         }
         record_expired(&expired, now.saturating_duration_since(started));
         result
@@ -157,9 +163,9 @@ impl Retention {
         let is_due = |last: Option<Instant>, every| {
             last.is_none_or(|last| now.saturating_duration_since(last) >= every)
         };
-        if self.keep.is_some() && is_due(self.full_scan_at, FULL_SCAN_EVERY) {
+        if self.period.is_some() && is_due(self.last_full_scan, FULL_SCAN_EVERY) {
             Reach::Whole
-        } else if is_due(self.orphans_at, ORPHANS_EVERY) {
+        } else if is_due(self.last_orphan_scan, ORPHANS_EVERY) {
             Reach::FrontAndOrphans
         } else {
             Reach::Front
@@ -167,12 +173,15 @@ impl Retention {
     }
 
     fn record_completed_pass(&mut self, reach: Reach, now: Instant) {
-        if reach == Reach::Whole {
-            self.full_scan_at = Some(now);
+        match reach {
+            Reach::Front => {}
+            Reach::FrontAndOrphans => self.last_orphan_scan = Some(now),
+            Reach::Whole => {
+                self.last_full_scan = Some(now);
+                self.last_orphan_scan = Some(now);
+            }
         }
-        if reach != Reach::Front {
-            self.orphans_at = Some(now);
-        }
+        AGE.restart(&[], now);
     }
 }
 
@@ -229,11 +238,12 @@ pub(super) async fn step(database: &Database, sweep: &mut Sweep) -> Result<Expir
     Ok(expired)
 }
 
-/// The pause after a pass, for the retention period `keep`.
-fn pause_after(keep: Option<Duration>) -> Duration {
-    keep.map_or(PASS_EVERY, |keep| {
-        (keep / PASSES_PER_PERIOD).clamp(PASS_EVERY_AT_LEAST, PASS_EVERY)
-    })
+/// The pause after a pass, for this retention period.
+fn pause_after(period: Option<Duration>) -> Duration {
+    match period {
+        Some(period) => (period / PASSES_PER_PERIOD).clamp(SHORTEST_PAUSE, LONGEST_PAUSE),
+        None => LONGEST_PAUSE,
+    }
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@
 //! memory. The writer records their arrival by advancing a *watermark*: one row that holds the time at which the
 //! unchanged frames of many hosts last arrived.
 //!
-//! The collector also sends numbered heartbeats to itself through the queue (see `heartbeat`). A field named `sign`
-//! holds the number of such a heartbeat, which is complete once the work that carries it is stored.
+//! The collector also sends numbered heartbeats to itself through the queue (see `heartbeat`). A heartbeat is complete
+//! once the work that carries it is stored.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -105,42 +105,44 @@ struct Abandoned;
 /// What the writer remembers from one unit of work to the next.
 struct LoopState {
     /// The pause after a failed state update. It grows while the failures continue.
-    retry_pause: Duration,
+    state_retry_pause: Duration,
     /// Whether the database omits some readings from history, according to its report on the last batch.
     is_downsampled: bool,
     /// When the watermarks must advance, even if no work requires it.
-    advance_at: Instant,
+    watermarks_due_at: Instant,
 }
 
 impl BatchWriter {
     /// Runs until the queue is closed and drained, or until a write is abandoned during shutdown.
     pub(super) async fn run(self, queue: Outlet) {
         QUARANTINED.set(&[], 0_u32);
-        if self.store_all(&queue).await.is_err() {
-            record_shutdown_loss(queue.only_here() + self.database.kept_readings());
+        if self.run_until_closed(&queue).await.is_err() {
+            let in_queue = queue.count_without_broker_copy();
+            let in_quiet_route = self.database.kept_readings();
+            record_shutdown_loss(in_queue + in_quiet_route);
         }
         self.database.close().await;
     }
 
     /// Stores work from the queue until the queue is closed and empty.
-    async fn store_all(&self, queue: &Outlet) -> Result<(), Abandoned> {
+    async fn run_until_closed(&self, queue: &Outlet) -> Result<(), Abandoned> {
         let mut state = LoopState {
-            retry_pause: RETRY_FIRST,
+            state_retry_pause: RETRY_FIRST,
             is_downsampled: false,
-            advance_at: clock::now() + ADVANCE_AFTER,
+            watermarks_due_at: clock::now() + ADVANCE_AFTER,
         };
         loop {
             let is_downsampled = state.is_downsampled;
             let next = queue.next(|| self.current_limits(is_downsampled));
-            let waited = tokio::time::timeout_at(state.advance_at.into(), next).await;
+            let waited = tokio::time::timeout_at(state.watermarks_due_at.into(), next).await;
             match waited {
-                Ok(Some(work)) => self.store_work(work, queue, &mut state).await?,
+                Ok(Some(work)) => self.handle_work(work, queue, &mut state).await?,
                 // The queue is closed and empty.
                 Ok(None) => break,
                 // There is no work, but the watermarks are due.
                 Err(_) => {
                     let frames = self.advance_watermarks(queue).await?;
-                    state.advance_at = clock::now() + ADVANCE_AFTER;
+                    state.watermarks_due_at = clock::now() + ADVANCE_AFTER;
                     self.store_readings(None, frames, queue, &mut state).await?;
                 }
             }
@@ -150,52 +152,59 @@ impl BatchWriter {
         self.database.quiet_route().close();
         let frames = self.advance_watermarks(queue).await?;
         if !frames.is_empty() {
-            self.store_in_order(None, frames, queue).await?;
+            self.commit_in_host_order(None, frames, queue).await?;
         }
         Ok(())
     }
 
     /// Stores one unit of work, after anything that must be stored before it.
-    async fn store_work(
+    async fn handle_work(
         &self,
         work: Work,
         queue: &Outlet,
         state: &mut LoopState,
     ) -> Result<(), Abandoned> {
-        // The undecoded frames that must be stored together with this work.
+        // The frames that the watermarks could not account for. They are stored together with this work.
         let mut frames = Vec::new();
-        if needs_watermarks_first(&work) || clock::now() >= state.advance_at {
-            let Ok(returned) = self.advance_watermarks(queue).await else {
+        if needs_watermarks_first(&work) || clock::now() >= state.watermarks_due_at {
+            let Ok(unaccounted) = self.advance_watermarks(queue).await else {
                 record_shutdown_loss(count_lost_if_abandoned(&work));
                 return Err(Abandoned);
             };
-            frames = returned;
-            state.advance_at = clock::now() + ADVANCE_AFTER;
+            frames = unaccounted;
+            state.watermarks_due_at = clock::now() + ADVANCE_AFTER;
         }
 
-        let states = match work {
-            Work::Batch(batch) => {
-                return self.store_readings(Some(batch), frames, queue, state).await;
-            }
-            Work::States(states) => states,
-        };
+        match work {
+            Work::Batch(batch) => self.store_readings(Some(batch), frames, queue, state).await,
+            Work::States(update) => self.handle_state_update(update, frames, queue, state).await,
+        }
+    }
 
+    /// Stores `frames` and any queued readings that must come first, and then the state update.
+    async fn handle_state_update(
+        &self,
+        update: States,
+        mut frames: Vec<RepeatedFrame>,
+        queue: &Outlet,
+        state: &mut LoopState,
+    ) -> Result<(), Abandoned> {
         // A state update from RabbitMQ may be newer than readings of the same host that are still queued. A reading
         // that is stored after a newer one records no change of state, so the queued readings are stored first. This
         // is needed only with downsampling. Without it, the state update already includes the queued readings.
-        let mut overtaken = None;
+        let mut earlier = None;
         if state.is_downsampled
-            && let Some((earlier_batch, earlier_frames)) = queue.take_overtaken_by(&states)
+            && let Some((earlier_batch, earlier_frames)) = queue.take_overtaken_by(&update)
         {
-            overtaken = Some(earlier_batch);
+            earlier = Some(earlier_batch);
             frames.extend(earlier_frames);
         }
-        let stored = self.store_readings(overtaken, frames, queue, state).await;
+        let stored = self.store_readings(earlier, frames, queue, state).await;
         if stored.is_err() {
-            record_shutdown_loss(states.alone.len());
+            record_shutdown_loss(update.count_without_history());
             return Err(Abandoned);
         }
-        self.store_states(states, queue, &mut state.retry_pause)
+        self.store_or_requeue_states(update, queue, &mut state.state_retry_pause)
             .await;
         Ok(())
     }
@@ -211,15 +220,16 @@ impl BatchWriter {
         if batch.is_none() && frames.is_empty() {
             return Ok(());
         }
-        let report = self.store_in_order(batch, frames, queue).await?;
+        let report = self.commit_in_host_order(batch, frames, queue).await?;
+        // `thins` means that the database omits some readings from history.
         state.is_downsampled = report.thins;
-        queue.committed(clock::now());
+        queue.record_commit(clock::now());
         Ok(())
     }
 
     /// Stores a batch together with undecoded frames, so that no reading is stored after a newer one of its host.
     /// Returns the report of the last transaction.
-    async fn store_in_order(
+    async fn commit_in_host_order(
         &self,
         batch: Option<Batch>,
         mut frames: Vec<RepeatedFrame>,
@@ -232,29 +242,21 @@ impl BatchWriter {
         frames.sort_by_key(Position::of_frame);
         // If there are too many frames for one transaction, store the oldest ones first, in chunks.
         while frames.len() > FRAMES_PER_BATCH {
-            let chunk: Vec<RepeatedFrame> = frames.drain(..FRAMES_PER_BATCH).collect();
-            let frontier = Frontier::of(&[], &chunk);
-            let mut part = Batch::of_frames(&chunk, now);
-            // The rest of the batch is stored last. A message that is older than one of this chunk's frames from the
-            // same host would then come too late, so it is stored with the chunk.
-            let earlier = batch
-                .messages
-                .extract_if(.., |message| frontier.overtakes_message(message));
-            part.messages.extend(earlier);
-            if self.store_batch(part).await.is_err() {
+            let chunk = take_oldest_chunk(&mut frames, &mut batch, now);
+            if self.commit_batch(chunk).await.is_err() {
                 let in_frames: usize = frames.iter().map(|frame| frame.measurements.len()).sum();
-                record_shutdown_loss(in_frames + count_lost_if_abandoned(&Work::Batch(batch)));
+                record_shutdown_loss(in_frames + batch.count_without_receipt());
                 return Err(Abandoned);
             }
         }
         // The batch's RabbitMQ receipts and its collector heartbeat go with the last transaction, because both confirm
         // that everything in the batch is stored.
-        let last = Batch::of_frames(&frames, now).followed_by(batch);
-        self.store_batch(last).await
+        let last = Batch::of_frames(&frames, now).merged_with(batch);
+        self.commit_batch(last).await
     }
 
-    /// Advances the watermarks over the frames that the quiet route keeps in memory. Returns the frames that have to be
-    /// stored after all.
+    /// Advances the watermarks over the frames that the quiet route keeps in memory. Returns the frames that no
+    /// watermark can account for, which the caller must store as ordinary readings.
     async fn advance_watermarks(&self, queue: &Outlet) -> Result<Vec<RepeatedFrame>, Abandoned> {
         if !self.database.keeps_frames() {
             return Ok(Vec::new());
@@ -264,10 +266,11 @@ impl BatchWriter {
         // If this write is abandoned, `run` counts the kept readings as lost.
         let advanced = self.write_with_retries(size, clock::now(), advance).await?;
         let now = clock::now();
-        queue.committed(now);
+        queue.record_commit(now);
         self.record_frames(advanced.arrivals.iter().map(|arrival| &*arrival.frame), now);
         // Kept frames are not decoded, so there are no messages that the report's refusals could refer to.
-        record_report(&advanced.report, &[] as &[Received], &self.health, now);
+        let no_messages: &[Received] = &[];
+        record_report(&advanced.report, no_messages, &self.health, now);
         DROPPED.add(&["queue_full"], advanced.lost);
         Ok(advanced.returned)
     }
@@ -298,21 +301,19 @@ impl BatchWriter {
     }
 
     /// Stores a batch, and settles its receipts only after the commit.
-    async fn store_batch(&self, batch: Batch) -> Result<StoreReport, Abandoned> {
-        let Batch {
-            messages,
-            receipts,
-            since,
-            sign,
-        } = batch;
-        let store = || self.database.store(&messages);
-        let Ok(report) = self.write_with_retries(messages.len(), since, store).await else {
-            // RabbitMQ redelivers the messages that have a receipt. The others are lost.
-            record_shutdown_loss(messages.len().saturating_sub(receipts.len()));
+    async fn commit_batch(&self, batch: Batch) -> Result<StoreReport, Abandoned> {
+        let size = batch.messages.len();
+        let store = || self.database.store(&batch.messages);
+        let Ok(report) = self.write_with_retries(size, batch.since, store).await else {
+            record_shutdown_loss(batch.count_without_receipt());
             return Err(Abandoned);
         };
+        let heartbeat = batch.heartbeat();
+        let Batch {
+            messages, receipts, ..
+        } = batch;
         receipts.into_iter().for_each(Receipt::settle);
-        self.heartbeat.mark_completed(sign);
+        self.heartbeat.mark_completed(heartbeat);
         let now = clock::now();
         record_observers(&messages, &self.health, now);
         warn_of_legacy_agent(&messages, now);
@@ -334,10 +335,10 @@ impl BatchWriter {
         let mut pause = RETRY_FIRST;
         loop {
             let started = clock::now();
-            // `asked` and `answered` enclose the write, so that the health checks notice a write that hangs.
-            self.health.readiness().asked(started);
+            // The start and end are recorded so that the health checks notice a write that hangs.
+            self.health.readiness().record_write_start(started);
             let result = store().await;
-            self.health.readiness().answered();
+            self.health.readiness().record_write_end();
             let at = clock::now();
             DURATION.observe(&[], at.saturating_duration_since(started));
             match result {
@@ -359,21 +360,20 @@ impl BatchWriter {
 
     /// Stores the newest of these states ahead of the history backlog. If the write fails, the states are returned to
     /// the queue.
-    async fn store_states(&self, states: States, queue: &Outlet, pause: &mut Duration) {
-        let without_history = states.alone.iter().map(|arrived| &arrived.message);
-        let (newest, older) = newest_of(states.waiting.iter().chain(without_history));
+    async fn store_or_requeue_states(&self, states: States, queue: &Outlet, pause: &mut Duration) {
+        let (newest, older) = newest_of(states.readings());
         if newest.is_empty() {
-            self.heartbeat.mark_completed(states.sign);
+            self.heartbeat.mark_completed(states.heartbeat());
             return;
         }
-        self.health.readiness().asked(clock::now());
-        let result = self.write_states(&newest, &older, queue).await;
-        self.health.readiness().answered();
+        self.health.readiness().record_write_start(clock::now());
+        let result = self.commit_states(&newest, &older, queue).await;
+        self.health.readiness().record_write_end();
         let now = clock::now();
         match result {
             Ok(moved) => {
                 *pause = RETRY_FIRST;
-                self.heartbeat.mark_completed(states.sign);
+                self.heartbeat.mark_completed(states.heartbeat());
                 tracing::debug!(
                     readings = newest.len(),
                     moved,
@@ -386,10 +386,11 @@ impl BatchWriter {
             Err(error) => {
                 self.record_failure(newest.len(), &error, *pause, now);
                 if self.is_shutdown_timeout_over(now) {
-                    record_shutdown_loss(states.alone.len());
+                    record_shutdown_loss(states.count_without_history());
                     return;
                 }
-                DROPPED.add(&["state_lost"], queue.take_back(states));
+                let without_room = queue.requeue_states(states);
+                DROPPED.add(&["state_lost"], without_room);
                 self.back_off(pause).await;
             }
         }
@@ -397,7 +398,7 @@ impl BatchWriter {
 
     /// Writes the `newest` readings as current state, in transactions of limited size. Returns the number of updated
     /// states.
-    async fn write_states(
+    async fn commit_states(
         &self,
         newest: &[Arc<Received>],
         older: &[Arc<Received>],
@@ -409,7 +410,7 @@ impl BatchWriter {
             // database needs them to work out how long the value has been unchanged.
             let readings = [portion, older].concat();
             moved += self.database.store_states(&readings).await?;
-            queue.committed(clock::now());
+            queue.record_commit(clock::now());
         }
         Ok(moved)
     }
@@ -417,7 +418,8 @@ impl BatchWriter {
     /// Logs and counts a failed write, which will be retried. `pause` is the current retry pause.
     fn record_failure(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
         let why = Chain(error).to_string();
-        if is_conflict(error) && pause < CONFLICT_PAUSE {
+        let is_routine_conflict = is_conflict(error) && pause < CONFLICT_PAUSE;
+        if is_routine_conflict {
             // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
             if let Some(kept_back) = now_and_then("store_conflict", "", now) {
                 tracing::info!(
@@ -433,7 +435,7 @@ impl BatchWriter {
         if let Some(kept_back) = now_and_then("store_failed", "", now) {
             tracing::error!(size, kept_back, "failed to store a batch: {why}; retrying");
         }
-        self.health.readiness().unstored(why, now);
+        self.health.readiness().record_write_failure(why, now);
     }
 
     fn is_shutdown_timeout_over(&self, now: Instant) -> bool {
@@ -452,9 +454,24 @@ impl BatchWriter {
     }
 }
 
+/// Removes the first [`FRAMES_PER_BATCH`] frames and decodes them into a batch of their own.
+///
+/// `rest` is stored after that batch. Any message in it that is older than one of these frames from the same host would
+/// then come too late, so it is moved into the new batch too.
+fn take_oldest_chunk(frames: &mut Vec<RepeatedFrame>, rest: &mut Batch, now: Instant) -> Batch {
+    let oldest: Vec<RepeatedFrame> = frames.drain(..FRAMES_PER_BATCH).collect();
+    let frontier = Frontier::of(&[], &oldest);
+    let mut chunk = Batch::of_frames(&oldest, now);
+    let earlier = rest
+        .messages
+        .extract_if(.., |message| frontier.overtakes_message(message));
+    chunk.messages.extend(earlier);
+    chunk
+}
+
 /// Records a successful write, and logs the recovery if writes were failing.
 fn record_success(health: &CollectorHealth, now: Instant) {
-    if let Some(since) = health.readiness().stored() {
+    if let Some(since) = health.readiness().record_write_success() {
         let seconds = now.saturating_duration_since(since).as_secs();
         tracing::info!(seconds, "database writes recovered");
     }
@@ -505,8 +522,8 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
 /// counted, nor are readings that are also still in the queue.
 fn count_lost_if_abandoned(work: &Work) -> usize {
     match work {
-        Work::Batch(batch) => batch.messages.len().saturating_sub(batch.receipts.len()),
-        Work::States(states) => states.alone.len(),
+        Work::Batch(batch) => batch.count_without_receipt(),
+        Work::States(states) => states.count_without_history(),
     }
 }
 
@@ -519,16 +536,8 @@ fn count_lost_if_abandoned(work: &Work) -> usize {
 fn needs_watermarks_first(work: &Work) -> bool {
     let is_shutdown = |message: &Arc<Received>| message.meter.name == meters::SHUTDOWN.name;
     match work {
-        Work::Batch(batch) => batch.sign.is_some() || batch.messages.iter().any(is_shutdown),
-        Work::States(states) => {
-            let without_history = states.alone.iter().map(|arrived| &arrived.message);
-            states.sign.is_some()
-                || states
-                    .waiting
-                    .iter()
-                    .chain(without_history)
-                    .any(is_shutdown)
-        }
+        Work::Batch(batch) => batch.heartbeat().is_some() || batch.messages.iter().any(is_shutdown),
+        Work::States(states) => states.heartbeat().is_some() || states.readings().any(is_shutdown),
     }
 }
 
@@ -576,7 +585,7 @@ fn log_conflicts(report: &StoreReport, health: &CollectorHealth, now: Instant) {
             epoch,
             rival_epoch,
         } = conflict;
-        if health.observers().conflict(observer, now) {
+        if health.observers().record_conflict(observer, now) {
             tracing::error!(
                 observer,
                 epoch,

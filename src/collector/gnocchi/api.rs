@@ -38,6 +38,11 @@ impl SendError {
             || self.has_status(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
+    /// Whether creating a resource failed because its type is missing in Gnocchi, or is defined differently there.
+    fn is_unusable_resource_type(&self) -> bool {
+        self.has_status(StatusCode::NOT_FOUND) || self.has_status(StatusCode::BAD_REQUEST)
+    }
+
     /// Whether Gnocchi answered with this status.
     fn has_status(&self, status: StatusCode) -> bool {
         matches!(self, SendError::Request(error) if error.status() == Some(status))
@@ -48,12 +53,11 @@ impl SendError {
 pub(super) struct Gnocchi {
     settings: GnocchiSettings,
     client: Client,
-    /// Whether the archive policy is known to exist.
-    has_policy: bool,
-    /// Whether this Gnocchi is shared with Ceilometer, and Ceilometer's archive policies exist in it. If so, meters
-    /// that Ceilometer also sends get Ceilometer's policy instead of the configured one. False until that has been
-    /// checked.
-    is_shared: bool,
+    /// Whether the configured archive policy is known to exist.
+    has_configured_policy: bool,
+    /// Whether Ceilometer also uses this Gnocchi, and its archive policies are known to exist. If so, meters that
+    /// Ceilometer also sends get Ceilometer's policy instead of the configured one.
+    has_ceilometer_policies: bool,
 }
 
 impl Gnocchi {
@@ -78,61 +82,59 @@ impl Gnocchi {
         Gnocchi {
             settings: settings.gnocchi.clone(),
             client: Client::new(access, REQUEST_LIMIT),
-            has_policy: false,
-            is_shared: false,
+            has_configured_policy: false,
+            has_ceilometer_policies: false,
         }
     }
 
     /// Sends samples to Gnocchi, creating any missing archive policy, resources and metrics.
     pub(super) async fn send(&mut self, samples: &[StoredSample]) -> Result<(), SendError> {
-        if !self.has_policy {
-            let name = self.settings.archive_policy.clone();
-            self.ensure_policy(&name, &message::archive_policy(&name))
-                .await?;
-            self.has_policy = true;
-        }
-
-        let excluded_project = self.filtered_project().await?;
-        let samples: Vec<&StoredSample> = samples
-            .iter()
-            .filter(|sample| sample.project.is_none() || sample.project != excluded_project)
-            .collect();
-        let has_ceilometer_meter =
-            |sample: &&StoredSample| ceilometer::archive_policy(&sample.meter).is_some();
-        if !self.is_shared && samples.iter().any(has_ceilometer_meter) {
-            self.is_shared = self.prepare_sharing().await?;
-        }
+        self.ensure_configured_policy().await?;
+        let samples = self.without_excluded_project(samples).await?;
+        self.ensure_ceilometer_policies(&samples).await?;
 
         let measures = message::measures(&samples, |meter| self.archive_policy_of(meter));
-        if let Err(error) = self.post_measures(&measures).await {
-            self.create_missing_resources(error, &samples).await?;
-            self.post_measures(&measures).await?;
+        let Err(error) = self.post_measures(&measures).await else {
+            return Ok(());
+        };
+
+        // Gnocchi creates missing metrics, but not missing resources: it lists those in its error response.
+        let ha_openstack::Error::Status { body, .. } = &error else {
+            return Err(error.into());
+        };
+        let missing_resources = message::unknown_resources(body);
+        if missing_resources.is_empty() {
+            // Gnocchi may have lost its data, including the archive policies, so check them again next time.
+            self.has_configured_policy = false;
+            self.has_ceilometer_policies = false;
+            return Err(error.into());
+        }
+        for id in missing_resources {
+            self.create_resource(message::resource_candidates(id, &samples))
+                .await?;
+        }
+        Ok(self.post_measures(&measures).await?)
+    }
+
+    async fn ensure_configured_policy(&mut self) -> Result<(), SendError> {
+        if !self.has_configured_policy {
+            let name = &self.settings.archive_policy;
+            self.ensure_policy(name, &message::archive_policy(name))
+                .await?;
+            self.has_configured_policy = true;
         }
         Ok(())
     }
 
-    /// Creates the resources whose absence caused `post_error`. Returns that error if it has another cause.
-    async fn create_missing_resources(
-        &mut self,
-        post_error: ha_openstack::Error,
-        samples: &[&StoredSample],
-    ) -> Result<(), SendError> {
-        // Gnocchi creates missing metrics, but not missing resources: it lists those in its error response.
-        let ha_openstack::Error::Status { body, .. } = &post_error else {
-            return Err(post_error.into());
-        };
-        let unknown_resources = message::unknown_resources(body);
-        if unknown_resources.is_empty() {
-            // Gnocchi may have lost its data, including the archive policies, so check them again next time.
-            self.has_policy = false;
-            self.is_shared = false;
-            return Err(post_error.into());
-        }
-        for id in unknown_resources {
-            self.create_resource(message::resources(id, samples))
-                .await?;
-        }
-        Ok(())
+    async fn without_excluded_project<'s>(
+        &self,
+        samples: &'s [StoredSample],
+    ) -> Result<Vec<&'s StoredSample>, SendError> {
+        let excluded = self.excluded_project().await?;
+        let included = samples
+            .iter()
+            .filter(|sample| sample.project.is_none() || sample.project != excluded);
+        Ok(included.collect())
     }
 
     /// Whether Gnocchi accepts a test sample that is known to be valid.
@@ -152,7 +154,7 @@ impl Gnocchi {
 
     /// The archive policy for a new metric of this meter.
     fn archive_policy_of(&self, meter: &str) -> &str {
-        if self.is_shared
+        if self.has_ceilometer_policies
             && let Some(policy) = ceilometer::archive_policy(meter)
         {
             return policy;
@@ -160,34 +162,39 @@ impl Gnocchi {
         &self.settings.archive_policy
     }
 
-    /// Creates Ceilometer's archive policies if Ceilometer uses this Gnocchi. Returns whether they can be used.
-    async fn prepare_sharing(&self) -> Result<bool, SendError> {
-        match self.create_ceilometer_policies().await {
-            Err(error) if error.has_status(StatusCode::FORBIDDEN) => {
-                // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
-                if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
-                    tracing::warn!(
-                        kept_back,
-                        "no permission to create Ceilometer's archive policies; new metrics get \
-                         [dispatcher_gnocchi] archive_policy until Ceilometer creates them: {error}"
-                    );
-                }
-                Ok(false)
-            }
-            result => result,
+    /// Creates Ceilometer's archive policies, if these samples need them and Ceilometer uses this Gnocchi. A missing
+    /// permission is only logged, because the configured policy works too.
+    async fn ensure_ceilometer_policies(
+        &mut self,
+        samples: &[&StoredSample],
+    ) -> Result<(), SendError> {
+        if self.has_ceilometer_policies {
+            return Ok(());
         }
+        let has_ceilometer_meter = samples
+            .iter()
+            .any(|sample| ceilometer::archive_policy(&sample.meter).is_some());
+        if !has_ceilometer_meter {
+            return Ok(());
+        }
+        match self.create_policies_if_shared().await {
+            Ok(is_shared) => self.has_ceilometer_policies = is_shared,
+            Err(error) if error.has_status(StatusCode::FORBIDDEN) => log_policies_forbidden(&error),
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
-    /// Like [`Self::prepare_sharing`], but a missing permission is an error.
-    async fn create_ceilometer_policies(&self) -> Result<bool, SendError> {
-        let is_used_by_ceilometer = self.exists(&["resource_type", ceilometer::DISK]).await?;
-        if !is_used_by_ceilometer {
-            return Ok(false);
+    /// Returns whether Ceilometer uses this Gnocchi, and if so creates its archive policies.
+    async fn create_policies_if_shared(&self) -> Result<bool, SendError> {
+        // Ceilometer's installation creates this resource type.
+        let is_shared = self.exists(&["resource_type", ceilometer::DISK]).await?;
+        if is_shared {
+            for (name, policy) in ceilometer::archive_policies() {
+                self.ensure_policy(name, &policy).await?;
+            }
         }
-        for (name, policy) in ceilometer::archive_policies() {
-            self.ensure_policy(name, &policy).await?;
-        }
-        Ok(true)
+        Ok(is_shared)
     }
 
     /// Creates an archive policy unless one with this name exists.
@@ -210,30 +217,25 @@ impl Gnocchi {
         }
     }
 
-    /// Creates a resource. `types` lists resource types with their request bodies, and the first type that Gnocchi
-    /// accepts is used.
-    async fn create_resource(&self, types: Vec<(&str, Value)>) -> Result<(), SendError> {
-        let mut result = Ok(());
-        for (name, resource) in types {
-            result = self.post(&["resource", name], &resource).await;
-            let Err(error) = &result else { break };
-            if error.has_status(StatusCode::CONFLICT) {
+    /// Creates a resource with the first of the candidate types that Gnocchi accepts. Each candidate is the name of a
+    /// resource type and its request body.
+    async fn create_resource(&self, candidates: Vec<(&str, Value)>) -> Result<(), SendError> {
+        let mut last_result = Ok(());
+        for (resource_type, body) in candidates {
+            match self.post(&["resource", resource_type], &body).await {
+                Ok(()) => return Ok(()),
                 // Another client created it in the meantime.
-                return Ok(());
-            }
-            // Try the next type only if this one is missing or defined differently. Other errors may be temporary,
-            // whereas a resource's type is permanent.
-            let is_type_unusable = error.has_status(StatusCode::NOT_FOUND)
-                || error.has_status(StatusCode::BAD_REQUEST);
-            if !is_type_unusable {
-                break;
+                Err(error) if error.has_status(StatusCode::CONFLICT) => return Ok(()),
+                Err(error) if error.is_unusable_resource_type() => last_result = Err(error),
+                // Don't fall back to the next type: this error may be temporary, but a resource's type is permanent.
+                Err(error) => return Err(error),
             }
         }
-        result
+        last_result
     }
 
     /// Returns the ID of the project whose samples are excluded from the export, if there is one.
-    async fn filtered_project(&self) -> Result<Option<String>, SendError> {
+    async fn excluded_project(&self) -> Result<Option<String>, SendError> {
         if !self.settings.filter_service_activity {
             return Ok(None);
         }
@@ -262,5 +264,16 @@ impl Gnocchi {
     async fn call(&self, call: &Call<'_>) -> Result<(), ha_openstack::Error> {
         self.client.call(call, self.client.deadline()).await?;
         Ok(())
+    }
+}
+
+fn log_policies_forbidden(error: &SendError) {
+    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
+    if let Some(kept_back) = now_and_then("gnocchi_policies", "", clock::now()) {
+        tracing::warn!(
+            kept_back,
+            "no permission to create Ceilometer's archive policies; new metrics get \
+             [dispatcher_gnocchi] archive_policy until Ceilometer creates them: {error}"
+        );
     }
 }

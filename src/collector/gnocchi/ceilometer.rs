@@ -23,15 +23,15 @@ const UUID_CHARS: usize = 36;
 
 /// The names and definitions of the policies that [`archive_policy`] returns.
 pub(super) fn archive_policies() -> [(&'static str, Value); 2] {
-    let policies = [
-        (POLICY_LOW, json!(["mean"])),
-        (POLICY_LOW_RATE, json!(["mean", "rate:mean"])),
-    ];
-    policies.map(|(name, methods)| {
+    let policy = |name: &'static str, methods: &[&str]| {
         let points = json!([{"granularity": "5 minutes", "timespan": "30 days"}]);
-        let policy = json!({"name": name, "aggregation_methods": methods, "definition": points});
-        (name, policy)
-    })
+        let body = json!({"name": name, "aggregation_methods": methods, "definition": points});
+        (name, body)
+    };
+    [
+        policy(POLICY_LOW, &["mean"]),
+        policy(POLICY_LOW_RATE, &["mean", "rate:mean"]),
+    ]
 }
 
 /// The archive policy of a meter, or None if Ceilometer doesn't send that meter.
@@ -46,17 +46,24 @@ pub(super) fn resource<'a>(
     id: &str,
     mut meters: impl Iterator<Item = &'a str>,
 ) -> Option<(&'static str, Value)> {
+    // An instance is identified by its bare UUID.
     if is_uuid(id) {
         let attributes =
             json!({"display_name": "", "flavor_id": "", "flavor_name": "", "host": ""});
         return Some((INSTANCE, attributes));
     }
-    match meters.find_map(type_and_policy_of)? {
-        (SENSOR, _) => Some((SENSOR, json!({"node": ""}))),
-        (kind @ (DISK | INTERFACE), _) => {
+    // Otherwise the first meter that Ceilometer knows decides the type.
+    let (resource_type, _policy) = meters.find_map(type_and_policy_of)?;
+    match resource_type {
+        SENSOR => Some((SENSOR, json!({"node": ""}))),
+        DISK | INTERFACE => {
             let (instance, name) = split_device(id)?;
-            Some((kind, json!({"instance_id": instance, "name": name})))
+            Some((
+                resource_type,
+                json!({"instance_id": instance, "name": name}),
+            ))
         }
+        // An instance whose ID is not a UUID is not one of Ceilometer's.
         _ => None,
     }
 }
@@ -92,11 +99,17 @@ fn type_and_policy_of(meter: &str) -> Option<(&'static str, &'static str)> {
 
 /// Splits `UUID-vda` or `instance-0000002a-UUID-tap0` into the instance's UUID and the device name.
 fn split_device(id: &str) -> Option<(&str, &str)> {
-    id.char_indices().rev().find_map(|(start, _)| {
-        let (uuid, rest) = id.get(start..)?.split_at_checked(UUID_CHARS)?;
-        let name = rest.strip_prefix('-')?;
-        is_uuid(uuid).then_some((uuid, name))
-    })
+    // Search from the end for a UUID that is followed by a hyphen.
+    for (start, _) in id.char_indices().rev() {
+        let (_, tail) = id.split_at(start);
+        if let Some((uuid, rest)) = tail.split_at_checked(UUID_CHARS)
+            && let Some(name) = rest.strip_prefix('-')
+            && is_uuid(uuid)
+        {
+            return Some((uuid, name));
+        }
+    }
+    None
 }
 
 fn is_uuid(id: &str) -> bool {

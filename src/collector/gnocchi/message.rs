@@ -30,7 +30,8 @@ pub(super) fn archive_policy(name: &str) -> Value {
     ]})
 }
 
-/// The measures of these samples, by resource and metric. `policy_of` returns a meter's archive policy.
+/// Builds the body of a batch request for these samples. `policy_of` returns a meter's archive policy. The body has the
+/// form `{RESOURCE: {METER: {"archive_policy_name": …, "unit": …, "measures": [{"timestamp": …, "value": …}]}}}`.
 pub(super) fn measures<'a>(
     samples: &[&StoredSample],
     policy_of: impl Fn(&str) -> &'a str,
@@ -46,16 +47,20 @@ pub(super) fn measures<'a>(
         let metrics = by_resource
             .entry(gnocchi_name(&sample.resource))
             .or_default();
-        let metric = metrics.entry(gnocchi_name(&sample.meter)).or_insert_with(|| {
-            let unit = sample.unit.as_deref().unwrap_or_default();
-            let unit: String = unit.chars().take(UNIT_CHARS_MAX).collect();
-            json!({"archive_policy_name": policy_of(&sample.meter), "unit": unit, "measures": []})
-        });
+        let metric = metrics
+            .entry(gnocchi_name(&sample.meter))
+            .or_insert_with(|| metric_without_measures(sample, policy_of(&sample.meter)));
         if let Some(measures) = metric.get_mut("measures").and_then(Value::as_array_mut) {
             measures.push(json!({"timestamp": taken_at.to_string(), "value": volume}));
         }
     }
     json!(by_resource)
+}
+
+fn metric_without_measures(sample: &StoredSample, archive_policy: &str) -> Value {
+    let unit = sample.unit.as_deref().unwrap_or_default();
+    let unit: String = unit.chars().take(UNIT_CHARS_MAX).collect();
+    json!({"archive_policy_name": archive_policy, "unit": unit, "measures": []})
 }
 
 /// Replaces the slashes in a resource or metric name, because Gnocchi forbids them. Ceilometer's publisher does the
@@ -66,6 +71,7 @@ fn gnocchi_name(original: &str) -> String {
 
 /// The resource IDs listed in an "Unknown resources" error response. Empty for other responses.
 pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
+    // The error's fields are either nested under `description`, or at the top level.
     let description = answer.get("description").unwrap_or(answer);
     if description.get("cause").and_then(Value::as_str) != Some("Unknown resources") {
         return BTreeSet::new();
@@ -81,16 +87,24 @@ pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
 
 /// Returns the candidate types and request bodies for creating a resource, in order of preference. Ceilometer's type
 /// comes first. `generic` is the fallback if Gnocchi does not have that type.
-pub(super) fn resources(id: &str, samples: &[&StoredSample]) -> Vec<(&'static str, Value)> {
-    let mut matching = samples
+pub(super) fn resource_candidates(
+    id: &str,
+    samples: &[&StoredSample],
+) -> Vec<(&'static str, Value)> {
+    let own_samples: Vec<&StoredSample> = samples
         .iter()
-        .filter(|sample| gnocchi_name(&sample.resource) == id);
-    let meters = matching.clone().map(|sample| sample.meter.as_str());
+        .copied()
+        .filter(|sample| gnocchi_name(&sample.resource) == id)
+        .collect();
+    let meters = own_samples.iter().map(|sample| sample.meter.as_str());
     let mut candidates = Vec::new();
-    candidates.extend(ceilometer::resource(id, meters));
+    if let Some(candidate) = ceilometer::resource(id, meters) {
+        candidates.push(candidate);
+    }
     candidates.push(("generic", json!({})));
 
-    let first = matching.next();
+    // Every type also has an ID and an owner. The owner is taken from the resource's first sample.
+    let first = own_samples.first();
     let user = first.and_then(|sample| sample.user.as_deref());
     let project = first.and_then(|sample| sample.project.as_deref());
     for (_, body) in &mut candidates {
@@ -150,7 +164,7 @@ mod tests {
     fn uuid_resource_gets_ceilometers_instance_type() {
         let id = "b0000000-0000-4000-8000-000000000001";
         let sample = sample(id, "instance.state", 1.0);
-        let types = |id| resources(id, &[&sample]);
+        let types = |id| resource_candidates(id, &[&sample]);
         assert_eq!(
             types(id).iter().map(|(name, _)| *name).collect::<Vec<_>>(),
             ["instance", "generic"]

@@ -63,7 +63,7 @@ pub(super) async fn spawn(
     let exporter = Exporter {
         database,
         gnocchi: Gnocchi::new(settings, configuration.settings.catalog.clone()),
-        previous_last_id: 0,
+        previous_highest_id: 0,
         batch_size: BATCH_SAMPLES_MAX,
     };
     Some(tokio::spawn(exporter.run()))
@@ -74,7 +74,7 @@ struct Exporter {
     database: Arc<Database>,
     gnocchi: Gnocchi,
     /// The highest sample ID at the time of the previous pass.
-    previous_last_id: i64,
+    previous_highest_id: i64,
     /// The number of samples in the next request. It is halved when Gnocchi rejects a batch, to isolate the invalid
     /// sample, and doubles again after each success.
     batch_size: usize,
@@ -112,42 +112,45 @@ impl Exporter {
     /// Sends the samples that already existed during the previous pass. Newer samples wait for the next pass, because a
     /// transaction with lower sample IDs may still be uncommitted, and its samples would be skipped.
     async fn export_pass(&mut self) -> Result<(), SendError> {
-        // `first` and `last` are the lowest and highest sample ID now. `until` is the highest ID at the previous pass.
-        let (first, last) = self.database.sample_range().await?;
-        let until = std::mem::replace(&mut self.previous_last_id, last);
-        let Some(sent) = self.database.claim_gnocchi(None).await? else {
+        let (lowest_id, highest_id) = self.database.sample_range().await?;
+        let pass_end_id = self.previous_highest_id;
+        self.previous_highest_id = highest_id;
+
+        let Some(recorded_id) = self.database.claim_gnocchi(None).await? else {
             // Another collector holds the export lease.
             WAITING.clear();
             return Ok(());
         };
-        let (mut sent, deleted) = resume_position(sent, until, first, last);
+        let (mut sent_id, deleted) =
+            resume_position(recorded_id, pass_end_id, lowest_id, highest_id);
         if deleted > 0 {
             SAMPLES.add(&[DELETED], deleted);
             tracing::error!(
                 "{deleted} samples were deleted from the database before they could be sent to Gnocchi"
             );
         }
-        WAITING.set(&[], last - sent);
-        while sent < until {
-            sent = self.send_batch(sent, until).await?;
-            WAITING.set(&[], last - sent);
-            // Record the position after each batch, and stop if another collector has taken the lease meanwhile.
-            if self.database.claim_gnocchi(Some(sent)).await?.is_none() {
+
+        WAITING.set(&[], highest_id - sent_id);
+        while sent_id < pass_end_id {
+            sent_id = self.send_batch(sent_id, pass_end_id).await?;
+            WAITING.set(&[], highest_id - sent_id);
+            // Record the position after each batch, which also renews the lease.
+            let holds_lease = self.database.claim_gnocchi(Some(sent_id)).await?.is_some();
+            if !holds_lease {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Sends the next batch and returns the new export position. A rejected batch is halved until one sample remains.
-    /// If Gnocchi rejects that sample but accepts a test sample, the rejected sample is skipped.
-    async fn send_batch(&mut self, sent: i64, until: i64) -> Result<i64, SendError> {
+    /// Sends the next batch of the samples after `sent_id`, and returns the ID after which the export continues.
+    async fn send_batch(&mut self, sent_id: i64, pass_end_id: i64) -> Result<i64, SendError> {
         let samples = self
             .database
-            .samples_between((sent, until), self.batch_size)
+            .samples_between((sent_id, pass_end_id), self.batch_size)
             .await?;
         let Some(last) = samples.last() else {
-            return Ok(until);
+            return Ok(pass_end_id);
         };
         let count = samples.len();
         match self.gnocchi.send(&samples).await {
@@ -157,12 +160,13 @@ impl Exporter {
                 Ok(last.id)
             }
             Err(error) if !error.may_be_caused_by_samples() => Err(error),
+            // Some sample is invalid. Retry from the same position with half as many, until only that one remains.
             Err(_) if count > 1 => {
                 self.batch_size = count / 2;
-                Ok(sent)
+                Ok(sent_id)
             }
+            // Skip the single rejected sample, unless Gnocchi rejects a valid one too: then Gnocchi is at fault.
             Err(error) => {
-                // If Gnocchi rejects a valid sample too, the fault is not in this one.
                 if !self.gnocchi.accepts_test_sample().await {
                     return Err(error);
                 }
@@ -190,20 +194,23 @@ fn record_skipped(sample: &StoredSample, error: &SendError) {
     }
 }
 
-/// Returns the sample ID to resume after, and the number of samples deleted before they were sent. All arguments are
-/// sample IDs: `sent` is the last one exported, `until` is the last one that this pass may export, and `first` and
-/// `last` are the range that the database holds now.
-fn resume_position(sent: i64, until: i64, first: i64, last: i64) -> (i64, i64) {
+/// Returns the sample ID to resume after, and the number of samples that were deleted before they were sent.
+///
+/// `sent_id` is the last exported sample, and `pass_end_id` the last one that this pass may export. The database now
+/// holds the IDs from `lowest_id` to `highest_id`.
+fn resume_position(sent_id: i64, pass_end_id: i64, lowest_id: i64, highest_id: i64) -> (i64, i64) {
     // SQLite restarts IDs at 1 after all samples have been deleted.
-    if first == 1 && last < sent {
+    let have_ids_restarted = lowest_id == 1 && highest_id < sent_id;
+    if have_ids_restarted {
         return (0, 0);
     }
-    // Retention may have deleted samples before they were sent: all IDs below `first` are gone. For example, if `sent`
-    // is 10 and `first` is 15, four samples were lost and the export resumes after 14. Deleted IDs beyond `until` are
-    // left for a later pass to count.
-    let last_deleted = first.min(until + 1) - 1;
-    let deleted = (last_deleted - sent).max(0);
-    (sent + deleted, deleted)
+    // Retention has deleted all IDs below `lowest_id`. Those beyond this pass are left for a later pass to count.
+    let last_deleted_id = (lowest_id - 1).min(pass_end_id);
+    if last_deleted_id <= sent_id {
+        return (sent_id, 0);
+    }
+    // For example, if 10 was sent and 15 is the lowest ID, four samples were lost and the export resumes after 14.
+    (last_deleted_id, last_deleted_id - sent_id)
 }
 
 #[cfg(test)]

@@ -20,66 +20,80 @@ const CLOCKS_MAX: usize = 1024;
 /// the reading to be stored.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 
-/// Tracks the observers with clock skew. Each entry holds the direction of the skew and the agent's epoch.
+const RECOVERED_MESSAGE: &str = "the host's timestamps are within the allowed clock skew again";
+const BEHIND_MESSAGE: &str = "the host's readings are too old to update its current state: its clock is behind, \
+                              or they were delayed or replayed";
+const AHEAD_MESSAGE: &str = "the host's readings are dated in the future and do not update its current state: \
+                             its clock is ahead; check NTP";
+
+/// Tracks the observers with clock skew.
 #[derive(Debug, Default)]
-pub struct Clocks(TtlMap<(Standing, u64), CLOCKS_MAX>);
+pub struct Clocks {
+    /// For each skewed observer, the direction of the skew and the *epoch*, which identifies one run of its agent.
+    skewed: TtlMap<(Standing, u64), CLOCKS_MAX>,
+}
 
 impl Clocks {
     /// Records the result of a reading's timestamp check (`standing`). Returns a log message if the result differs from
     /// that of the observer's previous reading.
-    pub fn judged(
+    pub(crate) fn record_timestamp_check(
         &mut self,
         identity: &Identity,
         standing: Standing,
         now: Instant,
     ) -> Option<&'static str> {
         let observer = &identity.observer;
-        let message = match standing {
+        match standing {
             Standing::Live => {
-                let was_skewed = self.0.forget(observer);
-                return was_skewed
-                    .then_some("the host's timestamps are within the allowed clock skew again");
+                let was_skewed = self.skewed.forget(observer);
+                was_skewed.then_some(RECOVERED_MESSAGE)
             }
-            // A backlog reading's timestamp is no evidence of clock skew.
-            Standing::Backlog => return None,
+            // A reading from a backlog is old because it was queued, which is no evidence of clock skew.
+            Standing::Backlog => None,
             Standing::Ancient => {
-                "the host's readings are too old to update its current state: its clock is behind, \
-                 or they were delayed or replayed"
+                let is_new = self.skewed.note(observer, (standing, identity.epoch), now);
+                is_new.then_some(BEHIND_MESSAGE)
             }
             Standing::Future => {
-                "the host's readings are dated in the future and do not update its current state: its clock is ahead; check NTP"
+                let is_new = self.skewed.note(observer, (standing, identity.epoch), now);
+                is_new.then_some(AHEAD_MESSAGE)
             }
-        };
-        let is_changed = self.0.note(observer, (standing, identity.epoch), now);
-        is_changed.then_some(message)
+        }
     }
 
     /// The observers that sent a reading with a skewed timestamp in the last few seconds.
-    pub fn off(&self, now: Instant) -> Vec<ClockOff> {
-        let skewed = self.0.all(now).map(|(observer, (_, epoch), age)| ClockOff {
-            observer: observer.to_owned(),
-            epoch: *epoch,
-            age,
-        });
-        skewed.filter(|off| off.age < REPORTED_FOR).collect()
+    pub(crate) fn recently_skewed(&self, now: Instant) -> Vec<ClockOff> {
+        let mut recent = Vec::new();
+        for (observer, &(_, epoch), age) in self.skewed.all(now) {
+            if age < REPORTED_FOR {
+                recent.push(ClockOff {
+                    observer: observer.to_owned(),
+                    epoch,
+                    age,
+                });
+            }
+        }
+        recent
     }
 
     /// Returns a warning about the collector's own clock if most recently seen hosts are skewed. `recently_seen` lists
     /// the hosts that recently sent a reading with a valid timestamp.
-    pub fn trouble<'h>(
+    pub(crate) fn own_clock_warning<'h>(
         &self,
         recently_seen: impl Iterator<Item = &'h str>,
         now: Instant,
     ) -> Option<String> {
-        let off = self.0.all(now).count();
+        let off = self.skewed.all(now).count();
         if off == 0 {
             return None;
         }
-        let in_time = recently_seen.filter(|name| !self.0.has(name)).count();
-        if off <= in_time {
+        // A host that was seen before its skew began counts only as skewed.
+        let correct = recently_seen.filter(|name| !self.skewed.has(name)).count();
+        let are_most_off = off > correct;
+        if !are_most_off {
             return None;
         }
-        let all = off + in_time;
+        let all = off + correct;
         Some(format!(
             "the clocks of {off} of {all} reporting hosts differ too much from this collector's; check NTP on this machine"
         ))
@@ -111,7 +125,7 @@ mod tests {
         ];
         let mut is_logged = Vec::new();
         for (standing, seq) in standings.into_iter().zip(1..) {
-            let message = clocks.judged(&identity_of("n", seq), standing, now);
+            let message = clocks.record_timestamp_check(&identity_of("n", seq), standing, now);
             is_logged.push(message.is_some());
         }
         let expected = [false, true, false, false, false, true, true, false, false];
@@ -122,34 +136,36 @@ mod tests {
     fn skewed_host_is_reported_for_five_seconds() {
         let mut clocks = Clocks::default();
         let began = clock::now();
-        clocks.judged(&identity_of("n", 1), Ancient, began);
-        clocks.judged(&identity_of("right", 1), Live, began);
+        clocks.record_timestamp_check(&identity_of("n", 1), Ancient, began);
+        clocks.record_timestamp_check(&identity_of("right", 1), Live, began);
         let later = began + Duration::from_secs(2);
         let named = ClockOff {
             observer: "n".to_owned(),
             epoch: 1,
             age: later - began,
         };
-        assert_eq!(clocks.off(later), [named]);
-        assert_eq!(clocks.off(began + REPORTED_FOR), []);
+        assert_eq!(clocks.recently_skewed(later), [named]);
+        assert_eq!(clocks.recently_skewed(began + REPORTED_FOR), []);
     }
 
     #[test]
     fn skew_on_most_hosts_warns_about_the_collectors_own_clock() {
         let mut clocks = Clocks::default();
         let now = clock::now();
-        assert_eq!(clocks.trouble([].into_iter(), now), None);
+        assert_eq!(clocks.own_clock_warning([].into_iter(), now), None);
         for host in ["a", "b"] {
-            clocks.judged(&identity_of(host, 1), Ancient, now);
+            clocks.record_timestamp_check(&identity_of(host, 1), Ancient, now);
         }
         // A host that was seen with a valid timestamp before its skew began counts only as skewed.
-        let messages = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
+        let messages = clocks
+            .own_clock_warning(["a", "b", "c"].into_iter(), now)
+            .unwrap();
         assert!(
             messages.starts_with("the clocks of 2 of 3 reporting hosts"),
             "{messages}"
         );
-        assert_eq!(clocks.trouble(["c", "d"].into_iter(), now), None);
-        assert_eq!(clocks.trouble([].into_iter(), now + TTL), None);
+        assert_eq!(clocks.own_clock_warning(["c", "d"].into_iter(), now), None);
+        assert_eq!(clocks.own_clock_warning([].into_iter(), now + TTL), None);
     }
 
     #[test]
@@ -158,12 +174,16 @@ mod tests {
         let now = clock::now();
         for n in 0..CLOCKS_MAX {
             let identity = identity_of(&n.to_string(), 1);
-            assert!(clocks.judged(&identity, Ancient, now).is_some());
+            assert!(
+                clocks
+                    .record_timestamp_check(&identity, Ancient, now)
+                    .is_some()
+            );
         }
         assert_eq!(
-            clocks.judged(&identity_of("one more", 1), Ancient, now),
+            clocks.record_timestamp_check(&identity_of("one more", 1), Ancient, now),
             None
         );
-        assert_eq!(clocks.off(now).len(), CLOCKS_MAX);
+        assert_eq!(clocks.recently_skewed(now).len(), CLOCKS_MAX);
     }
 }

@@ -6,8 +6,8 @@
 //! transit time. For example, if an agent's readings arrive 2 s after their timestamps at best, a reading that arrives
 //! 7 s after its timestamp was delayed by 5 s.
 //!
-//! An offset is kept for each *observer* (the host that reports) and *epoch* (one run of its agent). To *date* a
-//! message means to set its arrival time to when it would have arrived without the delay. The monotonic clock is used
+//! An offset is kept for each *observer* (the host that reports) and *epoch* (one run of its agent). To *backdate*
+//! a message means to set its arrival time to when it would have arrived without the delay. The monotonic clock is used
 //! throughout, so a jump of the collector's wall clock does not make readings appear older.
 //!
 //! Pure: no I/O and no clock.
@@ -17,18 +17,21 @@ use std::time::Instant;
 
 use ha_model::{Identity, Received, Standing, UtcTime, meters};
 
-/// A sender's clock may run slow by up to one part in `DRIFT`, so its offset may grow by 0.1 s per second. This covers
+/// A time or a duration in microseconds.
+type Micros = i64;
+
+/// A sender's clock may run slow by up to one tenth, so its offset may grow by 0.1 s per second. This covers
 /// chrony, which slows a fast clock by one twelfth to correct it. As a side effect, a lasting delay is eventually
 /// mistaken for a clock offset: a constant delay of 3 s is no longer detected after 30 s.
-const DRIFT: i64 = 10;
+const DRIFT_DIVISOR: i64 = 10;
 
 /// Maximum clock drift that is assumed since a sender's last reading, in microseconds. If a reading is late after a
 /// long silence, the cause is taken to be a transit delay rather than a slow clock.
-const DRIFT_MAX: i64 = 1_000_000;
+const DRIFT_MAX: Micros = 1_000_000;
 
 /// How far a timestamp may go backwards, in microseconds, before the sender's clock counts as set back. Two sources in
 /// one agent may number simultaneous readings in either order.
-const REORDER_TOLERANCE: i64 = 100_000;
+const REORDER_TOLERANCE: Micros = 100_000;
 
 /// Maximum number of observers whose clocks are tracked, at about 150 bytes each. If the limit is exceeded, all offsets
 /// are discarded. Readings are then dated by their arrival time until the offsets have been estimated again.
@@ -40,7 +43,7 @@ const EPOCHS_MAX: usize = 4;
 
 /// A reading that waited longer than this in the socket buffer does not update a clock offset. In microseconds. The
 /// wait is measured with the wall clock, so a long wait may really be a clock jump.
-const IN_SOCKET_MAX: i64 = 1_000_000;
+const IN_SOCKET_MAX: Micros = 1_000_000;
 
 /// The meters from whose readings a sender's clock offset is estimated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +76,7 @@ impl ClockSource {
 pub(super) struct LiveReading<'a> {
     pub(super) identity: &'a Identity,
     pub(super) observed_at: UtcTime,
-    /// `None` for a reading that is dated, but does not update its sender's clock offset.
+    /// `None` for a reading that is backdated, but does not update its sender's clock offset.
     pub(super) clock_source: Option<ClockSource>,
 }
 
@@ -94,24 +97,26 @@ impl<'a> LiveReading<'a> {
 /// The estimated clock offsets of all senders.
 #[derive(Debug, Default)]
 pub struct Delays {
-    /// When the first message was dated. Monotonic times in this module are microseconds since then.
-    began: Option<Instant>,
+    /// The zero point of all monotonic times in this module: when the first message was processed.
+    origin: Option<Instant>,
     /// Each observer's clock estimates, sorted by epoch. An observer usually has only one.
-    epochs: HashMap<String, Vec<(u64, ClockEstimate)>>,
+    clocks: HashMap<String, Vec<ClockEstimate>>,
 }
 
-/// The estimated clock of one agent epoch, based on the readings of one pollster. A pollster produces its readings in
-/// sequence, so a timestamp that goes backwards means that the clock was set back. All times are in microseconds.
+/// The estimated clock of one agent epoch, based on the readings of one meter. The agent produces those in sequence, so
+/// a timestamp that goes backwards means that its clock was set back.
 #[derive(Debug, Clone, Copy)]
 struct ClockEstimate {
+    epoch: u64,
     /// The collector's monotonic time minus the agent's time. It is an upper bound for the true offset, because even
     /// the fastest reading spent some time in transit.
-    offset: i64,
+    offset: Micros,
     /// The monotonic time at which `offset` was estimated.
-    known_at: i64,
-    /// The last reading's sequence number; `observed_at` is its timestamp.
+    estimated_at: Micros,
+    /// The last reading's sequence number.
     seq: u64,
-    observed_at: i64,
+    /// The last reading's timestamp, on the agent's clock.
+    observed_at: Micros,
     /// The last reading's meter.
     source: ClockSource,
 }
@@ -119,102 +124,117 @@ struct ClockEstimate {
 impl Delays {
     /// Returns true if no clock offset is known yet for any sender. Readings are then dated by their arrival time.
     pub fn is_empty(&self) -> bool {
-        self.epochs.is_empty()
+        self.clocks.is_empty()
     }
 
-    /// Backdates a message's arrival time by its estimated transit delay. `wall` is the wall-clock time, read
-    /// immediately before `now`.
-    pub fn date(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {
+    /// Backdates a message's arrival time by its estimated transit delay, and updates its sender's clock offset. `wall`
+    /// is the wall-clock time, read immediately before `now`.
+    pub(crate) fn backdate(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {
         let reading = LiveReading::of(message);
-        message.arrived_at = Some(self.arrival(reading, message.arrived_at, now, wall));
+        message.arrived_at = Some(self.learn_and_backdate(reading, message.arrived_at, now, wall));
     }
 
-    /// The time at which a message would have arrived without any transit delay.
-    pub(super) fn arrival(
+    /// Updates the sender's clock offset from a reading, and returns the time at which the reading would have arrived
+    /// without any transit delay. `kernel_time` is when the kernel received it, if known.
+    pub(super) fn learn_and_backdate(
         &mut self,
         reading: Option<LiveReading<'_>>,
-        arrived_at: Option<UtcTime>,
+        kernel_time: Option<UtcTime>,
         now: Instant,
         wall: UtcTime,
     ) -> UtcTime {
-        let wall = wall.unix_micros();
-        let arrived_at = arrived_at.map_or(wall, UtcTime::unix_micros).min(wall);
-        let in_socket = wall.saturating_sub(arrived_at);
+        let now_wall = wall.unix_micros();
+        let arrived_wall = match kernel_time {
+            // The kernel's timestamp is in the future if the wall clock was set back since.
+            Some(time) => time.unix_micros().min(now_wall),
+            None => now_wall,
+        };
+        let time_in_socket = now_wall.saturating_sub(arrived_wall);
 
-        // The kernel's timestamp is in wall-clock time, so convert it to the monotonic clock.
-        let began = *self.began.get_or_insert(now);
-        let elapsed = now.saturating_duration_since(began).as_micros();
-        let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
-        let monotonic = elapsed.saturating_sub(in_socket);
+        let origin = *self.origin.get_or_insert(now);
+        let now_monotonic = micros_between(origin, now);
+        let arrived_monotonic = now_monotonic.saturating_sub(time_in_socket);
 
-        let mut delay = 0;
-        if let Some(reading) = reading {
-            if in_socket < IN_SOCKET_MAX {
-                self.learn_offset(reading, monotonic);
-            }
-            delay = self.transit_delay(reading, monotonic).unwrap_or(0);
+        let Some(reading) = reading else {
+            return UtcTime::from_unix_micros(arrived_wall);
+        };
+        if time_in_socket < IN_SOCKET_MAX {
+            self.learn_offset(reading, arrived_monotonic);
         }
-        UtcTime::from_unix_micros(arrived_at.saturating_sub(delay))
+        let delay = self.transit_delay(reading, arrived_monotonic);
+        UtcTime::from_unix_micros(arrived_wall.saturating_sub(delay))
     }
 
-    /// Updates the sender's clock offset from a reading that arrived at `monotonic`, if the reading is a clock source.
-    fn learn_offset(&mut self, reading: LiveReading<'_>, monotonic: i64) {
+    /// Updates the sender's clock offset, if the reading is a clock source.
+    fn learn_offset(&mut self, reading: LiveReading<'_>, arrived_monotonic: Micros) {
         let Some(source) = reading.clock_source else {
             return;
         };
         let observed_at = reading.observed_at.unix_micros();
         let estimate = ClockEstimate {
-            offset: monotonic.saturating_sub(observed_at),
-            known_at: monotonic,
+            epoch: reading.identity.epoch,
+            offset: arrived_monotonic.saturating_sub(observed_at),
+            estimated_at: arrived_monotonic,
             seq: reading.identity.seq,
             observed_at,
             source,
         };
-        self.update_estimate(reading.identity, estimate);
+        self.merge_estimate(&reading.identity.observer, estimate);
     }
 
-    /// The transit delay of a reading that arrived at `monotonic`, or `None` if its sender's clock offset is unknown.
-    fn transit_delay(&self, reading: LiveReading<'_>, monotonic: i64) -> Option<i64> {
-        let identity = reading.identity;
-        let epochs = self.epochs.get(&identity.observer)?;
-        let (_, clock) = epochs.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
-        let offset_plus_delay = monotonic.saturating_sub(reading.observed_at.unix_micros());
-        let delay = offset_plus_delay.saturating_sub(clock.offset_at(monotonic));
-        Some(delay.max(0))
+    /// The transit delay of a reading. Zero if its sender's clock offset is unknown.
+    fn transit_delay(&self, reading: LiveReading<'_>, arrived_monotonic: Micros) -> Micros {
+        let Some(clock) = self.clock_of(reading.identity) else {
+            return 0;
+        };
+        let offset_plus_delay = arrived_monotonic.saturating_sub(reading.observed_at.unix_micros());
+        let offset = clock.offset_with_drift(arrived_monotonic);
+        offset_plus_delay.saturating_sub(offset).max(0)
     }
 
-    /// Merges the estimate from one reading into the estimate of the reading's observer and epoch.
-    fn update_estimate(&mut self, identity: &Identity, estimate: ClockEstimate) {
-        let observer = &identity.observer;
+    fn clock_of(&self, identity: &Identity) -> Option<&ClockEstimate> {
+        let clocks = self.clocks.get(&identity.observer)?;
+        clocks.iter().find(|clock| clock.epoch == identity.epoch)
+    }
+
+    /// Merges the estimate from one reading into the estimate of the same observer and epoch.
+    fn merge_estimate(&mut self, observer: &str, estimate: ClockEstimate) {
         // The entry API would copy the name for every reading.
-        if !self.epochs.contains_key(observer) {
-            if self.epochs.len() >= OBSERVERS_MAX {
-                self.epochs.clear();
+        if !self.clocks.contains_key(observer) {
+            if self.clocks.len() >= OBSERVERS_MAX {
+                self.clocks.clear();
             }
-            self.epochs.insert(observer.clone(), Vec::with_capacity(1));
+            self.clocks
+                .insert(observer.to_owned(), Vec::with_capacity(1));
         }
-        let Some(epochs) = self.epochs.get_mut(observer) else {
+        let Some(clocks) = self.clocks.get_mut(observer) else {
             return;
         };
-        match epochs.binary_search_by_key(&identity.epoch, |(epoch, _)| *epoch) {
+        match clocks.binary_search_by_key(&estimate.epoch, |clock| clock.epoch) {
             Ok(index) => {
-                if let Some((_, clock)) = epochs.get_mut(index) {
+                if let Some(clock) = clocks.get_mut(index) {
                     *clock = clock.updated_with(estimate);
                 }
             }
-            Err(index) => epochs.insert(index, (identity.epoch, estimate)),
+            Err(index) => clocks.insert(index, estimate),
         }
-        if epochs.len() > EPOCHS_MAX {
-            epochs.remove(0);
+        if clocks.len() > EPOCHS_MAX {
+            clocks.remove(0);
         }
     }
 }
 
+fn micros_between(earlier: Instant, later: Instant) -> Micros {
+    let elapsed = later.saturating_duration_since(earlier);
+    Micros::try_from(elapsed.as_micros()).unwrap_or(Micros::MAX)
+}
+
 impl ClockEstimate {
-    /// The upper bound for the offset at a later time, which allows for drift.
-    fn offset_at(&self, monotonic: i64) -> i64 {
-        let since = monotonic.saturating_sub(self.known_at).max(0);
-        self.offset.saturating_add((since / DRIFT).min(DRIFT_MAX))
+    /// The largest value that the offset can have drifted to by the monotonic time `at`.
+    fn offset_with_drift(&self, at: Micros) -> Micros {
+        let elapsed = at.saturating_sub(self.estimated_at).max(0);
+        let drift = (elapsed / DRIFT_DIVISOR).min(DRIFT_MAX);
+        self.offset.saturating_add(drift)
     }
 
     /// Updates the estimate with another reading. Out-of-order readings are ignored. Once a heartbeat has been seen,
@@ -222,7 +242,8 @@ impl ClockEstimate {
     fn updated_with(self, next: ClockEstimate) -> ClockEstimate {
         let is_weaker_source =
             self.source == ClockSource::Heartbeat && next.source != ClockSource::Heartbeat;
-        if is_weaker_source || self.seq >= next.seq {
+        let is_out_of_order = next.seq <= self.seq;
+        if is_weaker_source || is_out_of_order {
             return self;
         }
         let is_set_back = self.source == next.source
@@ -232,7 +253,7 @@ impl ClockEstimate {
         let offset = if is_set_back {
             next.offset
         } else {
-            next.offset.min(self.offset_at(next.known_at))
+            next.offset.min(self.offset_with_drift(next.estimated_at))
         };
         ClockEstimate { offset, ..next }
     }
@@ -289,7 +310,7 @@ mod tests {
                 message.arrived_at = Some(arrived);
                 let now = began + Duration::from_secs(read.unsigned_abs());
                 let wall = UtcTime::from_unix_micros((1000 + read) * SECOND);
-                delays.date(&mut message, now, wall);
+                delays.backdate(&mut message, now, wall);
                 let dated = message.arrived_at.unwrap();
                 (arrived.unix_micros() - dated.unix_micros()) / SECOND
             });
@@ -400,16 +421,16 @@ mod tests {
             let mut message = message(BEAT, 1, 1, 0);
             message.resource_id = number.to_string();
             message.identity.as_mut().unwrap().observer = number.to_string();
-            delays.date(&mut message, clock::now(), UtcTime::from_unix_micros(0));
+            delays.backdate(&mut message, clock::now(), UtcTime::from_unix_micros(0));
         }
-        assert_eq!(delays.epochs.len(), 1);
+        assert_eq!(delays.clocks.len(), 1);
         for epoch in 0..9 {
-            delays.date(
+            delays.backdate(
                 &mut message(BEAT, epoch, 1, 0),
                 clock::now(),
                 UtcTime::from_unix_micros(0),
             );
         }
-        assert_eq!(delays.epochs["n"].len(), EPOCHS_MAX);
+        assert_eq!(delays.clocks["n"].len(), EPOCHS_MAX);
     }
 }

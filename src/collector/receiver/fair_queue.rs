@@ -37,11 +37,21 @@ impl Load {
         self.bytes -= bytes;
     }
 
-    /// Whether a sender with this load may add an item of size `bytes`. `taken` is the part of `capacity` that all
+    pub(super) fn add_load(&mut self, other: Load) {
+        self.count += other.count;
+        self.bytes += other.bytes;
+    }
+
+    pub(super) fn remove_load(&mut self, other: Load) {
+        self.count -= other.count;
+        self.bytes -= other.bytes;
+    }
+
+    /// Whether a sender with this load may add an item of size `bytes`. `used` is the part of `capacity` that all
     /// senders together already use.
-    pub(super) fn may_grow(self, bytes: usize, taken: Load, capacity: Load) -> bool {
-        let free_slots = capacity.count - taken.count;
-        let free_bytes = capacity.bytes - taken.bytes;
+    pub(super) fn has_room_for(self, bytes: usize, used: Load, capacity: Load) -> bool {
+        let free_slots = capacity.count - used.count;
+        let free_bytes = capacity.bytes - used.bytes;
         let fits = free_slots > 0 && bytes <= free_bytes;
         let is_fair = self.count < SHARE * free_slots && self.bytes + bytes <= SHARE * free_bytes;
         fits && is_fair
@@ -51,24 +61,24 @@ impl Load {
 /// A queue with one non-empty sub-queue per sender.
 #[derive(Debug)]
 pub(super) struct FairQueue<T> {
-    /// The limit for all sub-queues together; `taken` is their current load.
+    /// The limit for all sub-queues together.
     capacity: Load,
-    taken: Load,
+    /// The current load of all sub-queues together.
+    used: Load,
     /// How many items are popped from one sub-queue before moving to the next.
     turn_length: usize,
     sub_queues: BTreeMap<Sender, SenderQueue<T>>,
     /// The round-robin order of the senders, next one first.
-    turns: VecDeque<Sender>,
+    turn_order: VecDeque<Sender>,
     /// The number of completed turns.
     turns_ended: u64,
-    /// The sender whose sub-queue [`Self::drop_one`] dropped last. The next call continues after it.
+    /// The sender whose sub-queue [`Self::drop_next_sender`] dropped last. The next call continues after it.
     last_dropped: Sender,
 }
 
 #[derive(Debug)]
 struct SenderQueue<T> {
-    /// The items with their sizes in bytes.
-    items: VecDeque<(usize, T)>,
+    items: VecDeque<Entry<T>>,
     load: Load,
     /// The number of items popped in the current turn.
     popped_in_turn: usize,
@@ -76,15 +86,21 @@ struct SenderQueue<T> {
     peeked: usize,
 }
 
+#[derive(Debug)]
+struct Entry<T> {
+    item: T,
+    bytes: usize,
+}
+
 impl<T> FairQueue<T> {
     /// Creates a queue with this capacity, which pops up to `turn_length` items per sender in a row.
     pub(super) fn new(capacity: Load, turn_length: usize) -> Self {
         FairQueue {
             capacity,
-            taken: Load::default(),
+            used: Load::default(),
             turn_length,
             sub_queues: BTreeMap::new(),
-            turns: VecDeque::new(),
+            turn_order: VecDeque::new(),
             turns_ended: 0,
             last_dropped: 0,
         }
@@ -96,20 +112,20 @@ impl<T> FairQueue<T> {
     }
 
     /// Returns the value that [`Self::turns_ended`] will have once every currently queued sender has had a turn.
-    pub(super) fn last_turn(&self) -> u64 {
-        self.turns_ended + u64::try_from(self.turns.len()).unwrap_or(u64::MAX)
+    pub(super) fn turns_ended_after_round(&self) -> u64 {
+        self.turns_ended + u64::try_from(self.turn_order.len()).unwrap_or(u64::MAX)
     }
 
     /// The number and size of the queued items.
     pub(super) fn load(&self) -> Load {
-        self.taken
+        self.used
     }
 
     /// The remaining capacity.
     pub(super) fn free(&self) -> Load {
         Load {
-            count: self.capacity.count - self.taken.count,
-            bytes: self.capacity.bytes - self.taken.bytes,
+            count: self.capacity.count - self.used.count,
+            bytes: self.capacity.bytes - self.used.bytes,
         }
     }
 
@@ -122,13 +138,13 @@ impl<T> FairQueue<T> {
     pub(super) fn push(&mut self, sender: Sender, bytes: usize, item: T) -> Result<(), T> {
         let sender_load = self.sub_queues.get(&sender).map(|sub_queue| sub_queue.load);
         let sender_load = sender_load.unwrap_or_default();
-        if !sender_load.may_grow(bytes, self.taken, self.capacity) {
+        if !sender_load.has_room_for(bytes, self.used, self.capacity) {
             return Err(item);
         }
-        self.taken.add(bytes);
-        let turns = &mut self.turns;
+        self.used.add(bytes);
+        let turn_order = &mut self.turn_order;
         let sub_queue = self.sub_queues.entry(sender).or_insert_with(|| {
-            turns.push_back(sender);
+            turn_order.push_back(sender);
             SenderQueue {
                 items: VecDeque::new(),
                 load: Load::default(),
@@ -137,13 +153,13 @@ impl<T> FairQueue<T> {
             }
         });
         sub_queue.load.add(bytes);
-        sub_queue.items.push_back((bytes, item));
+        sub_queue.items.push_back(Entry { item, bytes });
         Ok(())
     }
 
     /// The number of senders with queued items.
-    pub(super) fn senders(&self) -> usize {
-        self.turns.len()
+    pub(super) fn sender_count(&self) -> usize {
+        self.turn_order.len()
     }
 
     /// The number of queued items of a sender.
@@ -154,28 +170,28 @@ impl<T> FairQueue<T> {
     }
 
     /// The size in bytes of the item that [`Self::pop`] would return.
-    pub(super) fn next_bytes(&self) -> Option<usize> {
-        let sub_queue = self.sub_queues.get(self.turns.front()?)?;
-        sub_queue.items.front().map(|(bytes, _)| *bytes)
+    pub(super) fn size_of_next(&self) -> Option<usize> {
+        let sub_queue = self.sub_queues.get(self.turn_order.front()?)?;
+        sub_queue.items.front().map(|entry| entry.bytes)
     }
 
     /// Removes the first item of the sender whose turn it is.
     pub(super) fn pop(&mut self) -> Option<T> {
-        let sender = *self.turns.front()?;
+        let sender = *self.turn_order.front()?;
         let sub_queue = self.sub_queues.get_mut(&sender)?;
-        let (bytes, item) = sub_queue.items.pop_front()?;
+        let Entry { item, bytes } = sub_queue.items.pop_front()?;
         sub_queue.load.remove(bytes);
         sub_queue.peeked = sub_queue.peeked.saturating_sub(1);
         sub_queue.popped_in_turn += 1;
-        self.taken.remove(bytes);
+        self.used.remove(bytes);
         // The sender's turn ends when it has no more items, or has had its share.
         if sub_queue.items.is_empty() {
             self.sub_queues.remove(&sender);
-            self.turns.pop_front();
+            self.turn_order.pop_front();
             self.turns_ended += 1;
         } else if sub_queue.popped_in_turn >= self.turn_length {
             sub_queue.popped_in_turn = 0;
-            self.turns.rotate_left(1);
+            self.turn_order.rotate_left(1);
             self.turns_ended += 1;
         }
         Some(item)
@@ -185,64 +201,70 @@ impl<T> FairQueue<T> {
     pub(super) fn extract(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let mut extracted = Vec::new();
         for sub_queue in self.sub_queues.values_mut() {
-            if !sub_queue.items.iter().any(|(_, item)| is_wanted(item)) {
+            if !sub_queue.items.iter().any(|entry| is_wanted(&entry.item)) {
                 continue;
             }
-            for (bytes, item) in std::mem::take(&mut sub_queue.items) {
-                if is_wanted(&item) {
-                    // Peeked items are at the front. This item's position is the number of items put back so far, so it
-                    // was peeked if that position is within the peeked part.
-                    let was_peeked = sub_queue.items.len() < sub_queue.peeked;
-                    if was_peeked {
-                        sub_queue.peeked -= 1;
-                    }
-                    sub_queue.load.remove(bytes);
-                    self.taken.remove(bytes);
-                    extracted.push(item);
-                } else {
-                    sub_queue.items.push_back((bytes, item));
+            let peeked_before = sub_queue.peeked;
+            let entries = std::mem::take(&mut sub_queue.items);
+            for (position, entry) in entries.into_iter().enumerate() {
+                if !is_wanted(&entry.item) {
+                    sub_queue.items.push_back(entry);
+                    continue;
                 }
+                // The peeked items are the first ones of a sub-queue.
+                if position < peeked_before {
+                    sub_queue.peeked -= 1;
+                }
+                sub_queue.load.remove(entry.bytes);
+                self.used.remove(entry.bytes);
+                extracted.push(entry.item);
             }
         }
+        // Remove the senders that have no items left.
         self.sub_queues
             .retain(|_, sub_queue| !sub_queue.items.is_empty());
-        self.turns
+        self.turn_order
             .retain(|sender| self.sub_queues.contains_key(sender));
         extracted
     }
 
     /// Drops one whole sub-queue and returns its length. Successive calls rotate through the senders.
-    pub(super) fn drop_one(&mut self) -> usize {
-        // Choose the sender that follows `last_dropped` in key order, and wrap around after the last one.
-        let mut later = self
-            .sub_queues
-            .range((Excluded(self.last_dropped), Unbounded));
-        let next = later.next().or_else(|| self.sub_queues.first_key_value());
-        let Some((&sender, _)) = next else {
+    pub(super) fn drop_next_sender(&mut self) -> usize {
+        let Some(sender) = self.sender_after(self.last_dropped) else {
             return 0;
         };
         self.last_dropped = sender;
-        self.turns.retain(|other| *other != sender);
+        self.turn_order.retain(|other| *other != sender);
         let Some(sub_queue) = self.sub_queues.remove(&sender) else {
             return 0;
         };
-        for (bytes, _) in &sub_queue.items {
-            self.taken.remove(*bytes);
+        for Entry { bytes, .. } in &sub_queue.items {
+            self.used.remove(*bytes);
         }
         sub_queue.items.len()
     }
 
+    /// The queued sender that follows `previous` in key order, wrapping around after the last one.
+    fn sender_after(&self, previous: Sender) -> Option<Sender> {
+        let mut later = self.sub_queues.range((Excluded(previous), Unbounded));
+        let (sender, _) = later.next().or_else(|| self.sub_queues.first_key_value())?;
+        Some(*sender)
+    }
+
     /// The first item of each sub-queue.
-    pub(super) fn first(&self) -> impl Iterator<Item = &T> {
-        let sub_queues = self.sub_queues.values();
-        sub_queues.filter_map(|sub_queue| sub_queue.items.front().map(|(_, item)| item))
+    pub(super) fn oldest_per_sender(&self) -> impl Iterator<Item = &T> {
+        self.sub_queues
+            .values()
+            .filter_map(|sub_queue| sub_queue.items.front())
+            .map(|entry| &entry.item)
     }
 
     /// For each sub-queue, the first item that [`Self::peek_new`] has not visited yet.
-    pub(super) fn first_unpeeked(&self) -> impl Iterator<Item = &T> {
-        let sub_queues = self.sub_queues.values();
-        sub_queues
-            .filter_map(|sub_queue| sub_queue.items.get(sub_queue.peeked).map(|(_, item)| item))
+    pub(super) fn oldest_unpeeked_per_sender(&self) -> impl Iterator<Item = &T> {
+        self.sub_queues
+            .values()
+            .filter_map(|sub_queue| sub_queue.items.get(sub_queue.peeked))
+            .map(|entry| &entry.item)
     }
 
     /// Visits up to `limit` items per sub-queue that were not visited before, without removing them. Returns the number
@@ -255,8 +277,8 @@ impl<T> FairQueue<T> {
         let mut counts = Vec::new();
         for (sender, sub_queue) in &mut self.sub_queues {
             let before = sub_queue.peeked;
-            for (_, item) in sub_queue.items.iter().skip(before).take(limit) {
-                visit(item);
+            for entry in sub_queue.items.iter().skip(before).take(limit) {
+                visit(&entry.item);
                 sub_queue.peeked += 1;
             }
             counts.push((*sender, sub_queue.peeked - before));
@@ -277,14 +299,14 @@ impl<T> FairQueue<T> {
         let mut load = Load::default();
         for sub_queue in self.sub_queues.values() {
             let mut of_sender = Load::default();
-            for (bytes, _) in &sub_queue.items {
+            for Entry { bytes, .. } in &sub_queue.items {
                 of_sender.add(*bytes);
                 load.add(*bytes);
             }
             assert_eq!(of_sender, sub_queue.load);
         }
-        assert_eq!(load, self.taken);
+        assert_eq!(load, self.used);
         assert!(load.count <= self.capacity.count && load.bytes <= self.capacity.bytes);
-        assert_eq!(self.turns.len(), self.sub_queues.len());
+        assert_eq!(self.turn_order.len(), self.sub_queues.len());
     }
 }

@@ -12,9 +12,9 @@ use super::refused::RefusedHosts;
 
 /// How long the collector stays not ready after dropping messages. This covers four scrapes at a typical Prometheus
 /// interval.
-const LOSS_FOR: Duration = Duration::from_secs(60);
+const NOT_READY_AFTER_LOSS_FOR: Duration = Duration::from_secs(60);
 /// How long a topic may be without a consumer before readiness fails. Connecting or redeclaring a queue takes a moment.
-const UNCONSUMED_AFTER: Duration = Duration::from_secs(1);
+const OUTAGE_GRACE: Duration = Duration::from_secs(1);
 
 /// The health of all receivers of one collector.
 #[derive(Debug, Default)]
@@ -23,88 +23,87 @@ pub struct ReceiverHealth(Mutex<HealthState>);
 #[derive(Debug, Default)]
 struct HealthState {
     /// When messages were last dropped because the write queue was full.
-    queue_full: Option<Instant>,
+    queue_full_at: Option<Instant>,
     /// When datagrams were last dropped before they were verified.
-    dropped_unread: Option<Instant>,
+    unverified_drop_at: Option<Instant>,
     /// When a datagram or a current-state update was last lost.
-    lost: Option<Instant>,
+    last_loss_at: Option<Instant>,
     /// The topics that currently have no consumer, by name.
-    unconsumed: BTreeMap<String, Unconsumed>,
+    outages: BTreeMap<String, TopicOutage>,
     clocks: Clocks,
+    /// The hosts whose messages were refused recently.
     refused: RefusedHosts,
 }
 
 /// The outage of a topic's consumer: its start time, its cause, and whether it has been logged.
 #[derive(Debug)]
-struct Unconsumed {
+struct TopicOutage {
     since: Instant,
     why: String,
     is_logged: bool,
 }
 
 impl ReceiverHealth {
-    /// Records that messages were dropped because the queue was full, including `states` current-state updates.
-    pub fn queue_full(&self, states: usize, now: Instant) {
+    /// Records that messages were dropped because the queue was full, including `lost_states` updates of the current
+    /// state. Only those count for [`Self::last_loss_at`]; the other messages were lost only as history.
+    pub(crate) fn record_queue_full(&self, lost_states: usize, now: Instant) {
         let mut state = self.0.lock();
-        state.queue_full = Some(now);
-        if states > 0 {
-            state.lost = Some(now);
+        state.queue_full_at = Some(now);
+        if lost_states > 0 {
+            state.last_loss_at = Some(now);
         }
     }
 
     /// Records that datagrams were dropped before they were verified.
-    pub fn dropped_unread(&self, now: Instant) {
+    pub(crate) fn record_unverified_drop(&self, now: Instant) {
         let mut state = self.0.lock();
-        state.dropped_unread = Some(now);
-        state.lost = Some(now);
+        state.unverified_drop_at = Some(now);
+        state.last_loss_at = Some(now);
     }
 
     /// When a datagram or a current-state update was last lost.
-    pub fn lost(&self) -> Option<Instant> {
-        self.0.lock().lost
+    pub(crate) fn last_loss_at(&self) -> Option<Instant> {
+        self.0.lock().last_loss_at
     }
 
     /// Registers a topic whose consumer is about to connect.
     pub fn expect_topic(&self, topic: &str, now: Instant) {
-        let connecting = Unconsumed {
+        let connecting = TopicOutage {
             since: now,
             why: "connecting".to_owned(),
             is_logged: false,
         };
-        self.0
-            .lock()
-            .unconsumed
-            .insert(topic.to_owned(), connecting);
+        self.0.lock().outages.insert(topic.to_owned(), connecting);
     }
 
     /// Records that a topic is being consumed.
-    pub fn consumed(&self, topic: &str) {
-        self.0.lock().unconsumed.remove(topic);
+    pub(crate) fn record_topic_consumed(&self, topic: &str) {
+        self.0.lock().outages.remove(topic);
     }
 
     /// Records why a topic is not being consumed. Returns true for the first failure of an outage.
-    pub fn unconsumed(&self, topic: &str, why: &str, now: Instant) -> bool {
+    pub(crate) fn record_topic_outage(&self, topic: &str, why: &str, now: Instant) -> bool {
         let mut state = self.0.lock();
-        let topic = state.unconsumed.entry(topic.to_owned());
-        let unconsumed = topic.or_insert_with(|| Unconsumed {
+        let topic = state.outages.entry(topic.to_owned());
+        let outage = topic.or_insert_with(|| TopicOutage {
             since: now,
             why: String::new(),
             is_logged: false,
         });
-        why.clone_into(&mut unconsumed.why);
-        let is_first_failure = !unconsumed.is_logged;
-        unconsumed.is_logged = true;
+        why.clone_into(&mut outage.why);
+        let is_first_failure = !outage.is_logged;
+        outage.is_logged = true;
         is_first_failure
     }
 
     /// Whether every topic is being consumed.
     pub fn consumes_all(&self) -> bool {
-        self.0.lock().unconsumed.is_empty()
+        self.0.lock().outages.is_empty()
     }
 
     /// Records the result of a new reading's timestamp check. Logs a warning if the host's clock skew has started,
     /// changed direction or ended.
-    pub fn dated(&self, message: &Received, now: Instant) {
+    pub(crate) fn record_timestamp_check(&self, message: &Received, now: Instant) {
         let Some(identity) = &message.identity else {
             return;
         };
@@ -112,15 +111,23 @@ impl ReceiverHealth {
             return;
         };
         let standing = message.evidence.standing;
-        let change = self.0.lock().clocks.judged(identity, standing, now);
+        let change = self
+            .0
+            .lock()
+            .clocks
+            .record_timestamp_check(identity, standing, now);
         if let Some(warning) = change {
             tracing::warn!(observer = identity.observer, %observed, "{warning}");
         }
     }
 
-    /// Like [`Self::dated`], for a reading whose time is within the tolerance.
-    pub(super) fn in_time(&self, identity: &Identity, now: Instant) {
-        let change = self.0.lock().clocks.judged(identity, Standing::Live, now);
+    /// Like [`Self::record_timestamp_check`], for a reading whose time is within the tolerance.
+    pub(super) fn record_valid_timestamp(&self, identity: &Identity, now: Instant) {
+        let change = self
+            .0
+            .lock()
+            .clocks
+            .record_timestamp_check(identity, Standing::Live, now);
         if let Some(warning) = change {
             tracing::warn!(observer = identity.observer, "{warning}");
         }
@@ -128,14 +135,19 @@ impl ReceiverHealth {
 
     /// Records that all messages in a datagram or broker message were refused. `first` is the first of those messages,
     /// and identifies the host.
-    pub(super) fn refused<K: AsRef<str>>(&self, first: &[(K, Value)], why: Refusal, now: Instant) {
+    pub(super) fn record_refused_message<K: AsRef<str>>(
+        &self,
+        first: &[(K, Value)],
+        why: Refusal,
+        now: Instant,
+    ) {
         if let Some(host) = entry(first, "ha_observer").and_then(Value::as_str) {
-            self.refused_host(host, why, now);
+            self.record_refused_host(host, why, now);
         }
     }
 
     /// Records that all messages in a datagram were refused. `host` is the sender named in the datagram.
-    pub(super) fn refused_host(&self, host: &str, why: Refusal, now: Instant) {
+    pub(super) fn record_refused_host(&self, host: &str, why: Refusal, now: Instant) {
         self.0.lock().refused.note(host, why, now);
     }
 
@@ -146,7 +158,7 @@ impl ReceiverHealth {
 
     /// The observers that sent a reading with a skewed timestamp in the last few seconds.
     pub fn clocks_off(&self, now: Instant) -> Vec<ClockOff> {
-        self.0.lock().clocks.off(now)
+        self.0.lock().clocks.recently_skewed(now)
     }
 
     /// Returns a warning if the collector's own clock appears to be wrong. `recently_seen` lists the hosts that
@@ -156,28 +168,28 @@ impl ReceiverHealth {
         recently_seen: impl Iterator<Item = &'h str>,
         now: Instant,
     ) -> Option<String> {
-        self.0.lock().clocks.trouble(recently_seen, now)
+        self.0.lock().clocks.own_clock_warning(recently_seen, now)
     }
 
     /// Returns one message for each reason that the receivers are not ready.
     pub fn troubles(&self, now: Instant) -> Vec<String> {
         let state = self.0.lock();
         let mut troubles = Vec::new();
-        for (topic, Unconsumed { since, why, .. }) in &state.unconsumed {
+        for (topic, TopicOutage { since, why, .. }) in &state.outages {
             let lasted = now.saturating_duration_since(*since);
-            if lasted >= UNCONSUMED_AFTER {
+            if lasted >= OUTAGE_GRACE {
                 let lasted = lasted.as_secs();
                 troubles.push(format!(
                     "topic {topic} has not been consumed for {lasted} s: {why}"
                 ));
             }
         }
-        if let Some(ago) = seconds_since_recent_loss(state.queue_full, now) {
+        if let Some(ago) = seconds_since_recent_loss(state.queue_full_at, now) {
             troubles.push(format!(
                 "messages were dropped {ago} s ago: the database write queue was full"
             ));
         }
-        if let Some(ago) = seconds_since_recent_loss(state.dropped_unread, now) {
+        if let Some(ago) = seconds_since_recent_loss(state.unverified_drop_at, now) {
             troubles.push(format!(
                 "datagrams were dropped {ago} s ago: the collector was overloaded"
             ));
@@ -189,7 +201,7 @@ impl ReceiverHealth {
 /// The age of a loss in seconds, if it is recent enough to affect readiness.
 fn seconds_since_recent_loss(lost_at: Option<Instant>, now: Instant) -> Option<u64> {
     let ago = now.saturating_duration_since(lost_at?);
-    (ago < LOSS_FOR).then_some(ago.as_secs())
+    (ago < NOT_READY_AFTER_LOSS_FOR).then_some(ago.as_secs())
 }
 
 #[cfg(test)]
@@ -209,16 +221,16 @@ mod tests {
             health.troubles(start).is_empty(),
             "connecting takes a moment"
         );
-        assert!(health.unconsumed("t", "refused", start + SECOND));
-        assert!(!health.unconsumed("t", "no route", start + SECOND));
+        assert!(health.record_topic_outage("t", "refused", start + SECOND));
+        assert!(!health.record_topic_outage("t", "no route", start + SECOND));
         assert_eq!(
             health.troubles(start + SECOND * 2),
             ["topic t has not been consumed for 2 s: no route"]
         );
-        health.consumed("t");
+        health.record_topic_consumed("t");
         assert!(health.troubles(start + SECOND * 2).is_empty());
         assert!(
-            health.unconsumed("t", "gone", start + SECOND * 3),
+            health.record_topic_outage("t", "gone", start + SECOND * 3),
             "a new outage is logged again"
         );
     }
@@ -227,9 +239,9 @@ mod tests {
     fn dropped_messages_are_reported_for_a_minute() {
         let start = clock::now();
         let health = ReceiverHealth::default();
-        health.queue_full(0, start);
-        assert_eq!(health.lost(), None, "no current state was lost");
-        health.dropped_unread(start + SECOND);
+        health.record_queue_full(0, start);
+        assert_eq!(health.last_loss_at(), None, "no current state was lost");
+        health.record_unverified_drop(start + SECOND);
         assert_eq!(
             health.troubles(start + SECOND * 3),
             [
@@ -237,7 +249,11 @@ mod tests {
                 "datagrams were dropped 2 s ago: the collector was overloaded"
             ]
         );
-        assert_eq!(health.troubles(start + LOSS_FOR).len(), 1);
-        assert!(health.troubles(start + LOSS_FOR + SECOND).is_empty());
+        assert_eq!(health.troubles(start + NOT_READY_AFTER_LOSS_FOR).len(), 1);
+        assert!(
+            health
+                .troubles(start + NOT_READY_AFTER_LOSS_FOR + SECOND)
+                .is_empty()
+        );
     }
 }

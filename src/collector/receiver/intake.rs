@@ -120,7 +120,7 @@ struct Intake {
     /// Wakes the writer when enough messages are queued or the queue is closed.
     wake_writer: Notify,
     /// Wakes the producers that wait for free space, after a batch was taken.
-    room: Notify,
+    wake_producers: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -129,8 +129,8 @@ struct IntakeState {
     ordinary: WriteQueue,
     /// The queue of undecoded frames that repeat the states of an earlier frame.
     repeats: RepeatQueue,
-    /// Whether the latest job was taken from `repeats`. The writer alternates between `repeats` and `ordinary`.
-    took_repeats: bool,
+    /// Whether the latest work was taken from `repeats`. The writer alternates between `repeats` and `ordinary`.
+    last_work_was_repeats: bool,
     /// The number of live [`Inlet`] handles.
     inlets: usize,
     /// The number of queued messages at which the writer is woken before its deadline.
@@ -153,28 +153,31 @@ impl IntakeState {
         }
     }
 
-    /// Takes a batch of repeated frames if it is the repeat queue's turn. `due` is what the ordinary queue wants the
-    /// writer to do next.
-    ///
-    /// If the ordinary queue has work too, the two queues alternate. Urgent frames are then taken even before their
-    /// timeout, because the ordinary batch may contain later readings from the same hosts.
-    fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
-        let has_turn = match due {
-            Due::Batch | Due::States => !self.took_repeats,
+    /// Takes a batch of repeated frames if it is the repeat queue's turn.
+    fn take_repeats(&mut self, ordinary: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
+        let is_closed = self.is_closed();
+        let batch = if self.is_turn_of_repeats(ordinary, limits, now) {
+            self.repeats.take_batch(is_closed, now)
+        } else {
+            None
+        };
+        self.last_work_was_repeats = batch.is_some();
+        self.forward_heartbeats();
+        batch
+    }
+
+    /// Whether the repeat queue may supply the next work. `ordinary` is what the ordinary queue has due.
+    fn is_turn_of_repeats(&self, ordinary: Due, limits: Limits, now: Instant) -> bool {
+        match ordinary {
+            // The ordinary queue has work, so the two queues alternate. Urgent frames are then taken even before their
+            // timeout, because the ordinary batch may contain later readings from the same hosts.
+            Due::Batch | Due::States => !self.last_work_was_repeats,
+            // The ordinary queue has no work, so only the frames' own deadline matters.
             Due::At(_) | Due::Nothing => {
                 let due_at = self.repeats.due_at(limits.timeout);
                 self.is_closed() || due_at.is_some_and(|at| at <= now)
             }
-        };
-        let is_closed = self.is_closed();
-        let batch = if has_turn {
-            self.repeats.take(is_closed, now)
-        } else {
-            None
-        };
-        self.took_repeats = batch.is_some();
-        self.forward_heartbeats();
-        batch
+        }
     }
 }
 
@@ -182,9 +185,9 @@ impl Intake {
     /// Applies `change` to the queue of repeated frames, and wakes the writer if the frames are now due earlier.
     fn with_repeats<T>(&self, change: impl FnOnce(&mut RepeatQueue) -> T) -> T {
         let mut state = self.state.lock();
-        let before = state.repeats.deadlines();
+        let before = state.repeats.schedule();
         let result = change(&mut state.repeats);
-        if state.repeats.deadlines() != before {
+        if state.repeats.schedule() != before {
             self.wake_writer.notify_one();
         }
         result
@@ -194,12 +197,12 @@ impl Intake {
     fn try_push(&self, arrived: Arrived) -> Result<(), Arrived> {
         let mut state = self.state.lock();
         let queued = state.ordinary.push(arrived);
-        self.notify_writer(state);
+        self.unlock_and_wake_writer(state);
         queued
     }
 
-    /// Wakes the writer if enough messages are queued.
-    fn notify_writer(&self, state: MutexGuard<'_, IntakeState>) {
+    /// Releases the lock, and then wakes the writer if enough messages are queued.
+    fn unlock_and_wake_writer(&self, state: MutexGuard<'_, IntakeState>) {
         let should_wake = state.ordinary.fills_batch(state.wake_threshold);
         drop(state);
         if should_wake {
@@ -254,14 +257,14 @@ impl Inlet {
             let arrived = self.0.wrap_message(message, from, at, None);
             if let Err(arrived) = state.ordinary.push(arrived) {
                 // The queue has no room for the history, but the reading may still update the current state.
-                if state.ordinary.keep_state(arrived) {
+                if state.ordinary.push_state_only(arrived) {
                     lost.history += 1;
                 } else {
                     lost.states += 1;
                 }
             }
         }
-        self.0.notify_writer(state);
+        self.0.unlock_and_wake_writer(state);
         lost
     }
 
@@ -278,6 +281,7 @@ impl Inlet {
         is_urgent: bool,
         at: Instant,
     ) -> Vec<RepeatedFrame> {
+        // The route returns the host's frames that must be stored, which may include earlier ones that it had kept.
         let frames = match self.0.quiet_route.get() {
             Some(route) => route.offer(frame),
             None => vec![frame],
@@ -285,10 +289,9 @@ impl Inlet {
         self.queue_frames(frames, from, is_urgent, at)
     }
 
-    /// Tells the quiet route that the readings of a decoded frame are about to be stored, for example because a state
-    /// has changed. The route hands back the host's earlier frames that must be stored before those readings, and they
-    /// are queued as urgent. Returns the frames for which the queue has no room.
-    pub(super) fn announce(
+    /// Moves a host's earlier frames from the quiet route to the repeat queue, as urgent, because they must be stored
+    /// before these newly decoded readings. Returns the frames for which the queue has no room.
+    pub(super) fn release_earlier_frames(
         &self,
         readings: &[Received],
         from: Option<IpAddr>,
@@ -297,8 +300,9 @@ impl Inlet {
         let Some(route) = self.0.quiet_route.get() else {
             return Vec::new();
         };
+        let earlier_frames = route.announce(readings);
         let is_urgent = true;
-        self.queue_frames(route.announce(readings), from, is_urgent, at)
+        self.queue_frames(earlier_frames, from, is_urgent, at)
     }
 
     /// Queues repeated frames. Returns those for which the queue has no room.
@@ -321,7 +325,7 @@ impl Inlet {
                 at,
             };
             self.0.with_repeats(|repeats| {
-                if let Some(refused) = repeats.push(queued) {
+                if let Err(refused) = repeats.push(queued) {
                     without_room.push(refused);
                 }
                 if is_urgent {
@@ -349,18 +353,13 @@ impl Inlet {
         self.0.wake_writer.notify_one();
     }
 
-    /// Queues a collector heartbeat. This is the released name of `push_heartbeat`.
-    pub fn sign(&self, sign: u64) {
-        self.push_heartbeat(sign);
-    }
-
     /// Queues messages from RabbitMQ, waiting for free space if necessary. RabbitMQ retains each message until its
     /// receipt is settled. If the future is dropped, the remaining receipts stay unsettled.
-    pub async fn deliver(&self, messages: Vec<(Received, Receipt)>, at: Instant) {
+    pub(crate) async fn push_backlog(&self, messages: Vec<(Received, Receipt)>, at: Instant) {
         for (message, receipt) in messages {
             let mut next = self.0.wrap_message(message, None, at, Some(receipt));
             loop {
-                let mut room = pin!(self.0.room.notified());
+                let mut room = pin!(self.0.wake_producers.notified());
                 // Register before trying, so that no notification is missed.
                 room.as_mut().enable();
                 match self.0.try_push(next) {
@@ -373,13 +372,17 @@ impl Inlet {
     }
 
     /// Queues readings from RabbitMQ's live queue, which only update the current state. Their history arrives
-    /// separately, through [`Self::deliver`]. Returns the number of updates dropped for lack of space.
-    pub fn show(&self, messages: impl IntoIterator<Item = Received>, at: Instant) -> usize {
+    /// separately, through [`Self::push_backlog`]. Returns the number of updates dropped for lack of space.
+    pub(crate) fn push_states(
+        &self,
+        messages: impl IntoIterator<Item = Received>,
+        at: Instant,
+    ) -> usize {
         let mut state = self.0.state.lock();
         let mut lost = 0;
         for message in messages {
             let arrived = self.0.wrap_message(message, None, at, None);
-            if !state.ordinary.keep_state(arrived) {
+            if !state.ordinary.push_state_only(arrived) {
                 lost += 1;
             }
         }
@@ -435,10 +438,10 @@ impl Outlet {
                 None
             };
             drop(state);
-            self.0.room.notify_waiters();
+            self.0.wake_producers.notify_waiters();
             let mut batch = Batch::of_frames(&repeats.frames, repeats.since);
             if let Some(ordinary_batch) = ordinary_batch {
-                batch = batch.followed_by(ordinary_batch);
+                batch = batch.merged_with(ordinary_batch);
             }
             return NextStep::Store(Work::Batch(batch));
         }
@@ -446,9 +449,10 @@ impl Outlet {
         let repeats_at = state.repeats.due_at(limits.timeout);
         match due {
             Due::Batch => {
-                self.0.room.notify_waiters();
+                self.0.wake_producers.notify_waiters();
                 match state.ordinary.take_batch(limits.size) {
                     Some(batch) => NextStep::Store(Work::Batch(batch)),
+                    // Not expected, because a batch is due only while messages are queued.
                     None => NextStep::Exit,
                 }
             }
@@ -480,6 +484,7 @@ impl Outlet {
         let frontier = Frontier::of(&batch.messages, frames);
         let (messages, earlier) = self.take_before(&frontier);
         frames.extend(earlier);
+        // Insert the older messages at the front.
         batch.messages.splice(..0, messages);
     }
 
@@ -490,17 +495,17 @@ impl Outlet {
     /// States that arrived over UDP are ignored here. They exist because the queue was full, and making them wait for
     /// that queue would defeat their purpose.
     pub(crate) fn take_overtaken_by(&self, states: &States) -> Option<(Batch, Vec<RepeatedFrame>)> {
-        let from_broker: Vec<Arc<Received>> = states
-            .alone
-            .iter()
-            .map(|arrived| &arrived.message)
-            .filter(|message| message.path.as_deref().is_some_and(is_broker))
-            .cloned()
-            .collect();
+        let without_history = &states.alone;
+        let mut from_broker = Vec::new();
+        for arrived in without_history {
+            if arrived.message.path.as_deref().is_some_and(is_broker) {
+                from_broker.push(Arc::clone(&arrived.message));
+            }
+        }
         if from_broker.is_empty() {
             return None;
         }
-        let since = states.alone.first()?.at;
+        let since = without_history.first()?.at;
         let (messages, frames) = self.take_before(&Frontier::of(&from_broker, &[]));
         if messages.is_empty() && frames.is_empty() {
             return None;
@@ -525,17 +530,17 @@ impl Outlet {
     /// Records a commit, including one that wrote only current state. If those commits were ignored, a database that is
     /// busy with a backlog of states would appear stalled. The receivers would then never pause, and would keep adding
     /// states faster than they can be stored.
-    pub fn committed(&self, now: Instant) {
+    pub(crate) fn record_commit(&self, now: Instant) {
         self.0.state.lock().committed_at = Some(now);
     }
 
     /// Requeues states that could not be stored. Returns the number dropped for lack of space.
-    pub fn take_back(&self, states: States) -> usize {
-        self.0.state.lock().ordinary.take_back(states)
+    pub(crate) fn requeue_states(&self, states: States) -> usize {
+        self.0.state.lock().ordinary.requeue_states(states)
     }
 
     /// The number of queued messages that RabbitMQ would not redeliver. They are lost if the collector exits now.
-    pub fn only_here(&self) -> usize {
+    pub(crate) fn count_without_broker_copy(&self) -> usize {
         let state = self.0.state.lock();
         state.ordinary.len_without_backlog() + state.repeats.len()
     }
@@ -612,7 +617,7 @@ mod tests {
         let (inlet, outlet) = intake();
         inlet.push([1, 2, 4].map(message), None, clock::now());
         let path = Some("notifier://?topic=ha".to_owned());
-        inlet.show([Received { path, ..message(3) }], clock::now());
+        inlet.push_states([Received { path, ..message(3) }], clock::now());
         let limits = Limits {
             states_first: false,
             ..LONG_TIMEOUT
@@ -661,7 +666,7 @@ mod tests {
             !inlet.is_congested(clock::now()),
             "the writer has not committed"
         );
-        outlet.committed(now);
+        outlet.record_commit(now);
         assert!(inlet.is_congested(now));
         assert!(!inlet.is_congested(now + NEXT_COMMIT_WITHIN));
         let half = Limits {

@@ -34,19 +34,30 @@ type StateKey = (String, String, String);
 /// The newest reading of each state, among the readings that were not queued as history. They are grouped by sender.
 #[derive(Debug)]
 pub(super) struct OverflowStates {
-    /// The limit for all senders together; `taken` is their current load.
+    /// The limit for all senders together.
     capacity: Load,
-    taken: Load,
+    /// The current load of all senders together.
+    used: Load,
     /// The states of each sender. A sender without states has no entry.
     senders: HashMap<Sender, SenderStates>,
 }
 
-/// The states of one sender, with their sizes in bytes.
+/// The states of one sender.
 #[derive(Debug, Default)]
 struct SenderStates {
-    states: HashMap<StateKey, (usize, Arrived)>,
+    states: HashMap<StateKey, HeldReading>,
     load: Load,
 }
+
+/// The newest reading of one state, and its size in memory.
+#[derive(Debug)]
+struct HeldReading {
+    arrived: Arrived,
+    bytes: usize,
+}
+
+/// The error for a reading that was dropped because the capacity is used up.
+pub(super) struct NoRoom;
 
 /// How much of the capacity a sender may use for a new state.
 #[derive(Clone, Copy)]
@@ -61,66 +72,67 @@ impl OverflowStates {
     pub(super) fn new(capacity: Load) -> Self {
         OverflowStates {
             capacity,
-            taken: Load::default(),
+            used: Load::default(),
             senders: HashMap::new(),
         }
     }
 
     /// The number of states held.
     pub(super) fn len(&self) -> usize {
-        self.taken.count
+        self.used.count
     }
 
-    /// Keeps a reading of size `bytes`. The reading is ignored if it can't update a state, or if a newer reading of the
-    /// same state is already held. Returns false if there is no room.
-    pub(super) fn keep(&mut self, arrived: Arrived, bytes: usize) -> bool {
+    /// Adds a reading of size `bytes`, if it is within its sender's fair share of the capacity.
+    pub(super) fn add(&mut self, arrived: Arrived, bytes: usize) -> Result<(), NoRoom> {
         self.insert(arrived, bytes, Admission::FairShare)
     }
 
-    /// Like [`Self::keep`], for a reading that [`Self::take`] returned but that could not be stored. Only the total
-    /// capacity is checked, and not the sender's fair share, because the reading has already been admitted once.
-    pub(super) fn put_back(&mut self, arrived: Arrived, bytes: usize) -> bool {
+    /// Adds a reading that [`Self::take`] returned but that could not be stored. It may exceed its sender's fair share,
+    /// because it has already been admitted once.
+    pub(super) fn put_back(&mut self, arrived: Arrived, bytes: usize) -> Result<(), NoRoom> {
         self.insert(arrived, bytes, Admission::AnyFreeSpace)
     }
 
-    /// Replaces an older reading of the same state, or adds a new state. Returns false only if there is no room; a
-    /// reading that is not needed counts as kept.
-    fn insert(&mut self, arrived: Arrived, bytes: usize, admission: Admission) -> bool {
-        let Some(identity) = live_identity(&arrived.message) else {
-            return true;
+    /// Replaces an older reading of the same state, or adds a new state. Ignoring a useless reading is not an error.
+    fn insert(
+        &mut self,
+        arrived: Arrived,
+        bytes: usize,
+        admission: Admission,
+    ) -> Result<(), NoRoom> {
+        let Some(key) = state_key(&arrived.message) else {
+            // This reading cannot update any state.
+            return Ok(());
         };
-        let key = (
-            identity.observer.clone(),
-            arrived.message.meter.name.clone(),
-            arrived.message.resource_id.clone(),
-        );
 
         if let Some(sender_states) = self.senders.get_mut(&arrived.sender)
-            && let Some((held_bytes, held)) = sender_states.states.get_mut(&key)
+            && let Some(held) = sender_states.states.get_mut(&key)
         {
-            if sort_key(&arrived.message) <= sort_key(&held.message) {
-                return true;
+            let is_newer = sort_key(&arrived.message) > sort_key(&held.arrived.message);
+            if !is_newer {
+                return Ok(());
             }
             // A replacement needs no further slot, so only the total size is checked.
-            let total_bytes = self.taken.bytes - *held_bytes + bytes;
+            let total_bytes = self.used.bytes - held.bytes + bytes;
             if total_bytes > self.capacity.bytes {
-                return false;
+                return Err(NoRoom);
             }
-            self.taken.bytes = total_bytes;
-            sender_states.load.bytes = sender_states.load.bytes - *held_bytes + bytes;
-            *held_bytes = bytes;
-            *held = arrived;
-            return true;
+            self.used.bytes = total_bytes;
+            sender_states.load.remove(held.bytes);
+            sender_states.load.add(bytes);
+            *held = HeldReading { arrived, bytes };
+            return Ok(());
         }
 
         if !self.has_room(arrived.sender, bytes, admission) {
-            return false;
+            return Err(NoRoom);
         }
-        self.taken.add(bytes);
+        self.used.add(bytes);
         let sender_states = self.senders.entry(arrived.sender).or_default();
         sender_states.load.add(bytes);
-        sender_states.states.insert(key, (bytes, arrived));
-        true
+        let held = HeldReading { arrived, bytes };
+        sender_states.states.insert(key, held);
+        Ok(())
     }
 
     /// Whether a sender may add a new state of size `bytes`.
@@ -129,11 +141,11 @@ impl OverflowStates {
             Admission::FairShare => {
                 let sender_load = self.senders.get(&sender).map(|states| states.load);
                 let sender_load = sender_load.unwrap_or_default();
-                sender_load.may_grow(bytes, self.taken, self.capacity)
+                sender_load.has_room_for(bytes, self.used, self.capacity)
             }
             Admission::AnyFreeSpace => {
-                self.taken.count < self.capacity.count
-                    && self.taken.bytes + bytes <= self.capacity.bytes
+                self.used.count < self.capacity.count
+                    && self.used.bytes + bytes <= self.capacity.bytes
             }
         }
     }
@@ -141,23 +153,25 @@ impl OverflowStates {
     /// Removes and returns up to `limit` states of each sender.
     pub(super) fn take(&mut self, limit: usize) -> Vec<Arrived> {
         let mut taken = Vec::new();
-        self.senders.retain(|_, SenderStates { states, load }| {
+        for SenderStates { states, load } in self.senders.values_mut() {
             // Unlike `drain`, `extract_if` leaves the states beyond the limit in the map.
-            for (_, (bytes, arrived)) in states.extract_if(|_, _| true).take(limit) {
-                load.remove(bytes);
-                self.taken.remove(bytes);
-                taken.push(arrived);
+            for (_, held) in states.extract_if(|_, _| true).take(limit) {
+                load.remove(held.bytes);
+                self.used.remove(held.bytes);
+                taken.push(held.arrived);
             }
-            !states.is_empty()
-        });
+        }
+        self.senders.retain(|_, sender| !sender.states.is_empty());
         taken
     }
 
     /// Returns one arbitrary state of each sender. The choice doesn't matter, because all of these states are due with
     /// the next batch regardless of their age.
     pub(super) fn one_per_sender(&self) -> impl Iterator<Item = &Arrived> {
-        let senders = self.senders.values();
-        senders.filter_map(|of_sender| of_sender.states.values().next().map(|(_, arrived)| arrived))
+        self.senders
+            .values()
+            .filter_map(|sender| sender.states.values().next())
+            .map(|held| &held.arrived)
     }
 
     /// Asserts that the recorded loads match the contents and are within the capacity.
@@ -166,10 +180,10 @@ impl OverflowStates {
         let mut load = Load::default();
         for of_sender in self.senders.values() {
             assert!(!of_sender.states.is_empty());
-            let bytes = of_sender.states.values().map(|(bytes, _)| *bytes);
+            let bytes = of_sender.states.values().map(|held| held.bytes);
             bytes.for_each(|bytes| load.add(bytes));
         }
-        assert_eq!(load, self.taken);
+        assert_eq!(load, self.used);
         assert!(load.count <= self.capacity.count && load.bytes <= self.capacity.bytes);
     }
 }
@@ -205,13 +219,23 @@ pub fn newest_of<'m>(
     (newest, older)
 }
 
+/// The state that a reading updates, or `None` if it cannot update one.
+fn state_key(message: &Received) -> Option<StateKey> {
+    let identity = live_identity(message)?;
+    Some((
+        identity.observer.clone(),
+        message.meter.name.clone(),
+        message.resource_id.clone(),
+    ))
+}
+
 fn observer_of(message: &Received) -> Option<&str> {
     let identity = message.identity.as_ref();
     identity.map(|identity| identity.observer.as_str())
 }
 
 /// The identity of a reading that can update a state. `None` for messages without an identity, and for those that are
-/// not live.
+/// not *live*: replayed from a backlog, or with a timestamp outside the allowed clock skew.
 pub(super) fn live_identity(message: &Received) -> Option<&Identity> {
     if message.evidence.standing != Standing::Live {
         return None;

@@ -54,6 +54,20 @@ pub(super) struct QueuedFrame {
     pub(super) at: Instant,
 }
 
+/// A waiting frame with its position in the order of arrival, so that a heartbeat can tell which frames precede it.
+#[derive(Debug)]
+struct NumberedFrame {
+    number: u64,
+    queued: QueuedFrame,
+}
+
+/// The times that determine when the queued frames are due.
+#[derive(PartialEq, Eq)]
+pub(super) struct Schedule {
+    regular_due_at: Option<Instant>,
+    urgent_since: Option<Instant>,
+}
+
 /// A waiting collector heartbeat.
 #[derive(Debug, Clone, Copy)]
 struct QueuedHeartbeat {
@@ -74,46 +88,52 @@ pub(super) struct RepeatBatch {
 /// The waiting frames, and the heartbeats that wait behind them.
 #[derive(Debug, Default)]
 pub(super) struct RepeatQueue {
-    /// The queued frames, numbered in order of arrival.
-    frames: VecDeque<(u64, QueuedFrame)>,
+    /// The queued frames, in order of arrival.
+    frames: VecDeque<NumberedFrame>,
     /// The number of the last frame that was queued.
     last_frame_number: u64,
     /// The number of queued readings, and the size of their datagrams.
     load: Load,
     /// Each sender's part of `load`.
-    shares: HashMap<Sender, Load>,
+    load_by_sender: HashMap<Sender, Load>,
     heartbeats: VecDeque<QueuedHeartbeat>,
     /// The number of queued frames of each host.
-    hosts: HashMap<u64, usize>,
+    frames_by_host: HashMap<u64, usize>,
     /// Since when a queued frame has been urgent.
     urgent_since: Option<Instant>,
 }
 
 impl RepeatQueue {
-    /// Adds a frame. Returns the frame to the caller if the queue or the sender's share of it is full.
-    pub(super) fn push(&mut self, queued: QueuedFrame) -> Option<RepeatedFrame> {
+    /// Adds a frame, or returns it if the queue or the sender's share of it is full.
+    pub(super) fn push(&mut self, queued: QueuedFrame) -> Result<(), RepeatedFrame> {
         let size = size_of_frame(&queued.frame);
-        let share = self.shares.get(&queued.sender).copied().unwrap_or_default();
-        // `may_grow` checks for one free slot, but a frame counts once for each of its readings.
-        let fits = self.load.count + size.count <= CAPACITY.count;
-        let has_room = fits && share.may_grow(size.bytes, self.load, CAPACITY);
-        if !has_room {
-            return Some(queued.frame);
+        if !self.has_room(queued.sender, size) {
+            return Err(queued.frame);
         }
-        let share = self.shares.entry(queued.sender).or_default();
-        for load in [&mut self.load, share] {
-            load.count += size.count;
-            load.bytes += size.bytes;
-        }
-        *self.hosts.entry(queued.host).or_default() += 1;
+        self.load.add_load(size);
+        let sender_load = self.load_by_sender.entry(queued.sender).or_default();
+        sender_load.add_load(size);
+        *self.frames_by_host.entry(queued.host).or_default() += 1;
         self.last_frame_number += 1;
-        self.frames.push_back((self.last_frame_number, queued));
-        None
+        let number = self.last_frame_number;
+        self.frames.push_back(NumberedFrame { number, queued });
+        Ok(())
+    }
+
+    /// Whether all readings of a frame fit in the queue, and the sender stays within its fair share.
+    fn has_room(&self, sender: Sender, size: Load) -> bool {
+        let sender_load = self
+            .load_by_sender
+            .get(&sender)
+            .copied()
+            .unwrap_or_default();
+        let readings_fit = self.load.count + size.count <= CAPACITY.count;
+        readings_fit && sender_load.has_room_for(size.bytes, self.load, CAPACITY)
     }
 
     /// Marks a host's waiting frames as urgent.
     pub(super) fn mark_urgent(&mut self, host: u64, now: Instant) {
-        if self.hosts.contains_key(&host) {
+        if self.frames_by_host.contains_key(&host) {
             self.urgent_since.get_or_insert(now);
         }
     }
@@ -131,8 +151,8 @@ impl RepeatQueue {
     /// Removes and returns the next heartbeat, unless an earlier frame is still queued.
     pub(super) fn pop_heartbeat(&mut self) -> Option<u64> {
         let heartbeat = *self.heartbeats.front()?;
-        if let Some((oldest_frame, _)) = self.frames.front()
-            && *oldest_frame <= heartbeat.after_frame
+        if let Some(oldest_frame) = self.frames.front()
+            && oldest_frame.number <= heartbeat.after_frame
         {
             return None;
         }
@@ -147,37 +167,43 @@ impl RepeatQueue {
         earliest(self.regular_due_at(), urgent_at)
     }
 
-    /// The two times from which [`Self::due_at`] is computed: when the frames are due regularly, and since when a frame
-    /// has been urgent. The caller compares them before and after a change, to see whether it must wake the writer.
-    pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
-        [self.regular_due_at(), self.urgent_since]
+    /// The current schedule. If a change to the queue alters it, the writer must be woken.
+    pub(super) fn schedule(&self) -> Schedule {
+        Schedule {
+            regular_due_at: self.regular_due_at(),
+            urgent_since: self.urgent_since,
+        }
     }
 
     /// When the frames are due even if none is urgent. A full batch or a heartbeat ends the wait.
     fn regular_due_at(&self) -> Option<Instant> {
-        let (_, first) = self.frames.front()?;
+        let oldest_at = self.oldest_arrival()?;
         let fills_batch = self.load.count >= BATCH_READINGS;
         let delays_heartbeat = !self.heartbeats.is_empty();
         if fills_batch || delays_heartbeat {
-            Some(first.at)
+            Some(oldest_at)
         } else {
-            Some(first.at + WAIT_MAX)
+            Some(oldest_at + WAIT_MAX)
         }
     }
 
-    /// Takes the oldest frames, if any frame is due or urgent, or if `is_ending` is true.
-    pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
+    fn oldest_arrival(&self) -> Option<Instant> {
+        self.frames.front().map(|oldest| oldest.queued.at)
+    }
+
+    /// Takes a batch of the oldest frames, if any frame is due or urgent, or if the collector is shutting down.
+    pub(super) fn take_batch(&mut self, is_shutdown: bool, now: Instant) -> Option<RepeatBatch> {
+        let since = self.oldest_arrival()?;
+        let is_due = self.regular_due_at().is_some_and(|at| at <= now);
         let is_urgent = self.urgent_since.is_some();
-        let is_due = self.regular_due_at()? <= now || is_urgent || is_ending;
-        if !is_due {
+        let may_take = is_due || is_urgent || is_shutdown;
+        if !may_take {
             return None;
         }
-        let (_, oldest) = self.frames.front()?;
-        let since = oldest.at;
         let mut frames = Vec::new();
         let mut readings = 0;
         while readings < BATCH_READINGS
-            && let Some((_, queued)) = self.frames.pop_front()
+            && let Some(NumberedFrame { queued, .. }) = self.frames.pop_front()
         {
             self.release_capacity(&queued);
             readings += queued.frame.measurements.len();
@@ -191,11 +217,12 @@ impl RepeatQueue {
 
     /// Removes the frames that are older than a reading of the same host in the batch that `frontier` describes.
     pub(super) fn take_before(&mut self, frontier: &Frontier<'_>) -> Vec<RepeatedFrame> {
+        // The frames pass through a `Vec`, because `VecDeque` has no `extract_if`.
         let mut frames = Vec::from(std::mem::take(&mut self.frames));
+        let overtaken =
+            frames.extract_if(.., |entry| frontier.overtakes_frame(&entry.queued.frame));
         let mut taken = Vec::new();
-        for (_, queued) in
-            frames.extract_if(.., |(_, queued)| frontier.overtakes_frame(&queued.frame))
-        {
+        for NumberedFrame { queued, .. } in overtaken {
             self.release_capacity(&queued);
             taken.push(queued.frame);
         }
@@ -209,18 +236,18 @@ impl RepeatQueue {
     /// Subtracts a frame that has left the queue from the loads and from the count of its host.
     fn release_capacity(&mut self, queued: &QueuedFrame) {
         let size = size_of_frame(&queued.frame);
-        let share = self.shares.entry(queued.sender).or_default();
-        for load in [&mut self.load, &mut *share] {
-            load.count -= size.count;
-            load.bytes -= size.bytes;
+        self.load.remove_load(size);
+
+        let sender_load = self.load_by_sender.entry(queued.sender).or_default();
+        sender_load.remove_load(size);
+        if sender_load.bytes == 0 {
+            self.load_by_sender.remove(&queued.sender);
         }
-        if share.bytes == 0 {
-            self.shares.remove(&queued.sender);
-        }
-        let left = self.hosts.entry(queued.host).or_default();
-        *left -= 1;
-        if *left == 0 {
-            self.hosts.remove(&queued.host);
+
+        let host_frames = self.frames_by_host.entry(queued.host).or_default();
+        *host_frames -= 1;
+        if *host_frames == 0 {
+            self.frames_by_host.remove(&queued.host);
         }
     }
 
@@ -273,7 +300,7 @@ mod tests {
 
     fn take(queue: &mut RepeatQueue, now: Instant) -> String {
         let frames = queue
-            .take(false, now)
+            .take_batch(false, now)
             .into_iter()
             .flat_map(|batch| batch.frames);
         frames.map(|frame| frame.observer).collect()
@@ -284,7 +311,7 @@ mod tests {
         let mut queue = RepeatQueue::default();
         let now = clock::now();
         for host in [1, 2, 1] {
-            assert_eq!(queue.push(frame(host, 9, now)), None);
+            assert_eq!(queue.push(frame(host, 9, now)), Ok(()));
         }
         queue.mark_urgent(3, now);
         assert_eq!(queue.due_at(TIMEOUT), Some(now + WAIT_MAX));
@@ -292,7 +319,7 @@ mod tests {
         queue.mark_urgent(1, now);
         assert_eq!(queue.due_at(TIMEOUT), Some(now + TIMEOUT));
         assert_eq!(take(&mut queue, now + TIMEOUT), "121");
-        queue.push(frame(3, 9, now));
+        queue.push(frame(3, 9, now)).unwrap();
         assert_eq!(take(&mut queue, now + TIMEOUT), "");
         assert_eq!(take(&mut queue, now + WAIT_MAX), "3");
         assert_eq!((queue.len(), queue.due_at(TIMEOUT)), (0, None));
@@ -302,11 +329,11 @@ mod tests {
     fn heartbeat_flushes_earlier_frames_and_is_returned_after_them() {
         let mut queue = RepeatQueue::default();
         let now = clock::now();
-        queue.push(frame(1, 9, now));
+        queue.push(frame(1, 9, now)).unwrap();
         queue.push_heartbeat(7);
         assert_eq!(queue.pop_heartbeat(), None);
         assert_eq!(take(&mut queue, now), "1");
-        queue.push(frame(3, 9, now));
+        queue.push(frame(3, 9, now)).unwrap();
         assert_eq!(queue.pop_heartbeat(), Some(7));
         assert_eq!(take(&mut queue, now), "");
     }
@@ -316,7 +343,7 @@ mod tests {
         let mut queue = RepeatQueue::default();
         let now = clock::now();
         for host in 0..5 {
-            assert_eq!(queue.push(frame(host, BATCH_READINGS / 2, now)), None);
+            assert_eq!(queue.push(frame(host, BATCH_READINGS / 2, now)), Ok(()));
         }
         let batches = [(); 3].map(|()| take(&mut queue, now));
         assert_eq!(batches, ["01", "23", ""]);
@@ -327,8 +354,8 @@ mod tests {
     fn a_flooding_sender_leaves_room_for_others() {
         let mut queue = RepeatQueue::default();
         let now = clock::now();
-        while queue.push(frame(1, 100, now)).is_none() {}
+        while queue.push(frame(1, 100, now)).is_ok() {}
         assert!(queue.len() <= CAPACITY.count);
-        assert_eq!(queue.push(frame(2, 9, now)), None);
+        assert_eq!(queue.push(frame(2, 9, now)), Ok(()));
     }
 }

@@ -11,28 +11,46 @@ pub const TTL: Duration = Duration::from_secs(60);
 
 /// Maps up to `CAPACITY` names to their latest values.
 #[derive(Debug, Default)]
-pub struct TtlMap<T, const CAPACITY: usize>(HashMap<String, (Instant, T)>);
+pub struct TtlMap<T, const CAPACITY: usize>(HashMap<String, Entry<T>>);
+
+#[derive(Debug)]
+struct Entry<T> {
+    value: T,
+    updated_at: Instant,
+}
+
+impl<T> Entry<T> {
+    fn age(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.updated_at)
+    }
+
+    fn is_expired(&self, now: Instant) -> bool {
+        self.age(now) >= TTL
+    }
+}
 
 impl<T: PartialEq, const CAPACITY: usize> TtlMap<T, CAPACITY> {
     /// Inserts or refreshes an entry. Returns true if the entry is new, had expired or now has a different value.
     /// Returns false if the value is unchanged or the map is full.
     pub fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
-        let is_expired = |at: Instant| now.saturating_duration_since(at) >= TTL;
-        if let Some((at, current)) = self.0.get_mut(name) {
-            let is_changed = is_expired(*at) || *current != value;
-            *at = now;
-            *current = value;
+        let new = Entry {
+            value,
+            updated_at: now,
+        };
+        if let Some(current) = self.0.get_mut(name) {
+            let is_changed = current.is_expired(now) || current.value != new.value;
+            *current = new;
             return is_changed;
         }
         // Expired entries are removed only when their space is needed.
         if self.0.len() >= CAPACITY {
-            self.0.retain(|_, (at, _)| !is_expired(*at));
+            self.0.retain(|_, entry| !entry.is_expired(now));
         }
-        let has_room = self.0.len() < CAPACITY;
-        if has_room {
-            self.0.insert(name.to_owned(), (now, value));
+        if self.0.len() >= CAPACITY {
+            return false;
         }
-        has_room
+        self.0.insert(name.to_owned(), new);
+        true
     }
 
     /// Removes an entry. Returns false if there was none.
@@ -47,11 +65,10 @@ impl<T: PartialEq, const CAPACITY: usize> TtlMap<T, CAPACITY> {
 
     /// Iterates over the unexpired entries: name, value and time since the last update.
     pub fn all(&self, now: Instant) -> impl Iterator<Item = (&str, &T, Duration)> {
-        let all = self.0.iter().map(move |(name, (at, value))| {
-            let age = now.saturating_duration_since(*at);
-            (name.as_str(), value, age)
-        });
-        all.filter(|(_, _, age)| *age < TTL)
+        self.0
+            .iter()
+            .filter(move |(_, entry)| !entry.is_expired(now))
+            .map(move |(name, entry)| (name.as_str(), &entry.value, entry.age(now)))
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
-use ha_support::log::now_and_then;
 use ha_support::metrics::{self, metrics};
 use ha_wire::Refusal;
 use prometheus::Counter;
@@ -21,12 +19,13 @@ metrics! {
 
 /// The number of messages refused since startup, by reason. The collector heartbeat stores these counts in the
 /// database.
-static REFUSED: [AtomicU64; Refusal::ALL.len()] = [const { AtomicU64::new(0) }; Refusal::ALL.len()];
+static REFUSED_TOTALS: [AtomicU64; Refusal::ALL.len()] =
+    [const { AtomicU64::new(0) }; Refusal::ALL.len()];
 
 /// The number of messages refused since startup, by reason.
 pub fn refused_so_far() -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
-    for (refusal, counter) in Refusal::ALL.iter().zip(&REFUSED) {
+    for (refusal, counter) in Refusal::ALL.iter().zip(&REFUSED_TOTALS) {
         let count = counter.load(Ordering::Relaxed);
         if count > 0 {
             counts.insert(refusal.as_str().to_owned(), count);
@@ -44,7 +43,7 @@ pub(super) struct Verdicts {
 }
 
 impl Verdicts {
-    pub(super) fn of(transport: &str) -> Self {
+    pub(super) fn for_transport(transport: &str) -> Self {
         metrics::begin(&[METRICS], &[("transport", transport)]);
         let verdict = |verdict| MESSAGES.one(&[transport, verdict]);
         Verdicts {
@@ -55,24 +54,22 @@ impl Verdicts {
     }
 
     /// Counts received payload bytes.
-    pub(super) fn received(&self, bytes: usize) {
+    pub(super) fn count_bytes(&self, bytes: usize) {
         self.bytes.inc_by(bytes as f64);
     }
 
     /// Counts accepted messages.
-    pub(super) fn accepted(&self, messages: usize) {
+    pub(super) fn count_accepted(&self, messages: usize) {
         self.accepted.inc_by(messages as f64);
     }
 
-    /// Counts refused messages. Any sender can cause refusals at any rate, so logging is rate-limited. If a line should
-    /// be logged now, returns the number of lines suppressed since the previous line.
-    pub(super) fn refused(&self, refusal: Refusal, messages: usize, now: Instant) -> Option<u64> {
+    /// Counts refused messages, both in the metric and in the totals that [`refused_so_far`] returns.
+    pub(super) fn count_refused(&self, refusal: Refusal, messages: usize) {
         if let Some(counter) = self.refused.get(refusal.index()) {
             counter.inc_by(messages as f64);
         }
-        if let Some(count) = REFUSED.get(refusal.index()) {
+        if let Some(count) = REFUSED_TOTALS.get(refusal.index()) {
             count.fetch_add(messages as u64, Ordering::Relaxed);
         }
-        now_and_then(refusal.as_str(), "", now)
     }
 }

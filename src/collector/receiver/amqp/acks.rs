@@ -28,26 +28,33 @@ impl Unacked {
         self.0.insert(delivery);
     }
 
-    /// Returns the frames that settle exactly these deliveries, in the order in which they must be sent.
+    /// Removes these deliveries, and returns the frames that settle exactly them, in the order of sending.
     pub(super) fn settle(&mut self, settled: &[Settled]) -> Vec<Ack> {
         for settlement in settled {
             self.0.remove(&settlement.delivery);
         }
         let mut acks = Vec::new();
-        let mut up_to = None;
+        // The highest tag that one cumulative acknowledgement can cover.
+        let mut cumulative_tag = None;
         for &Settled { delivery, is_lost } in settled {
             if is_lost {
                 acks.push(Ack::Reject(delivery));
-            } else if self.0.first().is_some_and(|oldest| *oldest < delivery) {
+            } else if self.has_unsettled_before(delivery) {
                 // An earlier delivery is still being stored, and a cumulative acknowledgement would include it.
                 acks.push(Ack::Acknowledge(delivery));
             } else {
-                up_to = up_to.max(Some(delivery));
+                cumulative_tag = cumulative_tag.max(Some(delivery));
             }
         }
         // This frame comes last, because it would also acknowledge the deliveries that are to be rejected.
-        acks.extend(up_to.map(Ack::AcknowledgeUpTo));
+        if let Some(tag) = cumulative_tag {
+            acks.push(Ack::AcknowledgeUpTo(tag));
+        }
         acks
+    }
+
+    fn has_unsettled_before(&self, delivery: u64) -> bool {
+        self.0.first().is_some_and(|oldest| *oldest < delivery)
     }
 }
 

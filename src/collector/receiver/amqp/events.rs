@@ -45,7 +45,7 @@ impl ConsumerEvents {
         health.expect_topic(topic, now);
         let events = ConsumerEvents {
             topic: topic.to_owned(),
-            verdicts: Verdicts::of("amqp"),
+            verdicts: Verdicts::for_transport("amqp"),
             health: Arc::clone(health),
         };
         events.disconnected();
@@ -55,7 +55,7 @@ impl ConsumerEvents {
     /// Records that the topic is being consumed from this cluster node.
     pub fn connected(&self, member: &str) {
         CONNECTED.set(&[&self.topic], true);
-        self.health.consumed(&self.topic);
+        self.health.record_topic_consumed(&self.topic);
         tracing::info!(
             topic = self.topic,
             broker = member,
@@ -65,10 +65,11 @@ impl ConsumerEvents {
 
     /// Records a lost connection or a failed connection attempt. Logs one warning per outage. `/readyz` shows the
     /// latest error.
-    pub fn away(&self, error: &dyn Error, now: Instant) {
+    pub(crate) fn connection_failed(&self, error: &dyn Error, now: Instant) {
         let why = Chain(error).to_string();
         self.disconnected();
-        if self.health.unconsumed(&self.topic, &why, now) {
+        let is_new_outage = self.health.record_topic_outage(&self.topic, &why, now);
+        if is_new_outage {
             tracing::warn!(
                 topic = self.topic,
                 "cannot consume from RabbitMQ: {why}; retrying"
@@ -87,14 +88,17 @@ impl ConsumerEvents {
     /// Counts a delivery of this size in bytes.
     pub fn delivered(&self, bytes: usize, is_redelivered: bool) {
         DELIVERIES.inc(&[&self.topic]);
+        // Adding a `bool` counts one if it is true.
         REDELIVERED.add(&[&self.topic], is_redelivered);
         UNACKNOWLEDGED.one(&[&self.topic]).inc();
-        self.verdicts.received(bytes);
+        self.verdicts.count_bytes(bytes);
     }
 
     /// Logs and counts the refused messages of a delivery.
     pub fn refused(&self, refusal: Refusal, messages: usize, now: Instant) {
-        if let Some(kept_back) = self.verdicts.refused(refusal, messages, now) {
+        self.verdicts.count_refused(refusal, messages);
+        // Any sender can cause refusals at any rate, so the log is rate-limited. `kept_back` counts suppressed lines.
+        if let Some(kept_back) = now_and_then(refusal.as_str(), "", now) {
             tracing::warn!(
                 reason = refusal.as_str(),
                 topic = self.topic,
@@ -107,7 +111,7 @@ impl ConsumerEvents {
 
     /// Counts a delivery as finished. It was acknowledged, unless `is_lost` is true: then it was rejected because part
     /// of its content is permanently lost.
-    pub fn answered(&self, is_lost: bool) {
+    pub(crate) fn settled(&self, is_lost: bool) {
         ACKNOWLEDGED.add(&[&self.topic], !is_lost);
         UNACKNOWLEDGED.one(&[&self.topic]).dec();
     }

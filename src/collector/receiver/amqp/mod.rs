@@ -27,9 +27,9 @@ use ha_transport::broker::{Backoff, Broker};
 use tokio::sync::watch;
 
 pub use self::consumer::Consumer;
-use self::consumer::{PAUSE_LIMIT, stopped};
+use self::consumer::{ConsumeError, PAUSE_LIMIT, stopped};
 use self::quarantine::Quarantine;
-use self::session::Session;
+use self::session::{ConsumerState, Session};
 use super::delay::Delays;
 use super::intake::Inlet;
 
@@ -37,7 +37,7 @@ impl Consumer {
     /// Consumes until `stop` is set, reconnecting whenever RabbitMQ is unavailable. Returns once all received
     /// deliveries have been stored and acknowledged, or abandoned by the writer.
     pub async fn run(self, inlet: Inlet, stop: watch::Receiver<bool>) {
-        let mut quarantine = Quarantine::of(&self);
+        let mut quarantine = Quarantine::new(&self);
         self.consume(inlet, &mut quarantine, stop).await;
         quarantine.close().await;
     }
@@ -50,38 +50,45 @@ impl Consumer {
         mut stop: watch::Receiver<bool>,
     ) {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
-        let queues = queues::of_topic(&self.topic);
-        // A session drops the inlet when it stops, so that the writer sees the queue close.
-        let mut inlet = Some(inlet);
-        let mut backoff = Backoff::up_to(PAUSE_LIMIT);
-        // The clock offsets outlive a connection, so that messages that waited meanwhile can be dated.
-        let mut delays = Delays::default();
+        let mut state = ConsumerState {
+            inlet: Some(inlet),
+            delays: Delays::default(),
+            backoff: Backoff::up_to(PAUSE_LIMIT),
+        };
         loop {
-            let consuming = async {
-                let link = tokio::select! {
-                    biased;
-                    () = stopped(&mut stop) => return Ok(()),
-                    connected = broker.connect_and_declare(&self.settings.declared, &queues) => connected?,
-                };
-                let session = Session {
-                    consumer: self,
-                    link: &link,
-                };
-                let ended = session
-                    .run(&mut inlet, &mut delays, quarantine, &mut backoff, &mut stop)
-                    .await;
-                link.close().await;
-                ended
-            };
-            match consuming.await {
+            let session = self.run_session(&broker, &mut state, quarantine, &mut stop);
+            match session.await {
                 Ok(()) => return,
-                Err(error) => self.events.away(&error, clock::now()),
+                Err(error) => self.events.connection_failed(&error, clock::now()),
             }
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => return,
-                () = tokio::time::sleep(backoff.pause()) => {}
+                () = tokio::time::sleep(state.backoff.pause()) => {}
             }
         }
+    }
+
+    /// Opens one connection and consumes over it. Returns `Ok` only if `stop` is set.
+    async fn run_session(
+        &self,
+        broker: &Broker,
+        state: &mut ConsumerState,
+        quarantine: &mut Quarantine<'_>,
+        stop: &mut watch::Receiver<bool>,
+    ) -> Result<(), ConsumeError> {
+        let queues = queues::of_topic(&self.topic);
+        let link = tokio::select! {
+            biased;
+            () = stopped(stop) => return Ok(()),
+            connected = broker.connect_and_declare(&self.settings.declared, &queues) => connected?,
+        };
+        let session = Session {
+            consumer: self,
+            link: &link,
+        };
+        let result = session.run(state, quarantine, stop).await;
+        link.close().await;
+        result
     }
 }

@@ -27,7 +27,7 @@ const PREFETCH: u16 = 20;
 /// The maximum pause between connection attempts to a virtual host that has no `nova` exchange.
 const NO_EXCHANGE_PAUSE_LIMIT: Duration = Duration::from_secs(60);
 
-/// AMQP's reply code for a missing exchange.
+/// AMQP's reply code for a missing exchange or queue.
 const NOT_FOUND: u16 = 404;
 
 metrics! {
@@ -76,16 +76,17 @@ impl NotificationListener {
         F: Future<Output = Result<(), E>>,
     {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
-        let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        let mut reconnect = ReconnectPolicy {
+            backoff: Backoff::up_to(PAUSE_LIMIT),
+            no_exchange_backoff: None,
+        };
         let (declared, queues) =
             queues::notifications(&exchange, &self.topics, &self.settings.declared);
-        // This slower backoff is set, and replaces the other one, while Nova's exchange does not exist.
-        let mut no_exchange_backoff: Option<Backoff> = None;
         let vhost = self.settings.virtual_host.as_str();
         loop {
             let listening = async {
                 let link = broker.connect_and_declare(&declared, &queues).await?;
-                let ended = self.listen(&link, &store, &mut backoff).await;
+                let ended = self.listen(&link, &store, &mut reconnect.backoff).await;
                 link.close().await;
                 ended
             };
@@ -94,23 +95,12 @@ impl NotificationListener {
                 () = stopped(&mut stop) => return,
                 ended = listening => ended,
             };
+            // Listening ends only with an error.
             let Err(error) = ended;
             let pause = if is_missing_exchange(&error) {
-                // Log a missing exchange only once. It can be permanent, because a copied ceilometer.conf also lists
-                // the virtual hosts of services other than Nova.
-                if no_exchange_backoff.is_none() {
-                    tracing::warn!(
-                        vhost,
-                        "no {exchange} exchange on this virtual host; waiting for Nova to create it"
-                    );
-                }
-                no_exchange_backoff
-                    .get_or_insert_with(|| Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT))
-                    .pause()
+                reconnect.record_missing_exchange(&exchange, vhost)
             } else {
-                no_exchange_backoff = None;
-                warn_of_failure(vhost, &error);
-                backoff.pause()
+                reconnect.record_failure(&error, vhost)
             };
             tokio::select! {
                 biased;
@@ -131,7 +121,7 @@ impl NotificationListener {
         E: Error + Send + Sync + 'static,
         F: Future<Output = Result<(), E>>,
     {
-        let mut subscription = Subscription::begin(link, queues::NOTIFICATIONS, PREFETCH).await?;
+        let mut subscription = Subscription::start(link, queues::NOTIFICATIONS, PREFETCH).await?;
         tracing::info!(
             broker = link.member(),
             vhost = self.settings.virtual_host,
@@ -143,7 +133,7 @@ impl NotificationListener {
             let mut notifications = Vec::new();
             notifications.extend(parse_notification(&first));
             // Store the deliveries that have already arrived in one batch.
-            for delivery in iter::from_fn(|| subscription.ready()).take(PREFETCH.into()) {
+            for delivery in iter::from_fn(|| subscription.try_next()).take(PREFETCH.into()) {
                 last_tag = delivery.delivery_tag;
                 notifications.extend(parse_notification(&delivery));
             }
@@ -153,23 +143,51 @@ impl NotificationListener {
                 NOTIFICATIONS.add(&["stored"], count);
             }
             subscription.acknowledge_up_to(last_tag).await?;
+            // The connection works, so reset the pause between connection attempts.
             backoff.worked();
         }
     }
 }
 
-fn warn_of_failure(vhost: &str, error: &ListenError) {
-    // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
-    if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
-        tracing::warn!(
-            vhost,
-            kept_back,
-            "cannot consume Nova notifications: {}; retrying",
-            Chain(&**error)
-        );
+/// Logs failed connections, and chooses the pause before the next attempt.
+struct ReconnectPolicy {
+    backoff: Backoff,
+    /// A slower backoff, which is set and used while Nova's exchange does not exist.
+    no_exchange_backoff: Option<Backoff>,
+}
+
+impl ReconnectPolicy {
+    /// Returns the pause after finding that the exchange is missing. This is logged only once, because it can be
+    /// permanent: a copied ceilometer.conf also lists the virtual hosts of services other than Nova.
+    fn record_missing_exchange(&mut self, exchange: &str, vhost: &str) -> Duration {
+        if self.no_exchange_backoff.is_none() {
+            tracing::warn!(
+                vhost,
+                "no {exchange} exchange on this virtual host; waiting for Nova to create it"
+            );
+        }
+        self.no_exchange_backoff
+            .get_or_insert_with(|| Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT))
+            .pause()
+    }
+
+    /// Returns the pause after any other failure.
+    fn record_failure(&mut self, error: &ListenError, vhost: &str) -> Duration {
+        self.no_exchange_backoff = None;
+        // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
+        if let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now()) {
+            tracing::warn!(
+                vhost,
+                kept_back,
+                "cannot consume Nova notifications: {}; retrying",
+                Chain(&**error)
+            );
+        }
+        self.backoff.pause()
     }
 }
 
+/// Whether the broker reported a missing exchange. A missing queue has the same reply code, so the text is checked too.
 fn is_missing_exchange(error: &ListenError) -> bool {
     let Some(BrokerError::Failed { source, .. }) = error.downcast_ref() else {
         return false;

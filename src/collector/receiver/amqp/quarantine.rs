@@ -14,7 +14,7 @@ use ha_wire::Refusal;
 use lapin::message::Delivery;
 use lapin::options::BasicPublishOptions;
 use lapin::types::AMQPValue;
-use lapin::{Channel, Confirmation};
+use lapin::{BasicProperties, Channel, Confirmation};
 
 use super::super::receipt::Receipt;
 use super::consumer::{Consumer, PAUSE_LIMIT};
@@ -48,7 +48,7 @@ enum QuarantineError {
 
 impl<'a> Quarantine<'a> {
     /// Creates the quarantine of a consumer's topic. It connects on first use.
-    pub(super) fn of(consumer: &'a Consumer) -> Self {
+    pub(super) fn new(consumer: &'a Consumer) -> Self {
         let name = format!("{} quarantine", consumer.name);
         Quarantine {
             broker: Broker::new(Arc::clone(&consumer.settings), name),
@@ -58,7 +58,12 @@ impl<'a> Quarantine<'a> {
     }
 
     /// Quarantines the body of a delivery, and settles its receipt.
-    pub(super) async fn keep(&mut self, delivery: &Delivery, reason: Refusal, receipt: Receipt) {
+    pub(super) async fn copy_and_settle(
+        &mut self,
+        delivery: &Delivery,
+        reason: Refusal,
+        receipt: Receipt,
+    ) {
         let events = &self.consumer.events;
         match self.publish_with_retries(delivery, reason).await {
             Ok(()) => {
@@ -104,33 +109,31 @@ impl<'a> Quarantine<'a> {
         delivery: &Delivery,
         reason: Refusal,
     ) -> Result<(), QuarantineError> {
-        let open = match self.connection.take() {
-            Some(open) => open,
+        // Reuse the open connection, or open one and keep it for the next message.
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
             None => self.connect().await?,
         };
-        let (_, channel) = self.connection.insert(open);
+        let (_, channel) = self.connection.insert(connection);
+
         let topic = &self.consumer.topic;
         let queue = format!("{topic}.quarantine");
-        let properties = delivery.properties.clone();
-        let mut headers = properties.headers().clone().unwrap_or_default();
-        for (name, text) in [(REASON_HEADER, reason.as_str()), (TOPIC_HEADER, topic)] {
-            headers.insert(name.into(), AMQPValue::LongString(text.into()));
-        }
+        let properties = properties_of_copy(delivery, reason, topic);
         let options = BasicPublishOptions {
             mandatory: true,
             ..BasicPublishOptions::default()
         };
-        let properties = properties.with_headers(headers);
         // The default exchange routes a message to the queue that its routing key names.
         let routing_key = queue.as_str().into();
         let publishing =
             channel.basic_publish("".into(), routing_key, options, &delivery.data, properties);
+        // Publishing takes two steps: sending the message, and receiving the broker's confirmation.
         let confirming = async {
             let confirmation = publishing.await?;
             confirmation.await
         };
-        let doing = format!("failed to publish to queue {queue}");
-        match in_time(doing, REPLY_LIMIT, confirming).await? {
+        let error_context = format!("failed to publish to queue {queue}");
+        match in_time(error_context, REPLY_LIMIT, confirming).await? {
             Confirmation::Ack(None) => Ok(()),
             // RabbitMQ returns a mandatory message that it could not route.
             Confirmation::Ack(Some(_)) => Err(QuarantineError::NoQueue(queue)),
@@ -147,4 +150,14 @@ impl<'a> Quarantine<'a> {
         let channel = link.confirming_channel().await?;
         Ok((link, channel))
     }
+}
+
+/// The delivery's own properties, with added headers for the reason and the topic.
+fn properties_of_copy(delivery: &Delivery, reason: Refusal, topic: &str) -> BasicProperties {
+    let properties = delivery.properties.clone();
+    let mut headers = properties.headers().clone().unwrap_or_default();
+    for (name, text) in [(REASON_HEADER, reason.as_str()), (TOPIC_HEADER, topic)] {
+        headers.insert(name.into(), AMQPValue::LongString(text.into()));
+    }
+    properties.with_headers(headers)
 }

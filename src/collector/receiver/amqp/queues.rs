@@ -1,5 +1,9 @@
 //! Defines the names, limits and arguments of the collector's RabbitMQ queues.
 //!
+//! Each topic has a *history queue*, whose messages are all stored, and a *live queue* with recent copies of them,
+//! which update the current state. [`Declared`] is the configured exchange, durability and queue type. A [`Queue`]
+//! whose field `own` is set is declared with those options and arguments instead of the configured ones.
+//!
 //! Pure: no I/O and no clock.
 
 use std::time::Duration;
@@ -50,6 +54,7 @@ fn live_queue(topic: &str) -> Queue {
     ];
     Queue {
         name: format!("{topic}.live"),
+        // The history queue's routing key gives this queue a copy of each message.
         routing_key: Queue::of_topic(topic).routing_key,
         own: Some((
             QueueDeclareOptions::default(),
@@ -60,16 +65,15 @@ fn live_queue(topic: &str) -> Queue {
 
 /// The queue for messages that fail decoding or authentication. Its durability follows the configuration.
 pub(super) fn quarantine(topic: &str, declared: &Declared) -> Queue {
+    let limits = [
+        ("x-max-length", QUARANTINE_LENGTH_MAX),
+        ("x-max-length-bytes", QUARANTINE_BYTES_MAX),
+    ];
     Queue {
         name: format!("{topic}.quarantine"),
+        // The queue needs no binding, because copies are published to it by name.
         routing_key: None,
-        own: Some(with_configured_durability(
-            declared,
-            &[
-                ("x-max-length", QUARANTINE_LENGTH_MAX),
-                ("x-max-length-bytes", QUARANTINE_BYTES_MAX),
-            ],
-        )),
+        own: Some(with_configured_durability(declared, &limits)),
     }
 }
 

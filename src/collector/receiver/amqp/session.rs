@@ -47,6 +47,16 @@ pub(super) struct Session<'a> {
     pub(super) link: &'a Link,
 }
 
+/// The state of a topic consumer that outlives its connections.
+pub(super) struct ConsumerState {
+    /// The receivers' end of the write queue. It is dropped at shutdown, so that the writer sees the queue close.
+    pub(super) inlet: Option<Inlet>,
+    /// The senders' clock offsets, which show how long a message has waited while the consumer was disconnected.
+    pub(super) delays: Delays,
+    /// The pause before the next connection attempt.
+    pub(super) backoff: Backoff,
+}
+
 /// Why a session stops consuming.
 enum Ending {
     Shutdown,
@@ -58,13 +68,17 @@ impl Session<'_> {
     /// abandoned.
     pub(super) async fn run(
         &self,
-        inlet: &mut Option<Inlet>,
-        delays: &mut Delays,
+        state: &mut ConsumerState,
         quarantine: &mut Quarantine<'_>,
-        backoff: &mut Backoff,
         stop: &mut watch::Receiver<bool>,
     ) -> Result<(), ConsumeError> {
+        let ConsumerState {
+            inlet,
+            delays,
+            backoff,
+        } = state;
         let Some(open_inlet) = inlet.as_ref() else {
+            // An earlier session has already begun the shutdown.
             return Ok(());
         };
         let events = &self.consumer.events;
@@ -74,6 +88,7 @@ impl Session<'_> {
             begun = self.subscribe(delays) => begun?,
         };
         events.connected(self.link.member());
+        // The connection works, so reset the pause between connection attempts.
         backoff.worked();
 
         // A delivery appears in `settlements` once all of its receipts are settled.
@@ -125,8 +140,8 @@ impl Session<'_> {
             self.link.purge(&live.name).await?;
         }
         // Subscribe to the live queue first, so that no new reading arrives only as history.
-        let live = Subscription::begin_live(self.link, &live.name).await?;
-        let history = Subscription::begin(self.link, &history.name, *prefetch).await?;
+        let live = Subscription::start_live(self.link, &live.name).await?;
+        let history = Subscription::start(self.link, &history.name, *prefetch).await?;
         Ok((history, live))
     }
 
@@ -140,7 +155,7 @@ impl Session<'_> {
         inlet: &Inlet,
         quarantine: &mut Quarantine<'_>,
     ) -> ConsumeError {
-        let mut rebind_from = clock::now();
+        let mut next_rebind_at = clock::now();
         loop {
             // Yield while no delivery is in progress, so that other tasks run and shutdown can cancel this loop safely.
             tokio::task::yield_now().await;
@@ -150,23 +165,25 @@ impl Session<'_> {
             };
             unacked.lock().insert(delivery.delivery_tag);
             let ticket = tickets.open(delivery.delivery_tag);
-            match self.queue_history(&delivery, &ticket, inlet).await {
-                Some(reason) => quarantine.keep(&delivery, reason, ticket).await,
+            let refusal = self.queue_history(&delivery, &ticket, inlet).await;
+            match refusal {
+                Some(reason) => quarantine.copy_and_settle(&delivery, reason, ticket).await,
                 None => ticket.settle(),
             }
-            if let Err(error) = self.rebind(&delivery, &mut rebind_from).await {
+            let rebinding = self.rebind_if_exchange_appeared(&delivery, &mut next_rebind_at);
+            if let Err(error) = rebinding.await {
                 return error.into();
             }
         }
     }
 
-    /// Binds both queues to the configured exchange, which other services share, if this connection uses another
-    /// exchange and a delivery shows that the configured one exists by now. `not_before` limits how often this is
-    /// tried.
+    /// Binds both queues to the configured exchange once it has appeared. This connection uses a fallback exchange
+    /// until then, and a delivery that came through the configured one shows that it exists. `not_before` limits how
+    /// often this is tried.
     ///
     /// Older agents bind only the history queue to the configured exchange. Without this step, their readings would
     /// never reach the live queue, and so would never update the current state.
-    async fn rebind(
+    async fn rebind_if_exchange_appeared(
         &self,
         delivery: &Delivery,
         not_before: &mut Instant,
@@ -208,14 +225,15 @@ impl Session<'_> {
         while messages.peek().is_some() {
             let mut chunk = Vec::new();
             for message in messages.by_ref().take(CHUNK_MAX) {
-                match message.and_then(|message| accept_as_history(message, &verifier, topic, wall))
-                {
+                let verified =
+                    message.and_then(|message| accept_as_history(message, &verifier, topic, wall));
+                match verified {
                     Ok(message) => chunk.push((message, ticket.another())),
                     Err(refusal) => refusals.push(refusal),
                 }
             }
-            events.verdicts.accepted(chunk.len());
-            inlet.deliver(chunk, now).await;
+            events.verdicts.count_accepted(chunk.len());
+            inlet.push_backlog(chunk, now).await;
             if messages.peek().is_some() {
                 // Yield, so that a large body doesn't starve other tasks.
                 tokio::task::yield_now().await;
@@ -251,7 +269,7 @@ impl Session<'_> {
             let mut bytes = delivery.data.len();
             // The deliveries that have already arrived share one acknowledgement.
             while bytes < LIVE_BYTES_AT_ONCE
-                && let Some(next) = subscription.ready()
+                && let Some(next) = subscription.try_next()
             {
                 delivery = next;
                 self.queue_states(&delivery, delays, inlet);
@@ -277,18 +295,18 @@ impl Session<'_> {
         {
             self.record_refused_host(delivery, why, now);
         }
-        // Check each timestamp against the collector's clock, record any clock skew, and backdate the arrival time by
-        // the estimated transit delay.
-        let messages = messages.into_iter().filter_map(|mut message| {
-            let judged = verifier.judge(&mut message, wall);
-            events.health.dated(&message, now);
-            if judged.is_err() {
+        let accepted = messages.into_iter().filter_map(|mut message| {
+            // Check the timestamp against the collector's clock. Any skew is recorded, even for a refused message.
+            let checked = verifier.judge(&mut message, wall);
+            events.health.record_timestamp_check(&message, now);
+            if checked.is_err() {
                 return None;
             }
-            delays.date(&mut message, now, wall);
+            // Subtract the time spent in the broker, so that an old message does not make its host look alive.
+            delays.backdate(&mut message, now, wall);
             Some(message)
         });
-        let lost = inlet.show(messages, now);
+        let lost = inlet.push_states(accepted, now);
         DROPPED.add(&["state_lost"], lost);
     }
 
@@ -298,7 +316,10 @@ impl Session<'_> {
         if let Ok(body) = envelope::open(&delivery.data)
             && let Some(Ok(first)) = body.messages().next()
         {
-            self.consumer.events.health.refused(&first, why, now);
+            self.consumer
+                .events
+                .health
+                .record_refused_message(&first, why, now);
         }
     }
 
@@ -316,7 +337,7 @@ impl Session<'_> {
                 send_ack(channel, ack).await?;
             }
             for settlement in settled.drain(..) {
-                self.consumer.events.answered(settlement.is_lost);
+                self.consumer.events.settled(settlement.is_lost);
             }
         }
         Ok(())

@@ -27,18 +27,18 @@ const IDLE_CHECK_EVERY: Duration = Duration::from_secs(15);
 pub(super) struct Subscription {
     queue: String,
     pub(super) channel: Channel,
-    /// Fused, because lapin signals the end of the stream only once, and [`Self::ready`] may consume that signal.
+    /// Fused, because lapin signals the end of the stream only once, and [`Self::try_next`] may consume that signal.
     deliveries: Fuse<Deliveries>,
 }
 
 impl Subscription {
     /// Starts consuming from a queue.
-    pub(super) async fn begin(
+    pub(super) async fn start(
         link: &Link,
         queue: &str,
         prefetch: u16,
     ) -> Result<Self, BrokerError> {
-        Self::begin_with(link, queue, prefetch, FieldTable::default()).await
+        Self::start_with_arguments(link, queue, prefetch, FieldTable::default()).await
     }
 
     /// Starts consuming from the *live queue*, whose messages update the current state, with a priority that no other
@@ -47,15 +47,15 @@ impl Subscription {
     /// With distinct priorities, one collector receives the messages of all hosts until it falls behind. With
     /// round-robin delivery, all messages of one host could go to a hung collector. A working collector would then
     /// receive only the other hosts and wrongly report that host as silent.
-    pub(super) async fn begin_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
+    pub(super) async fn start_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
         // The current time in microseconds serves as an arbitrary number that differs between collectors.
         let priority = clock::utc().unix_micros() % i64::from(i32::MAX);
         let mut arguments = FieldTable::default();
         arguments.insert("x-priority".into(), AMQPValue::LongLongInt(priority));
-        Self::begin_with(link, queue, LIVE_PREFETCH, arguments).await
+        Self::start_with_arguments(link, queue, LIVE_PREFETCH, arguments).await
     }
 
-    async fn begin_with(
+    async fn start_with_arguments(
         link: &Link,
         queue: &str,
         prefetch: u16,
@@ -75,27 +75,29 @@ impl Subscription {
     pub(super) async fn next(&mut self, link: &Link) -> Result<Delivery, ConsumeError> {
         loop {
             let waited = tokio::time::timeout(IDLE_CHECK_EVERY, self.deliveries.next()).await;
-            let Ok(received) = waited else {
-                if link.queue_state(&self.queue).await?.is_none() {
-                    return Err(self.cancelled_error(link));
-                }
-                continue;
-            };
-            return match received {
-                Some(Ok(delivery)) => Ok(delivery),
-                Some(Err(source)) => {
+            match waited {
+                Ok(Some(Ok(delivery))) => return Ok(delivery),
+                Ok(Some(Err(source))) => {
                     let doing = format!("failed to consume from queue {}", self.queue);
-                    Err(BrokerError::Failed { doing, source }.into())
+                    return Err(BrokerError::Failed { doing, source }.into());
                 }
-                None => Err(self.cancelled_error(link)),
-            };
+                // The broker has ended the stream.
+                Ok(None) => return Err(self.cancelled_error(link)),
+                Err(_idle) => {
+                    let queue_exists = link.queue_state(&self.queue).await?.is_some();
+                    if !queue_exists {
+                        return Err(self.cancelled_error(link));
+                    }
+                }
+            }
         }
     }
 
     /// Returns the next delivery if it has already arrived.
-    pub(super) fn ready(&mut self) -> Option<Delivery> {
+    pub(super) fn try_next(&mut self) -> Option<Delivery> {
         match self.deliveries.next().now_or_never() {
             Some(Some(Ok(delivery))) => Some(delivery),
+            // Nothing has arrived yet, or the stream has failed or ended.
             _ => None,
         }
     }

@@ -25,7 +25,7 @@ use crate::receiver::delay::ClockSource;
 
 /// How long a host's frames remain urgent after a state change or a gap between frames. This covers the three polls
 /// that confirm a storage loss.
-const SETTLED_AFTER: Duration = Duration::from_secs(3);
+const URGENT_FOR: Duration = Duration::from_secs(3);
 
 /// Two frames count as having a gap if they arrive more than this many polling intervals apart. After a lost frame the
 /// stored state is close to expiring, so the next frame must be stored without delay.
@@ -49,7 +49,7 @@ pub(super) struct FrameKind {
 
 /// The properties of a reading that are needed to process a repeat without decoding it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Role {
+pub(super) struct ReadingRole {
     /// Whether the reading reports a state. A frame is a repeat only if the volumes of such readings are unchanged.
     is_state: bool,
     /// Set if the reading is used to estimate the sender's clock offset.
@@ -60,25 +60,25 @@ pub(super) struct Role {
 #[derive(Debug)]
 pub(super) struct KnownFrame {
     /// The role of each of the frame's readings, in the frame's order.
-    pub(super) roles: Box<[Role]>,
+    pub(super) roles: Box<[ReadingRole]>,
     /// A hash of the volumes of those readings that report a state.
-    states: u64,
+    states_hash: u64,
     /// The sequence number of the frame's first reading.
     first_seq: u64,
     /// The timestamp of the frame's first reading.
     observed_at: UtcTime,
-    /// How often the verifier had been replaced when this kind of frame was last checked in full. If the count has
-    /// changed since, the sender's permissions may have changed too, and the next repeat is checked in full again.
-    pub(super) checked_at_reload: u64,
+    /// The generation of the verifier that last checked this kind of frame in full. Each reload starts a new
+    /// generation, and may change the sender's permissions.
+    pub(super) verifier_generation: u64,
     /// The longest time between two frames that does not count as a gap.
     gap_max: Duration,
     /// How long the frame's readings are valid.
-    timeout_seconds: f64,
+    valid_for_seconds: f64,
     /// When the last frame of this kind was processed.
-    last_at: Instant,
+    last_seen_at: Instant,
     /// Since when frames of this kind have arrived unchanged and without a gap. Repeats are urgent until
-    /// [`SETTLED_AFTER`] has passed since then.
-    regular_since: Instant,
+    /// [`URGENT_FOR`] has passed since then.
+    stable_since: Instant,
 }
 
 /// The last accepted frame of each kind.
@@ -98,11 +98,11 @@ impl KnownFrames {
     }
 
     /// Remembers a frame whose readings were all accepted, so that its repeats can be recognised.
-    pub(super) fn learn(
+    pub(super) fn remember(
         &mut self,
         kind: FrameKind,
         readings: &[Received],
-        checked_at_reload: u64,
+        verifier_generation: u64,
         now: Instant,
     ) {
         self.forget_stale_kinds(now);
@@ -116,7 +116,8 @@ impl KnownFrames {
             None => self.kinds.len() < KINDS_MAX,
         };
         if may_remember
-            && let Some(known) = KnownFrame::of(readings, &self.hasher, checked_at_reload, now)
+            && let Some(known) =
+                KnownFrame::summarize(readings, &self.hasher, verifier_generation, now)
         {
             self.kinds.insert(kind.key, known);
         }
@@ -125,10 +126,9 @@ impl KnownFrames {
     /// Returns the known frame of this kind if the measurements repeat it, which means that they are newer and report
     /// the same states.
     ///
-    /// A frame that was produced after the previous frame's readings had expired does not count as a repeat. Its states
-    /// must be rewritten, which is expensive. If such frames got the priority that repeats have under overload, they
-    /// would displace the cheap ones, and the readings of those other hosts would expire as well.
-    pub(super) fn repeated_by(
+    /// A frame is not a repeat if the previous frame's readings had expired by the time it was produced, because its
+    /// states must then be rewritten. That is expensive, so it must not get the priority of a repeat under overload.
+    pub(super) fn find_repeated(
         &mut self,
         kind: FrameKind,
         measurements: &[Measurement],
@@ -136,14 +136,15 @@ impl KnownFrames {
         let known = self.kinds.get_mut(&kind.key)?;
         let first = measurements.first()?;
         let is_newer = first.seq > known.first_seq;
-        let is_in_time =
-            first.observed_at.seconds_since(known.observed_at) <= known.timeout_seconds;
-        let may_be_repeat = is_newer && is_in_time && measurements.len() == known.roles.len();
+        let seconds_apart = first.observed_at.seconds_since(known.observed_at);
+        let is_previous_valid = seconds_apart <= known.valid_for_seconds;
+        let has_same_length = measurements.len() == known.roles.len();
+        let may_be_repeat = is_newer && is_previous_valid && has_same_length;
         if !may_be_repeat {
             return None;
         }
         let volumes = measurements.iter().map(|measurement| measurement.volume);
-        let has_same_states = hash_states(&self.hasher, &known.roles, volumes) == known.states;
+        let has_same_states = hash_states(&self.hasher, &known.roles, volumes) == known.states_hash;
         has_same_states.then_some(known)
     }
 
@@ -151,7 +152,7 @@ impl KnownFrames {
     fn forget_stale_kinds(&mut self, now: Instant) {
         if self.swept_at.is_none_or(|at| now >= at + KEPT_FOR) {
             self.kinds
-                .retain(|_, known| now < known.last_at + known.gap_max + KEPT_FOR);
+                .retain(|_, known| now < known.last_seen_at + known.gap_max + KEPT_FOR);
             self.swept_at = Some(now);
         }
     }
@@ -159,53 +160,66 @@ impl KnownFrames {
 
 impl KnownFrame {
     /// Summarises a decoded frame. Returns `None` if its first reading has no identity, timestamp or polling interval.
-    fn of(
+    fn summarize(
         readings: &[Received],
         hasher: &RandomState,
-        checked_at_reload: u64,
+        verifier_generation: u64,
         now: Instant,
     ) -> Option<Self> {
         let first = readings.first()?;
         let metadata = first.metadata.as_map()?;
-        let interval = declared_interval(entry(metadata, INTERVAL)?)?;
-        let gap_max = interval.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
-        let role = |reading: &Received| Role {
+        let interval_seconds = declared_interval(entry(metadata, INTERVAL)?)?;
+        let gap_max_seconds = interval_seconds.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
+        // How long a reading with this polling interval stays valid.
+        let valid_for = believed_for(Some(interval_seconds));
+
+        let role = |reading: &Received| ReadingRole {
             is_state: meters::is_state(&reading.meter.name),
             clock_source: ClockSource::of(reading),
         };
-        let roles: Box<[Role]> = readings.iter().map(role).collect();
+        let roles: Box<[ReadingRole]> = readings.iter().map(role).collect();
         let volumes = readings.iter().filter_map(|reading| reading.volume);
         Some(KnownFrame {
-            states: hash_states(hasher, &roles, volumes),
+            states_hash: hash_states(hasher, &roles, volumes),
             roles,
             first_seq: first.identity.as_ref()?.seq,
             observed_at: first.timestamp?,
-            checked_at_reload,
-            gap_max: Duration::try_from_secs_f64(gap_max).ok()?,
-            timeout_seconds: believed_for(Some(interval)).as_secs_f64(),
-            last_at: now,
-            regular_since: now,
+            verifier_generation,
+            gap_max: Duration::try_from_secs_f64(gap_max_seconds).ok()?,
+            valid_for_seconds: valid_for.as_secs_f64(),
+            last_seen_at: now,
+            stable_since: now,
         })
     }
 
-    /// Records the arrival of a repeat, whose first reading is `first`. Returns whether the repeat is urgent.
-    pub(super) fn record_repeat(&mut self, first: &Measurement, now: Instant) -> bool {
-        let follows_gap = now > self.last_at + self.gap_max;
+    /// Records the arrival of a repeat, whose first reading is `first`.
+    pub(super) fn record_repeat(&mut self, first: &Measurement, now: Instant) {
+        let follows_gap = now > self.last_seen_at + self.gap_max;
         if follows_gap {
-            self.regular_since = now;
+            self.stable_since = now;
         }
         self.first_seq = first.seq;
         self.observed_at = first.observed_at;
-        self.last_at = now;
-        now < self.regular_since + SETTLED_AFTER
+        self.last_seen_at = now;
+    }
+
+    /// Whether repeats must be stored without waiting, because a state has just changed or a frame was missed.
+    pub(super) fn is_urgent(&self, now: Instant) -> bool {
+        now < self.stable_since + URGENT_FOR
     }
 }
 
 /// Hashes the volumes of the readings that report a state. Other volumes may differ in a repeated frame.
-fn hash_states(hasher: &RandomState, roles: &[Role], volumes: impl Iterator<Item = f64>) -> u64 {
+fn hash_states(
+    hasher: &RandomState,
+    roles: &[ReadingRole],
+    volumes: impl Iterator<Item = f64>,
+) -> u64 {
     let mut hasher = hasher.build_hasher();
-    for (_, volume) in roles.iter().zip(volumes).filter(|(role, _)| role.is_state) {
-        hasher.write_u64(volume.to_bits());
+    for (role, volume) in roles.iter().zip(volumes) {
+        if role.is_state {
+            hasher.write_u64(volume.to_bits());
+        }
     }
     hasher.finish()
 }
@@ -247,13 +261,17 @@ mod tests {
             let frame = Frame::open(datagram).unwrap();
             let kind = self.known.kind_of(&frame, ([127, 0, 0, 1], 1).into());
             let measurements = frame.measurements().unwrap();
-            let known = self.known.repeated_by(kind, &measurements);
-            match known.map(|known| known.record_repeat(&measurements[0], now)) {
+            let known = self.known.find_repeated(kind, &measurements);
+            let is_urgent = known.map(|known| {
+                known.record_repeat(&measurements[0], now);
+                known.is_urgent(now)
+            });
+            match is_urgent {
                 Some(true) => "urgent",
                 Some(false) => "waits",
                 None => {
                     let readings = frame.readings(Proof::SharedSecret).unwrap();
-                    self.known.learn(kind, &readings, 0, now);
+                    self.known.remember(kind, &readings, 0, now);
                     "decoded"
                 }
             }

@@ -72,7 +72,7 @@ impl UdpReceiver {
 
     /// A non-blocking socket for sending collector heartbeats to this receiver.
     pub fn own_sender(&mut self) -> io::Result<UdpSocket> {
-        self.socket.own_sender()
+        self.socket.open_heartbeat_socket()
     }
 
     /// The listening address.
@@ -81,7 +81,7 @@ impl UdpReceiver {
     }
 
     /// Logs the listening address and the size of the receive buffer.
-    pub fn tell(&self) {
+    pub(crate) fn log_listening(&self) {
         self.socket.log_listening();
     }
 
@@ -124,7 +124,7 @@ enum Mode {
 }
 
 /// The result of reading ahead from the socket.
-struct ReadAhead {
+struct ReadOutcome {
     /// How many of the datagrams were repeated frames that were queued for the writer at once.
     repeats: u32,
     /// Whether the socket has no more datagrams, and none waits for verification.
@@ -146,9 +146,7 @@ impl ReceiveLoop<'_> {
     fn receive_some(&mut self, mode: Mode) {
         let read = self.read_ahead(mode);
         if read.is_caught_up && read.repeats > 0 {
-            #[allow(clippy::disallowed_methods)]
-            // The pause is harmless, because the kernel timestamps the datagrams that arrive during it.
-            std::thread::sleep(PAUSE_MAX.min(PAUSE_PER_REPEAT * read.repeats));
+            pause_to_batch_reads(read.repeats);
         }
         if mode != Mode::Congested {
             self.verify_some();
@@ -159,7 +157,8 @@ impl ReceiveLoop<'_> {
     fn drain(&mut self) {
         let deadline = clock::now() + DRAIN_MAX;
         loop {
-            if self.read_ahead(Mode::Draining).is_caught_up {
+            let read = self.read_ahead(Mode::Draining);
+            if read.is_caught_up {
                 return;
             }
             self.verify_some();
@@ -178,10 +177,11 @@ impl ReceiveLoop<'_> {
     }
 
     /// Reads up to [`READ_AHEAD`] datagrams. Repeated frames go to the writer's queue, and the others to `unverified`.
-    fn read_ahead(&mut self, mode: Mode) -> ReadAhead {
+    fn read_ahead(&mut self, mode: Mode) -> ReadOutcome {
         // Wait for the first datagram only if there is nothing else to do.
         let may_block = match mode {
             Mode::Normal => self.unverified.is_empty(),
+            // Verification is paused, so the unverified datagrams have to wait anyway.
             Mode::Congested => true,
             Mode::Draining => false,
         };
@@ -192,23 +192,27 @@ impl ReceiveLoop<'_> {
             } else {
                 MsgFlags::MSG_DONTWAIT
             };
-            let Some(arrived) = self.socket.next(&mut self.buffer, flags, self.health) else {
-                return ReadAhead {
+            let Some(arrived) = self.socket.read_next(&mut self.buffer, flags, self.health) else {
+                return ReadOutcome {
                     repeats,
                     is_caught_up: self.unverified.is_empty(),
                 };
             };
             let datagram = self.buffer.get(..arrived.length).unwrap_or_default();
-            // A repeat normally must not overtake earlier datagrams of its sender. During congestion it may: repeats
-            // are cheap to store only while a host's frames have no gaps, so letting them through ends the overload.
-            let may_bypass = mode == Mode::Congested || !self.unverified.holds_sender_of(&arrived);
-            if may_bypass && self.verifier.try_queue_repeat(datagram, &arrived) {
+            let may_skip_queue = match mode {
+                // A repeat must not overtake earlier datagrams of its sender.
+                Mode::Normal | Mode::Draining => !self.unverified.holds_sender_of(&arrived),
+                // Repeats are cheap to store only while a host's frames have no gaps, so holding them back would
+                // prolong the overload.
+                Mode::Congested => true,
+            };
+            if may_skip_queue && self.verifier.try_queue_repeat(datagram, &arrived) {
                 repeats += 1;
             } else {
                 self.unverified.push(datagram, arrived);
             }
         }
-        ReadAhead {
+        ReadOutcome {
             repeats,
             is_caught_up: false,
         }
@@ -223,4 +227,11 @@ impl ReceiveLoop<'_> {
             self.verifier.verify(&datagram, &arrived);
         }
     }
+}
+
+/// Sleeps briefly after `repeats` repeated frames were read, so that the next wake-up handles several. The pause is
+/// harmless, because the kernel timestamps the datagrams that arrive during it.
+#[allow(clippy::disallowed_methods)]
+fn pause_to_batch_reads(repeats: u32) {
+    std::thread::sleep(PAUSE_MAX.min(PAUSE_PER_REPEAT * repeats));
 }

@@ -37,6 +37,7 @@ const OVERLOAD_SENDERS_MIN: usize = 16;
 
 /// The datagrams that were read from the socket and are not verified yet.
 pub(super) struct LoadShedder<'a> {
+    /// Used only to map source addresses to senders.
     inlet: &'a Inlet,
     health: &'a ReceiverHealth,
     unverified: FairQueue<(DatagramInfo, Vec<u8>)>,
@@ -63,14 +64,24 @@ impl<'a> LoadShedder<'a> {
     pub(super) fn pop(&mut self) -> Option<(DatagramInfo, Vec<u8>)> {
         let (arrived, datagram) = self.unverified.pop()?;
         let now = clock::now();
-        // A long wait indicates overload only if many senders are queued. It also doesn't count if this sender is
-        // flooding, because its datagram has then waited behind its own earlier ones.
-        let is_late =
-            now > arrived.read_at + LATE_AFTER && self.unverified.senders() >= OVERLOAD_SENDERS_MIN;
-        if is_late && !self.is_flooded_by(self.sender_of(&arrived)) {
-            self.shed(now);
+        if self.shows_overload(&arrived, now) {
+            self.shed_one_sender(now);
         }
         Some((arrived, datagram))
+    }
+
+    /// Whether the time that this datagram has waited shows that the collector cannot keep up.
+    fn shows_overload(&self, arrived: &DatagramInfo, now: Instant) -> bool {
+        let is_late = now > arrived.read_at + LATE_AFTER;
+        if !is_late {
+            return false;
+        }
+        // A backlog from a few senders is only a burst.
+        if self.unverified.sender_count() < OVERLOAD_SENDERS_MIN {
+            return false;
+        }
+        // The datagram of a flooding sender has only waited behind that sender's earlier ones.
+        !self.is_flooded_by(self.sender_of(arrived))
     }
 
     /// Whether an earlier datagram of this sender is still queued.
@@ -85,13 +96,16 @@ impl<'a> LoadShedder<'a> {
         // Shed load even if this datagram is small enough to fit. If there were only ever room for small datagrams,
         // every host would lose its larger storage readings.
         let is_full = free.count == 0 || free.bytes < STORAGE_POLL_BYTES_MAX;
+        // No room is made for a flooding sender, because other senders would pay for it.
         if is_full && !self.is_flooded_by(sender) {
-            self.shed(arrived.read_at);
+            self.shed_one_sender(arrived.read_at);
         }
-        let kept = (arrived, datagram.to_vec());
-        if self.unverified.push(sender, datagram.len(), kept).is_ok() {
+
+        let entry = (arrived, datagram.to_vec());
+        if self.unverified.push(sender, datagram.len(), entry).is_ok() {
             return;
         }
+        // The datagram did not fit in its sender's share.
         if self.is_flooded_by(sender) {
             record_flood_drop(&arrived);
         } else {
@@ -99,6 +113,7 @@ impl<'a> LoadShedder<'a> {
         }
     }
 
+    /// The sender is the source address. All datagrams without one share sender 0.
     fn sender_of(&self, arrived: &DatagramInfo) -> Sender {
         arrived
             .from
@@ -111,15 +126,15 @@ impl<'a> LoadShedder<'a> {
 
     /// Drops all queued datagrams of one address. Successive calls rotate through the addresses. The affected host
     /// loses one second of readings, which removes its load, and is seen again in the next second.
-    fn shed(&mut self, now: Instant) {
-        let datagrams = self.unverified.drop_one();
+    fn shed_one_sender(&mut self, now: Instant) {
+        let datagrams = self.unverified.drop_next_sender();
         self.record_dropped(datagrams, now);
     }
 
     /// Logs and counts datagrams dropped from a sender that is not flooding.
     fn record_dropped(&self, datagrams: usize, now: Instant) {
         DROPPED.add(&[TRANSPORT], datagrams);
-        self.health.dropped_unread(now);
+        self.health.record_unverified_drop(now);
         if let Some(kept_back) = now_and_then("dropped_unread", "", now) {
             tracing::warn!(
                 datagrams,
@@ -183,9 +198,9 @@ mod tests {
                 let arrived = DatagramInfo {
                     length: 1,
                     from: Some(from),
-                    is_own: false,
+                    is_heartbeat: false,
                     to: from,
-                    at: None,
+                    kernel_time: None,
                     read_at,
                 };
                 for _ in 0..datagrams {
@@ -195,7 +210,7 @@ mod tests {
             for _ in 0..super::super::VERIFIED_AT_ONCE {
                 pending.pop();
             }
-            assert_eq!(health.lost().is_some(), expects_loss, "{datagrams}");
+            assert_eq!(health.last_loss_at().is_some(), expects_loss, "{datagrams}");
         }
     }
 
@@ -209,7 +224,7 @@ mod tests {
                 assert!(unverified.push(sender, 1, sender).is_ok());
             }
             for _ in 0..10 {
-                assert_eq!(unverified.drop_one(), 2);
+                assert_eq!(unverified.drop_next_sender(), 2);
             }
             unverified.assert_bounds();
             dropped.iter_mut().for_each(|times| *times += 2);

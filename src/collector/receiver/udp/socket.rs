@@ -28,9 +28,9 @@ pub(super) struct Socket {
     /// The buffer for the control messages of a datagram.
     control: Vec<u8>,
     /// The kernel's count of dropped datagrams, as of the last read.
-    dropped: u32,
-    /// The address of [`Socket::own_sender`].
-    own_sender_address: Option<SocketAddr>,
+    kernel_drops: u32,
+    /// The address of the socket that [`Socket::open_heartbeat_socket`] opened.
+    heartbeat_address: Option<SocketAddr>,
 }
 
 impl Socket {
@@ -56,26 +56,28 @@ impl Socket {
             socket,
             // Room for the drop count, the IPv4 or IPv6 destination address, and the timestamp.
             control: nix::cmsg_space!(u32, libc::in_pktinfo, libc::in6_pktinfo, libc::timespec),
-            dropped: 0,
-            own_sender_address: None,
+            kernel_drops: 0,
+            heartbeat_address: None,
         })
     }
 
     /// Opens a non-blocking socket that is connected to this one, for collector heartbeats. Datagrams from the new
-    /// socket are marked with [`DatagramInfo::is_own`].
-    pub(super) fn own_sender(&mut self) -> io::Result<UdpSocket> {
+    /// socket are marked with [`DatagramInfo::is_heartbeat`].
+    pub(super) fn open_heartbeat_socket(&mut self) -> io::Result<UdpSocket> {
+        // If this socket listens on all addresses, send to the loopback address.
         let mut to = self.local;
         match to.ip() {
             IpAddr::V4(any) if any.is_unspecified() => to.set_ip(Ipv4Addr::LOCALHOST.into()),
             IpAddr::V6(any) if any.is_unspecified() => to.set_ip(Ipv6Addr::LOCALHOST.into()),
             _ => {}
         }
+        // Port 0 lets the kernel choose a free port.
         let mut from = to;
         from.set_port(0);
         let socket = UdpSocket::bind(from)?;
         socket.connect(to)?;
         socket.set_nonblocking(true)?;
-        self.own_sender_address = socket.local_addr().ok();
+        self.heartbeat_address = socket.local_addr().ok();
         Ok(socket)
     }
 
@@ -99,7 +101,7 @@ impl Socket {
     }
 
     /// Reads the next datagram into `buffer`. Returns `None` if none is available or reading fails.
-    pub(super) fn next(
+    pub(super) fn read_next(
         &mut self,
         buffer: &mut [u8],
         flags: MsgFlags,
@@ -131,12 +133,13 @@ impl Socket {
         let fd = self.socket.as_raw_fd();
         let message = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut self.control), flags)?;
         let mut to = self.local;
-        let mut at = None;
+        let mut kernel_time = None;
         for control in message.cmsgs().into_iter().flatten() {
             match control {
-                ControlMessageOwned::RxqOvfl(total) if total != self.dropped => {
-                    record_kernel_drops(total.wrapping_sub(self.dropped), health);
-                    self.dropped = total;
+                // The kernel's count is cumulative, and wraps around.
+                ControlMessageOwned::RxqOvfl(total) if total != self.kernel_drops => {
+                    record_kernel_drops(total.wrapping_sub(self.kernel_drops), health);
+                    self.kernel_drops = total;
                 }
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
                     to.set_ip(Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes()).into());
@@ -145,7 +148,7 @@ impl Socket {
                     to.set_ip(Ipv6Addr::from(info.ipi6_addr.s6_addr).into());
                 }
                 ControlMessageOwned::ScmTimestampns(stamp) => {
-                    at = Some(UtcTime::from_unix_micros(stamp.num_microseconds()));
+                    kernel_time = Some(UtcTime::from_unix_micros(stamp.num_microseconds()));
                 }
                 _ => {}
             }
@@ -153,10 +156,10 @@ impl Socket {
         let from = message.address.as_ref().and_then(to_socket_addr);
         Ok(DatagramInfo {
             length: message.bytes,
-            is_own: from.is_some() && from == self.own_sender_address,
+            is_heartbeat: from.is_some() && from == self.heartbeat_address,
             from,
             to,
-            at,
+            kernel_time,
             read_at: clock::now(),
         })
     }
@@ -167,12 +170,12 @@ impl Socket {
 pub(super) struct DatagramInfo {
     pub(super) length: usize,
     pub(super) from: Option<SocketAddr>,
-    /// Whether this process sent the datagram.
-    pub(super) is_own: bool,
+    /// Whether the datagram came from this process's own heartbeat socket.
+    pub(super) is_heartbeat: bool,
     /// The local address that the datagram was sent to.
     pub(super) to: SocketAddr,
     /// The kernel's receive timestamp, in wall-clock time.
-    pub(super) at: Option<UtcTime>,
+    pub(super) kernel_time: Option<UtcTime>,
     /// When the datagram was read from the socket.
     pub(super) read_at: Instant,
 }
@@ -187,7 +190,7 @@ impl DatagramInfo {
 fn record_kernel_drops(datagrams: u32, health: &ReceiverHealth) {
     DROPPED.add(&[TRANSPORT], datagrams);
     let now = clock::now();
-    health.dropped_unread(now);
+    health.record_unverified_drop(now);
     if let Some(kept_back) = now_and_then("kernel_dropped", "", now) {
         tracing::warn!(
             datagrams,

@@ -4,7 +4,7 @@
 //! *repeat*: it is authenticated, but queued without decoding its readings. Every other datagram is decoded in full. A
 //! reading is *live* if it may update the current state, which requires a timestamp within the allowed clock skew.
 //!
-//! Each accepted reading is *dated*: it gets the time at which it would have arrived without any delay in transit, so
+//! Each accepted reading is *backdated* to the time at which it would have arrived without any delay in transit, so
 //! that a delayed reading does not make its host look recently alive.
 
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use std::time::Instant;
 
 use ha_model::{Identity, Received, Shared, Standing, UtcTime};
 use ha_support::clock;
+use ha_support::log::now_and_then;
 use ha_wire::{Frame, Measurement, Refusal, RepeatedFrame, Verifier, Via};
 
-use super::known_frames::{KnownFrames, Role};
+use super::known_frames::{KnownFrames, ReadingRole};
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
 use crate::receiver::delay::{Delays, LiveReading};
@@ -28,8 +29,8 @@ pub(super) struct DatagramVerifier<'a> {
     configured: &'a Shared<Verifier>,
     /// The verifier that was last taken from `configured`.
     verifier: Arc<Verifier>,
-    /// How often `verifier` has been replaced. A known frame that was checked at a lower count is checked again.
-    reloads: u64,
+    /// Counts the replacements of `verifier`. A known frame that an earlier generation checked is checked again.
+    verifier_generation: u64,
     inlet: &'a Inlet,
     health: &'a ReceiverHealth,
     verdicts: Verdicts,
@@ -73,10 +74,10 @@ impl<'a> DatagramVerifier<'a> {
         DatagramVerifier {
             configured,
             verifier: configured.get(),
-            reloads: 0,
+            verifier_generation: 0,
             inlet,
             health,
-            verdicts: Verdicts::of(TRANSPORT),
+            verdicts: Verdicts::for_transport(TRANSPORT),
             datagrams: DATAGRAMS.one(&[TRANSPORT]),
             delays: Delays::default(),
             known_frames: KnownFrames::default(),
@@ -88,12 +89,12 @@ impl<'a> DatagramVerifier<'a> {
         if self.try_queue_repeat(datagram, arrived) {
             return;
         }
-        if arrived.is_own {
+        if arrived.is_heartbeat {
             self.queue_heartbeat(datagram, arrived);
             return;
         }
         self.count_datagram(datagram);
-        let messages = self.accept_in_full(datagram, arrived);
+        let messages = self.decode_and_accept(datagram, arrived);
         self.queue_messages(messages, arrived);
     }
 
@@ -104,7 +105,7 @@ impl<'a> DatagramVerifier<'a> {
             return false;
         };
         self.count_datagram(datagram);
-        self.verdicts.accepted(frame.measurements.len());
+        self.verdicts.count_accepted(frame.measurements.len());
         let from = arrived.source_ip();
         // A frame for which the repeat queue has no room is decoded, and goes to the ordinary queue.
         for without_room in self.inlet.push_repeat(frame, from, is_urgent, clock::now()) {
@@ -118,7 +119,7 @@ impl<'a> DatagramVerifier<'a> {
         let verifier = self.configured.get();
         if !Arc::ptr_eq(&verifier, &self.verifier) {
             self.verifier = verifier;
-            self.reloads += 1;
+            self.verifier_generation += 1;
         }
     }
 
@@ -134,7 +135,7 @@ impl<'a> DatagramVerifier<'a> {
 
     fn count_datagram(&self, datagram: &[u8]) {
         self.datagrams.inc();
-        self.verdicts.received(datagram.len());
+        self.verdicts.count_bytes(datagram.len());
     }
 
     /// Queues accepted messages for the writer, and records those that were dropped for lack of space.
@@ -142,30 +143,33 @@ impl<'a> DatagramVerifier<'a> {
         let now = clock::now();
         let lost = self.inlet.push(messages, arrived.source_ip(), now);
         if lost != Lost::default() {
-            self.health.queue_full(lost.states, now);
+            self.health.record_queue_full(lost.states, now);
             lost.record(now);
         }
     }
 
     /// Accepts a datagram if it repeats a previously accepted frame. Returns `None` for all other datagrams, including
-    /// those that must be refused. [`Self::accept_in_full`] handles these.
+    /// those that must be refused. [`Self::decode_and_accept`] handles these.
     fn accept_as_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Option<Repeat> {
+        // The datagram must be a well-formed, authentic frame that repeats a known one.
         let frame = Frame::open(datagram).ok()?;
         let kind = self.known_frames.kind_of(&frame, arrived.to);
         let measurements = frame.measurements().ok()?;
-        let known = self.known_frames.repeated_by(kind, &measurements)?;
+        let known = self.known_frames.find_repeated(kind, &measurements)?;
         let proof = frame.authenticate(&self.verifier).ok()?;
+
         // A reload may have changed what the sender may report, so check the whole frame once more.
-        if known.checked_at_reload != self.reloads {
+        if known.verifier_generation != self.verifier_generation {
             let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
             if !refusals.is_empty() {
                 return None;
             }
-            known.checked_at_reload = self.reloads;
+            known.verifier_generation = self.verifier_generation;
         }
 
+        // A repeat stays undecoded, so there is no way to mark some of its readings as not live.
         let now = Now::read();
-        let received_at = arrived.at.unwrap_or(now.wall);
+        let received_at = arrived.kernel_time.unwrap_or(now.wall);
         let are_all_live = measurements.iter().all(|measurement| {
             self.verifier
                 .is_live(frame.epoch, measurement.observed_at, received_at)
@@ -174,15 +178,17 @@ impl<'a> DatagramVerifier<'a> {
             return None;
         }
 
+        // The frame is accepted.
         let first = measurements.first()?;
         let mut identity = Identity {
             observer: frame.observer.to_owned(),
             epoch: frame.epoch,
             seq: first.seq,
         };
-        let is_urgent = known.record_repeat(first, now.monotonic);
-        self.health.in_time(&identity, now.monotonic);
-        let dated = date_measurements(
+        known.record_repeat(first, now.monotonic);
+        let is_urgent = known.is_urgent(now.monotonic);
+        self.health.record_valid_timestamp(&identity, now.monotonic);
+        let dated = backdate_measurements(
             &mut self.delays,
             &mut identity,
             measurements,
@@ -202,14 +208,14 @@ impl<'a> DatagramVerifier<'a> {
         Some(Repeat { frame, is_urgent })
     }
 
-    /// Decodes and verifies a whole datagram, and records the outcome. Returns the accepted messages, dated.
-    fn accept_in_full(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
+    /// Decodes and verifies a whole datagram, and records the outcome. Returns the accepted messages, backdated.
+    fn decode_and_accept(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
         let (messages, mut refusals) =
             ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
         let now = Now::read();
         let mut accepted = Vec::with_capacity(messages.len());
         for mut message in messages {
-            match self.check_time_and_date(&mut message, arrived, now) {
+            match self.check_timestamp_and_backdate(&mut message, arrived, now) {
                 Ok(()) => accepted.push(message),
                 Err(refusal) => refusals.push(refusal),
             }
@@ -223,29 +229,31 @@ impl<'a> DatagramVerifier<'a> {
         } else if let Ok(frame) = Frame::open(datagram) {
             self.flush_earlier_frames(&frame, &accepted, arrived, now);
             // Repeats are not decoded, so remember only a frame whose readings were all accepted as live.
-            let is_live = |message: &Received| message.evidence.standing == Standing::Live;
             if refusals.is_empty() && accepted.iter().all(is_live) {
                 let kind = self.known_frames.kind_of(&frame, arrived.to);
-                self.known_frames.learn(kind, &accepted, self.reloads, now);
+                self.known_frames
+                    .remember(kind, &accepted, self.verifier_generation, now);
             }
         }
-        self.verdicts.accepted(accepted.len());
+        self.verdicts.count_accepted(accepted.len());
         self.record_refusals(refusals, arrived, now);
         accepted
     }
 
-    /// Checks a message's epoch and timestamp, records any clock skew, and dates the message unless it is refused.
-    fn check_time_and_date(
+    /// Checks a message's epoch and timestamp, records any clock skew, and backdates the message unless it is refused.
+    fn check_timestamp_and_backdate(
         &mut self,
         message: &mut Received,
         arrived: &DatagramInfo,
         now: Now,
     ) -> Result<(), Refusal> {
-        let checked = self.verifier.judge(message, arrived.at.unwrap_or(now.wall));
-        self.health.dated(message, now.monotonic);
+        let received_at = arrived.kernel_time.unwrap_or(now.wall);
+        // `judge` marks a skewed message as not live. The skew is recorded even if the message is refused.
+        let checked = self.verifier.judge(message, received_at);
+        self.health.record_timestamp_check(message, now.monotonic);
         checked?;
-        message.arrived_at = arrived.at;
-        self.delays.date(message, now.monotonic, now.wall);
+        message.arrived_at = arrived.kernel_time;
+        self.delays.backdate(message, now.monotonic, now.wall);
         Ok(())
     }
 
@@ -257,7 +265,8 @@ impl<'a> DatagramVerifier<'a> {
         arrived: &DatagramInfo,
         now: Instant,
     ) {
-        for without_room in self.inlet.announce(readings, arrived.source_ip(), now) {
+        let from = arrived.source_ip();
+        for without_room in self.inlet.release_earlier_frames(readings, from, now) {
             self.queue_messages(without_room.readings(), arrived);
         }
         self.inlet.mark_urgent(frame.observer, now);
@@ -266,16 +275,19 @@ impl<'a> DatagramVerifier<'a> {
     /// Records the host that a wholly refused datagram names, so that the host is not mistaken for a silent one.
     fn record_refused_host(&self, datagram: &[u8], refusal: Refusal, now: Instant) {
         if let Ok(frame) = Frame::open(datagram) {
-            self.health.refused_host(frame.observer, refusal, now);
+            self.health
+                .record_refused_host(frame.observer, refusal, now);
         } else if let Some(Ok(first)) = ha_wire::msgpack::messages(datagram).first() {
-            self.health.refused(first, refusal, now);
+            self.health.record_refused_message(first, refusal, now);
         }
     }
 
     /// Logs and counts refusals.
     fn record_refusals(&self, refusals: Vec<Refusal>, arrived: &DatagramInfo, now: Instant) {
         for refusal in refusals {
-            if let Some(kept_back) = self.verdicts.refused(refusal, 1, now) {
+            self.verdicts.count_refused(refusal, 1);
+            // Any sender can cause refusals, so the log is rate-limited. `kept_back` counts the suppressed lines.
+            if let Some(kept_back) = now_and_then(refusal.as_str(), "", now) {
                 let from = arrived.from.map(|from| from.to_string());
                 let from = from.unwrap_or_else(|| "an unknown address".to_owned());
                 tracing::warn!(
@@ -289,13 +301,17 @@ impl<'a> DatagramVerifier<'a> {
     }
 }
 
+fn is_live(message: &Received) -> bool {
+    message.evidence.standing == Standing::Live
+}
+
 /// Pairs each measurement of a repeat with the time at which it would have arrived without any transit delay.
 /// `identity` names the frame's sender; its sequence number is overwritten.
-fn date_measurements(
+fn backdate_measurements(
     delays: &mut Delays,
     identity: &mut Identity,
     measurements: Vec<Measurement>,
-    roles: &[Role],
+    roles: &[ReadingRole],
     arrived: &DatagramInfo,
     now: Now,
 ) -> Vec<(Measurement, UtcTime)> {
@@ -316,7 +332,8 @@ fn date_measurements(
             observed_at: measurement.observed_at,
             clock_source: role.clock_source,
         };
-        let arrived_at = delays.arrival(Some(reading), arrived.at, now.monotonic, now.wall);
+        let arrived_at =
+            delays.learn_and_backdate(Some(reading), arrived.kernel_time, now.monotonic, now.wall);
         dated.push((measurement, arrived_at));
     }
     dated

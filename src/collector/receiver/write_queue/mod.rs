@@ -18,7 +18,7 @@
 //!
 //! Messages from RabbitMQ's history queue wait separately, in the *backlog*. Collector heartbeats wait here too. They
 //! are numbered messages that the collector sends to itself, and each is handed to the writer after the senders that
-//! were queued before it have been served.
+//! were queued before it have been served. The field `sign` of a batch or state update holds its number.
 //!
 //! Pure: no I/O and no clock.
 
@@ -66,7 +66,7 @@ pub const STATES_BYTES_MAX: usize = 48 << 20;
 
 /// The length of a sender's *turn*. Senders are served round-robin, and up to this many messages are taken from one
 /// sender before the next sender's turn begins. The value keeps a typical polling round in one batch.
-const TURN: usize = 64;
+const TURN_LENGTH: usize = 64;
 
 /// Maximum number of states per sender that are passed to the writer at once. This is enough for a host with 100
 /// instances.
@@ -131,7 +131,7 @@ pub(super) struct WriteQueue {
     backlog_bytes: usize,
     /// How many messages batches may take before state updates have priority again. Each state update sets this number,
     /// so that state updates cannot starve batches.
-    owed_to_batches: usize,
+    batch_credit: usize,
     heartbeats: VecDeque<QueuedHeartbeat>,
 }
 
@@ -141,13 +141,13 @@ struct QueuedHeartbeat {
     number: u64,
     /// The value that [`FairQueue::turns_ended`] will have once every sender that was queued before the heartbeat has
     /// had a turn. For example, if 10 turns have ended and 3 senders are waiting, this is 13.
-    last_turn: u64,
+    completes_after_turns: u64,
 }
 
 impl Default for WriteQueue {
     fn default() -> Self {
         let load = |count, bytes| Load { count, bytes };
-        WriteQueue::within(Bounds {
+        WriteQueue::with_bounds(Bounds {
             udp: load(WAITING_MAX, WAITING_BYTES_MAX),
             backlog: load(BACKLOG_MAX, BACKLOG_BYTES_MAX),
             overflow: load(STATES_MAX, STATES_BYTES_MAX),
@@ -157,14 +157,14 @@ impl Default for WriteQueue {
 }
 
 impl WriteQueue {
-    fn within(bounds: Bounds) -> Self {
+    fn with_bounds(bounds: Bounds) -> Self {
         WriteQueue {
-            udp: FairQueue::new(bounds.udp, TURN),
+            udp: FairQueue::new(bounds.udp, TURN_LENGTH),
             overflow: OverflowStates::new(bounds.overflow),
             bounds,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
-            owed_to_batches: 0,
+            batch_credit: 0,
             heartbeats: VecDeque::new(),
         }
     }
@@ -175,7 +175,7 @@ impl WriteQueue {
         if self.heartbeats.len() < HEARTBEATS_MAX {
             self.heartbeats.push_back(QueuedHeartbeat {
                 number,
-                last_turn: self.udp.last_turn(),
+                completes_after_turns: self.udp.turns_ended_after_round(),
             });
         }
     }
@@ -184,11 +184,11 @@ impl WriteQueue {
     /// that were queued before it have had a turn.
     fn take_completed_heartbeat(&mut self) -> Option<u64> {
         // If the state of every queued message has been handed to the writer, no heartbeat needs to wait for turns.
-        let are_all_served = self.udp.first_unpeeked().next().is_none();
+        let are_all_served = self.udp.oldest_unpeeked_per_sender().next().is_none();
         let turns_ended = self.udp.turns_ended();
         let mut newest = None;
         while let Some(heartbeat) = self.heartbeats.front()
-            && (are_all_served || heartbeat.last_turn <= turns_ended)
+            && (are_all_served || heartbeat.completes_after_turns <= turns_ended)
         {
             newest = Some(heartbeat.number);
             self.heartbeats.pop_front();
@@ -215,9 +215,9 @@ impl WriteQueue {
     /// Keeps a message only as a current-state update, unless a newer update is already held. This is used if the
     /// history queue had no room for the message, or if its history arrives separately. Returns false if there is no
     /// room for the update either.
-    pub(super) fn keep_state(&mut self, arrived: Arrived) -> bool {
+    pub(super) fn push_state_only(&mut self, arrived: Arrived) -> bool {
         let bytes = bytes_of(&arrived.message);
-        self.overflow.keep(arrived, bytes)
+        self.overflow.add(arrived, bytes).is_ok()
     }
 
     /// Whether the queued messages fill a batch, either by reaching `size` or by reaching the byte limit.
@@ -249,60 +249,67 @@ impl WriteQueue {
         self.overflow.len() > 0
     }
 
-    /// Decides the writer's next action. `is_ending` means that no more messages will arrive.
+    /// Decides the writer's next action. `is_shutdown` means that no more messages will arrive.
     ///
     /// When a state update and a batch are both due, they alternate, so that neither starves. Overflow states are due
     /// whenever a batch is due, so that the current state doesn't lag behind history.
-    pub(super) fn due(&self, limits: Limits, is_ending: bool, now: Instant) -> Due {
+    pub(super) fn due(&self, limits: Limits, is_shutdown: bool, now: Instant) -> Due {
+        // `None` if no message is queued for history.
         let batch_at = self.oldest_arrival().map(|oldest| oldest + limits.timeout);
-        let is_batch_due =
-            self.fills_batch(limits.size) || batch_at.is_some_and(|at| is_ending || at <= now);
+        let is_wait_over = batch_at.is_some_and(|at| is_shutdown || at <= now);
+        let is_batch_due = is_wait_over || self.fills_batch(limits.size);
         if is_batch_due && self.batch_has_priority(limits) {
             return Due::Batch;
         }
 
         let states_at = self.states_deadline(limits);
         let are_states_late = states_at.is_some_and(|at| at <= now);
-        let is_overflow_due = self.has_overflow() && (is_batch_due || is_ending);
-        if are_states_late || is_overflow_due || self.is_heartbeat_alone() {
+        let is_overflow_due = self.has_overflow() && (is_batch_due || is_shutdown);
+        if are_states_late || is_overflow_due || self.has_stranded_heartbeat() {
             return Due::States;
         }
 
         if is_batch_due {
             return Due::Batch;
         }
-        earliest(batch_at, states_at).map_or(Due::Nothing, Due::At)
+        match earliest(batch_at, states_at) {
+            Some(deadline) => Due::At(deadline),
+            None => Due::Nothing,
+        }
     }
 
     /// Whether a due batch goes before a state update.
     fn batch_has_priority(&self, limits: Limits) -> bool {
-        if self.owed_to_batches > 0 {
+        // The last state update has given batches a turn.
+        if self.batch_credit > 0 {
             return true;
         }
+        // Overflow states are in no batch, so only a state update can store them.
         if self.has_overflow() {
             return false;
         }
+        // The states of queued messages are not written ahead, so there is no state update to compete with.
         if !limits.states_first {
             return true;
         }
         // A batch that empties the queue also stores all pending states, so no separate state update is needed.
-        self.udp.load().count <= self.udp_room_in(limits.size)
+        self.udp.load().count <= self.udp_slots_in_batch(limits.size)
     }
 
     /// When the oldest state that a state update would store has waited for [`STATE_AFTER`].
     fn states_deadline(&self, limits: Limits) -> Option<Instant> {
         let since = if limits.states_first {
-            self.pending_state_since()
+            self.oldest_pending_state()
         } else {
-            self.overflow_since()
+            self.oldest_overflow_state()
         };
         since.map(|since| since + STATE_AFTER)
     }
 
     /// Whether a heartbeat waits with no pending reading that it could travel with. A heartbeat reaches the writer only
     /// as part of a batch or a state update, so it then needs an empty state update of its own.
-    fn is_heartbeat_alone(&self) -> bool {
-        !self.heartbeats.is_empty() && self.pending_state_since().is_none()
+    fn has_stranded_heartbeat(&self) -> bool {
+        !self.heartbeats.is_empty() && self.oldest_pending_state().is_none()
     }
 
     /// Removes a batch of up to `size` messages within the byte limit, in queue order. An oversized message forms its
@@ -314,10 +321,10 @@ impl WriteQueue {
         self.fill_from_backlog(&mut batch, size, udp_bytes);
 
         // Once the UDP queue is empty, only the backlog can remain. It never updates the current state, so it can wait.
-        self.owed_to_batches = if self.udp.is_empty() {
+        self.batch_credit = if self.udp.is_empty() {
             0
         } else {
-            self.owed_to_batches.saturating_sub(batch.messages.len())
+            self.batch_credit.saturating_sub(batch.messages.len())
         };
         // A heartbeat must not overtake overflow states, which are not part of a batch.
         if !self.has_overflow() {
@@ -328,11 +335,11 @@ impl WriteQueue {
 
     /// Moves UDP messages into an empty batch, leaving room for the backlog's share. Returns their size in bytes.
     fn fill_from_udp(&mut self, batch: &mut Batch, size: usize) -> usize {
-        let udp_max = self.udp_room_in(size);
+        let udp_max = self.udp_slots_in_batch(size);
         let mut batch_bytes = 0;
         while batch.messages.len() < udp_max
-            && let Some(bytes) = self.udp.next_bytes()
-            && self.may_grow_to(batch, batch_bytes + bytes)
+            && let Some(bytes) = self.udp.size_of_next()
+            && self.fits_byte_limit(batch, batch_bytes + bytes)
             && let Some(arrived) = self.udp.pop()
         {
             batch_bytes += bytes;
@@ -345,7 +352,7 @@ impl WriteQueue {
     fn fill_from_backlog(&mut self, batch: &mut Batch, size: usize, mut batch_bytes: usize) {
         while batch.messages.len() < size
             && let Some(&(bytes, _)) = self.backlog.front()
-            && self.may_grow_to(batch, batch_bytes + bytes)
+            && self.fits_byte_limit(batch, batch_bytes + bytes)
             && let Some((_, arrived)) = self.backlog.pop_front()
         {
             batch_bytes += bytes;
@@ -356,7 +363,7 @@ impl WriteQueue {
     }
 
     /// Whether a batch may take a message that brings it to `total_bytes`. Its first message may have any size.
-    fn may_grow_to(&self, batch: &Batch, total_bytes: usize) -> bool {
+    fn fits_byte_limit(&self, batch: &Batch, total_bytes: usize) -> bool {
         batch.messages.is_empty() || total_bytes <= self.bounds.batch_bytes
     }
 
@@ -392,51 +399,51 @@ impl WriteQueue {
 
     /// Takes overflow states, and the states of queued UDP messages. Those messages stay queued for their history.
     fn take_queued_and_overflow_states(&mut self) -> States {
-        let mut waiting = Vec::new();
-        let collect = |arrived: &Arrived| waiting.push(Arc::clone(&arrived.message));
-        let counts = self.udp.peek_new(STATES_AT_ONCE, collect);
-        let alone = self.overflow.take(STATES_AT_ONCE);
+        let mut still_queued = Vec::new();
+        let collect = |arrived: &Arrived| still_queued.push(Arc::clone(&arrived.message));
+        let peeked_per_sender = self.udp.peek_new(STATES_AT_ONCE, collect);
+        let overflow = self.overflow.take(STATES_AT_ONCE);
         // Any batch takes at least one message, so this lets one batch go before the next state update.
-        self.owed_to_batches = 1;
+        self.batch_credit = 1;
         // Every sender has just had a turn, so all heartbeats are complete.
         let newest_heartbeat = self.heartbeats.drain(..).next_back();
         States {
-            waiting,
-            alone,
+            waiting: still_queued,
+            alone: overflow,
             sign: newest_heartbeat.map(|heartbeat| heartbeat.number),
-            counts,
+            peeked_per_sender,
         }
     }
 
     /// Takes only overflow states.
     fn take_overflow_states(&mut self) -> States {
-        let alone = self.overflow.take(STATES_AT_ONCE);
+        let overflow = self.overflow.take(STATES_AT_ONCE);
         // Queued messages now update the current state only through batches. So that they don't go stale, batches may
         // take as many messages as this update took states.
-        self.owed_to_batches = alone.len().max(1);
+        self.batch_credit = overflow.len().max(1);
         States {
-            alone,
+            alone: overflow,
             sign: self.take_completed_heartbeat(),
             ..States::default()
         }
     }
 
     /// Requeues states that could not be stored. Returns the number dropped for lack of space.
-    pub(super) fn take_back(&mut self, states: States) -> usize {
-        if let Some(number) = states.sign {
+    pub(super) fn requeue_states(&mut self, states: States) -> usize {
+        if let Some(number) = states.heartbeat() {
             // The heartbeat was already complete, so it waits for no further turn.
             self.heartbeats.push_front(QueuedHeartbeat {
                 number,
-                last_turn: 0,
+                completes_after_turns: 0,
             });
         }
-        for (sender, count) in states.counts {
+        for (sender, count) in states.peeked_per_sender {
             self.udp.unpeek(sender, count);
         }
         let mut dropped = 0;
         for state in states.alone {
             let bytes = bytes_of(&state.message);
-            if !self.overflow.put_back(state, bytes) {
+            if self.overflow.put_back(state, bytes).is_err() {
                 dropped += 1;
             }
         }
@@ -446,21 +453,21 @@ impl WriteQueue {
     /// The arrival time of the oldest message queued for history.
     fn oldest_arrival(&self) -> Option<Instant> {
         let backlog = self.backlog.front().map(|(_, oldest)| oldest);
-        let all = self.udp.first().chain(backlog);
+        let all = self.udp.oldest_per_sender().chain(backlog);
         all.map(|arrived| arrived.at).min()
     }
 
     /// The arrival time of the oldest reading whose state has not been passed to the writer yet.
-    fn pending_state_since(&self) -> Option<Instant> {
+    fn oldest_pending_state(&self) -> Option<Instant> {
         let all = self
             .udp
-            .first_unpeeked()
+            .oldest_unpeeked_per_sender()
             .chain(self.overflow.one_per_sender());
         all.map(|arrived| arrived.at).min()
     }
 
     /// The approximate arrival time of the oldest overflow state. Only one state per sender is checked.
-    fn overflow_since(&self) -> Option<Instant> {
+    fn oldest_overflow_state(&self) -> Option<Instant> {
         self.overflow
             .one_per_sender()
             .map(|arrived| arrived.at)
@@ -469,7 +476,7 @@ impl WriteQueue {
 
     /// The number of UDP messages that a batch of this size may contain. Up to a quarter of the batch is reserved for
     /// the RabbitMQ backlog: a batch of 100 takes 75 UDP messages if the backlog is long, and 100 if it is empty.
-    fn udp_room_in(&self, size: usize) -> usize {
+    fn udp_slots_in_batch(&self, size: usize) -> usize {
         size - self.backlog.len().min(size / BACKLOG_SHARE)
     }
 }

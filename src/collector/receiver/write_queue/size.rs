@@ -37,6 +37,7 @@ fn first_portion_len(messages: &[Arc<Received>]) -> usize {
 
 /// Estimates a message's size in memory: its strings plus the fixed size of each value.
 pub(super) fn bytes_of(message: &Received) -> usize {
+    // Every field is named, so that a new one cannot be left out by accident.
     let Received {
         identity,
         path,
@@ -53,13 +54,17 @@ pub(super) fn bytes_of(message: &Received) -> usize {
         timestamp: _,
         metadata,
     } = message;
-    let observer = identity.iter().map(|identity| &identity.observer);
-    let optional = [path, kind, unit, user_id, project_id];
-    let texts = [message_id, signature, source, name, resource_id]
-        .into_iter()
-        .chain(optional.into_iter().flatten())
-        .chain(observer);
-    size_of::<Received>() + texts.map(String::len).sum::<usize>() + bytes_of_value(metadata)
+    let mut text_bytes = 0;
+    for text in [message_id, signature, source, name, resource_id] {
+        text_bytes += text.len();
+    }
+    for optional_text in [path, kind, unit, user_id, project_id] {
+        text_bytes += optional_text.as_deref().map_or(0, str::len);
+    }
+    if let Some(identity) = identity {
+        text_bytes += identity.observer.len();
+    }
+    size_of::<Received>() + text_bytes + bytes_of_value(metadata)
 }
 
 /// Estimates a value's size in memory. The recursion is bounded by the decoder's nesting limit.

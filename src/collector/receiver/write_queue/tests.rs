@@ -67,7 +67,7 @@ fn kept(message: Received, at: Instant, tickets: &Tickets) -> Arrived {
 }
 
 fn small() -> WriteQueue {
-    WriteQueue::within(Bounds {
+    WriteQueue::with_bounds(Bounds {
         udp: Load {
             count: 5,
             bytes: 4000,
@@ -197,7 +197,7 @@ fn heartbeat_completes_after_each_sender_is_served_and_does_not_count_as_queued(
     assert_eq!(first.sign, None, "the second sender is still queued");
     let states = waiting.take_states(LIMITS);
     assert_eq!(states.sign, Some(2));
-    waiting.take_back(states);
+    waiting.requeue_states(states);
     assert_eq!(waiting.take_batch(1).unwrap().sign, Some(2));
     assert!(waiting.take_batch(1).is_none());
 }
@@ -225,7 +225,7 @@ proptest! {
                         Ok(()) => record_newest(&mut taken_in, &message),
                         Err(back) => {
                             lost.insert(id);
-                            if waiting.keep_state(back) {
+                            if waiting.push_state_only(back) {
                                 record_newest(&mut taken_in, &message);
                             }
                         }
@@ -246,7 +246,7 @@ proptest! {
                 Step::States { fail: false } => given.states(waiting.take_states(LIMITS)),
                 Step::States { fail: true } => {
                     let states = waiting.take_states(LIMITS);
-                    prop_assert_eq!(waiting.take_back(states), 0, "no message took the freed space");
+                    prop_assert_eq!(waiting.requeue_states(states), 0, "no message took the freed space");
                 }
             }
             assert_bounds(&waiting);
@@ -298,7 +298,7 @@ proptest! {
                 }
                 Step::States { fail: true } => {
                     let states = waiting.take_states(LIMITS);
-                    waiting.take_back(states);
+                    waiting.requeue_states(states);
                 }
             }
         }
@@ -382,7 +382,7 @@ fn with_downsampling_states_are_not_written_ahead_and_heartbeat_waits_for_sender
     // A message that arrives after the heartbeat doesn't delay it.
     let more = message(6, Some((9, 0, 2)), 0);
     waiting.push(arrived(more, start)).unwrap();
-    assert!(waiting.keep_state(arrived(message(7, Some((8, 0, 1)), 0), start)));
+    assert!(waiting.push_state_only(arrived(message(7, Some((8, 0, 1)), 0), start)));
     assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
     let states = waiting.take_states(DOWNSAMPLED);
     assert_eq!((states.waiting.len(), states.alone.len()), (0, 1));
@@ -398,11 +398,11 @@ fn with_downsampling_batches_get_as_many_messages_as_the_last_state_update() {
     let mut waiting = filled(8, start);
     let alone = |observer| arrived(message(0, Some((observer, 0, 1)), 0), start);
     for observer in 10..13 {
-        assert!(waiting.keep_state(alone(observer)));
+        assert!(waiting.push_state_only(alone(observer)));
     }
     assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
     assert_eq!(waiting.take_states(DOWNSAMPLED).alone.len(), 3);
-    assert!(waiting.keep_state(alone(13)));
+    assert!(waiting.push_state_only(alone(13)));
     for _ in 0..2 {
         assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::Batch);
         waiting.take_batch(2).unwrap();
@@ -417,13 +417,13 @@ fn live_states_wait_for_at_most_one_backlog_batch() {
     let mut waiting = WriteQueue::default();
     let message_of = |observer| message(0, Some((observer, 0, 1)), 0);
     for observer in 0..12 {
-        assert!(waiting.keep_state(arrived(message_of(observer), start)));
+        assert!(waiting.push_state_only(arrived(message_of(observer), start)));
         waiting
             .push(kept(message_of(observer), start, &tickets))
             .unwrap();
     }
     assert_eq!(waiting.take_states(DOWNSAMPLED).alone.len(), 12);
-    assert!(waiting.keep_state(arrived(message_of(12), start)));
+    assert!(waiting.push_state_only(arrived(message_of(12), start)));
     assert_eq!(waiting.due(DOWNSAMPLED, false, start), Due::Batch);
     waiting.take_batch(4).unwrap();
     assert_eq!(waiting.due(DOWNSAMPLED, false, start), Due::States);
@@ -440,10 +440,10 @@ fn states_are_not_written_ahead_of_a_batch_that_empties_the_queue() {
 fn overflow_states_alternate_with_batches() {
     let start = clock::now();
     let mut waiting = filled(4, start);
-    assert!(waiting.keep_state(arrived(message(9, Some((1, 1, 1)), 0), start)));
+    assert!(waiting.push_state_only(arrived(message(9, Some((1, 1, 1)), 0), start)));
     assert_eq!(waiting.due(LIMITS, false, start), Due::States);
     assert_eq!(waiting.take_states(LIMITS).alone.len(), 1);
-    assert!(waiting.keep_state(arrived(message(9, Some((1, 1, 2)), 0), start)));
+    assert!(waiting.push_state_only(arrived(message(9, Some((1, 1, 2)), 0), start)));
     assert_eq!(
         waiting.due(LIMITS, false, start),
         Due::Batch,
@@ -501,7 +501,7 @@ fn flooding_sender_does_not_delay_other_senders() {
     };
     for id in 0..2 * STATES_MAX {
         if let Err(refused) = waiting.push(reading(0, id)) {
-            waiting.keep_state(refused);
+            waiting.push_state_only(refused);
         }
     }
     waiting.push(reading(1, 0)).unwrap();
@@ -531,7 +531,7 @@ fn queue_and_overflow_fill_exactly_to_their_limits() {
     let mut waiting = filled(WAITING_MAX, now);
     let further = arrived(message(0, Some((0, 0, 1)), 0), now);
     let further = waiting.push(further).unwrap_err();
-    assert!(waiting.keep_state(further));
+    assert!(waiting.push_state_only(further));
 
     let mut waiting = WriteQueue::default();
     for n in 0..u64::try_from(STATES_MAX).unwrap() {
@@ -541,12 +541,12 @@ fn queue_and_overflow_fill_exactly_to_their_limits() {
             sender: n,
             ..arrived(message, now)
         };
-        assert!(waiting.keep_state(arrived), "{n}");
+        assert!(waiting.push_state_only(arrived), "{n}");
     }
-    assert!(!waiting.keep_state(arrived(message(0, Some((1, 0, 1)), 0), now)));
+    assert!(!waiting.push_state_only(arrived(message(0, Some((1, 0, 1)), 0), now)));
     let newer = arrived(message(0, Some((0, 0, 2)), 0), now);
     assert!(
-        waiting.keep_state(newer),
+        waiting.push_state_only(newer),
         "a newer reading replaces a held state"
     );
 }
@@ -572,10 +572,10 @@ fn large_messages_are_split_by_the_batch_byte_limit() {
 fn oversized_reading_is_not_kept_as_an_overflow_state() {
     let mut waiting = small();
     let now = clock::now();
-    assert!(!waiting.keep_state(arrived(message(0, Some((0, 0, 1)), 5000), now)));
-    assert!(waiting.keep_state(arrived(message(1, Some((0, 0, 1)), 0), now)));
-    assert!(!waiting.keep_state(arrived(message(2, Some((0, 0, 2)), 5000), now)));
+    assert!(!waiting.push_state_only(arrived(message(0, Some((0, 0, 1)), 5000), now)));
+    assert!(waiting.push_state_only(arrived(message(1, Some((0, 0, 1)), 0), now)));
+    assert!(!waiting.push_state_only(arrived(message(2, Some((0, 0, 2)), 5000), now)));
     let states = waiting.take_states(LIMITS);
     assert_eq!(states.alone.len(), 1, "the older one is better than none");
-    assert!(waiting.keep_state(arrived(message(3, None, 5000), now)));
+    assert!(waiting.push_state_only(arrived(message(3, None, 5000), now)));
 }

@@ -23,7 +23,7 @@ use crate::receiver::receipt::Receipt;
 pub struct Batch {
     /// The messages in order of arrival.
     pub messages: Vec<Arc<Received>>,
-    /// The receipts to settle once all messages are stored.
+    /// One receipt for each message from RabbitMQ. Settling it, once the batch is stored, acknowledges the message.
     pub receipts: Vec<Receipt>,
     /// When the first message arrived.
     pub since: Instant,
@@ -52,12 +52,23 @@ impl Batch {
     }
 
     /// Appends another batch, so that one transaction stores both.
-    pub(crate) fn followed_by(mut self, other: Batch) -> Self {
+    pub(crate) fn merged_with(mut self, other: Batch) -> Self {
         self.messages.extend(other.messages);
         self.receipts.extend(other.receipts);
         self.since = self.since.min(other.since);
+        // Heartbeat numbers grow with time, and completing a heartbeat also covers all earlier ones.
         self.sign = self.sign.max(other.sign);
         self
+    }
+
+    /// The number of the collector heartbeat that this batch carries.
+    pub(crate) fn heartbeat(&self) -> Option<u64> {
+        self.sign
+    }
+
+    /// The number of messages that are lost if this batch is not stored. RabbitMQ redelivers those with a receipt.
+    pub(crate) fn count_without_receipt(&self) -> usize {
+        self.messages.len().saturating_sub(self.receipts.len())
     }
 }
 
@@ -72,5 +83,23 @@ pub struct States {
     pub sign: Option<u64>,
     /// The number of readings in `waiting` from each sender. If the write fails, the queue uses these counts to mark
     /// the readings as pending again.
-    pub(super) counts: Vec<(Sender, usize)>,
+    pub(super) peeked_per_sender: Vec<(Sender, usize)>,
+}
+
+impl States {
+    /// The number of the collector heartbeat that this update carries.
+    pub(crate) fn heartbeat(&self) -> Option<u64> {
+        self.sign
+    }
+
+    /// All readings of the update, whether or not their history is queued.
+    pub(crate) fn readings(&self) -> impl Iterator<Item = &Arc<Received>> {
+        let without_history = self.alone.iter().map(|arrived| &arrived.message);
+        self.waiting.iter().chain(without_history)
+    }
+
+    /// The number of readings that are lost if this update is not stored. The others are still queued as history.
+    pub(crate) fn count_without_history(&self) -> usize {
+        self.alone.len()
+    }
 }
