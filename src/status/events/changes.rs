@@ -193,8 +193,8 @@ fn events_from_changes<'v>(
     problems: impl Iterator<Item = &'v Problem>,
     known_hosts: &KnownHosts<'_>,
 ) -> Vec<Event> {
-    let mut host_events = pair_failures_with_recoveries(from, changes);
-    end_abandoned_events(&mut host_events, known_hosts);
+    let mut host_events = host_events_from_rows(from, changes);
+    end_failures_no_longer_monitored(&mut host_events, known_hosts);
 
     // The database records a reporting gap only when the next heartbeat ends it. A host or collector that is still
     // silent therefore has no change row, and its event is built from the current problem instead.
@@ -217,20 +217,134 @@ fn events_from_changes<'v>(
     }
 
     end_at_reporting_gaps(&mut host_events);
-    let mut outages = extract_collector_outages(language, &mut host_events, changes, known_hosts);
+    let mut outages = replace_gaps_with_outages(language, &mut host_events, changes, known_hosts);
     outages.retain(|outage| outage.at < to && outage.until.is_some_and(|until| until >= from));
     events.extend(outages);
 
     host_events.retain(|host_event| host_event.overlaps(from, to));
-    drop_gateway_losses_of_storage_losses(&mut host_events);
+    drop_redundant_gateway_losses(&mut host_events);
     events.extend(merge_simultaneous(language, host_events));
     newest_first(events)
+}
+
+/// Turns change rows into events. Heartbeat rows give reporting gaps, and instance rows give state changes. For any
+/// other meter, an unhealthy value starts a failure, and a later row of the same host, meter and resource ends it.
+fn host_events_from_rows(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
+    let mut events: Vec<HostEvent<'_>> = Vec::new();
+    // The index of each ongoing failure in `events`, by host, meter and resource.
+    let mut ongoing: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
+    for row in changes {
+        if row.meter == meters::HEARTBEAT.name {
+            events.extend(reporting_gap_ended_by(row));
+            continue;
+        }
+        if row.meter == meters::INSTANCE_STATE.name {
+            events.extend(instance_state_change(row));
+            continue;
+        }
+
+        let key = (&*row.observer, &*row.meter, &*row.resource_id);
+        if ongoing.contains_key(&key) && continues_failure(row) {
+            continue;
+        }
+        // End the previous failure. If it began before the queried range, it has no event yet.
+        match ongoing.remove(&key) {
+            Some(index) => {
+                if let Some(failure) = events.get_mut(index) {
+                    failure.until = Some(row.since);
+                }
+            }
+            None => events.extend(earlier_failure_ended_by(row, from)),
+        }
+        // Start a new failure if the new value is unhealthy.
+        if let Some((kind, subject)) = failure_shown_by(row, row.volume) {
+            ongoing.insert(key, events.len());
+            events.push(HostEvent::starting_with(row, kind, subject));
+        }
+    }
+    events
+}
+
+/// Whether a row shows the same failure as the one before it. Such a row was stored only because readings resumed after
+/// a gap, or because a lost gateway went from one failure status to another.
+fn continues_failure(row: &ChangeRow) -> bool {
+    row.before.is_some_and(|(previous_volume, _)| {
+        failure_shown_by(row, previous_volume) == failure_shown_by(row, row.volume)
+    })
+}
+
+/// Returns the event for an instance row, unless the row is a first reading or repeats the previous state.
+fn instance_state_change(row: &ChangeRow) -> Option<HostEvent<'_>> {
+    let has_changed = row
+        .before
+        .is_some_and(|(previous_volume, _)| previous_volume != row.volume);
+    if !has_changed {
+        return None;
+    }
+    let new_state = code_of(row.volume)
+        .and_then(instance_state_name)
+        .unwrap_or("unknown");
+    Some(HostEvent::starting_with(
+        row,
+        EventKind::InstanceChanged,
+        new_state.to_owned(),
+    ))
+}
+
+/// A heartbeat row with a previous value means that the host has resumed reporting. Returns the gap between the two
+/// heartbeats.
+fn reporting_gap_ended_by(row: &ChangeRow) -> Option<HostEvent<'_>> {
+    let (_, last_seen_at) = row.before?;
+    Some(HostEvent {
+        at: last_seen_at,
+        until: Some(row.since),
+        kind: EventKind::HostUnheard,
+        host: &row.observer,
+        resource: &row.resource_id,
+        subject: String::new(),
+    })
+}
+
+/// Returns the failure that a row's previous value shows. Its start is unknown, so it is shown as beginning at `from`.
+fn earlier_failure_ended_by(row: &ChangeRow, from: UtcTime) -> Option<HostEvent<'_>> {
+    let (previous_volume, _) = row.before?;
+    let (kind, subject) = failure_shown_by(row, previous_volume)?;
+    Some(HostEvent {
+        at: from,
+        until: Some(row.since),
+        kind,
+        host: &row.observer,
+        resource: &row.resource_id,
+        subject,
+    })
+}
+
+/// Returns the kind and subject of the failure that `volume` means for the row's meter, or `None` if it is healthy.
+fn failure_shown_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
+    let meter = row.meter.as_str();
+    let is_about_own_host = row.resource_id == row.observer;
+    if meter == meters::STORAGE_CONNECTIVITY.name && is_about_own_host && volume == 0.0 {
+        return Some((EventKind::StorageLost, String::new()));
+    }
+    if meter == meters::HYPERVISOR_CONNECTIVITY.name && volume == 0.0 {
+        return Some((EventKind::HypervisorSilent, String::new()));
+    }
+    if meter == meters::GATEWAY_STATUS.name
+        && code_of(volume) != Some(GatewayStatus::Answered.code())
+    {
+        let (_host, address) = row.resource_id.split_once('/')?;
+        return Some((EventKind::GatewayLost, printable(address)));
+    }
+    None
 }
 
 /// Ends each ongoing event whose recovery will never be reported, because its host was removed or no longer probes the
 /// gateway. Such an event would otherwise be shown as ongoing forever. Its end is set to its start, which
 /// [`merged_event`] displays as an unknown duration.
-fn end_abandoned_events(host_events: &mut [HostEvent<'_>], known_hosts: &KnownHosts<'_>) {
+fn end_failures_no_longer_monitored(
+    host_events: &mut [HostEvent<'_>],
+    known_hosts: &KnownHosts<'_>,
+) {
     for host_event in host_events {
         if host_event.until.is_some() || host_event.kind == EventKind::InstanceChanged {
             continue;
@@ -277,165 +391,38 @@ fn ongoing_collector_outage(problem: &Problem, since: UtcTime) -> Event {
     }
 }
 
-/// Drops gateway losses that coincide with a storage loss on the same host, because the storage loss event covers them.
-fn drop_gateway_losses_of_storage_losses(host_events: &mut Vec<HostEvent<'_>>) {
-    let storage_losses = periods_of(EventKind::StorageLost, host_events);
-    host_events.retain(|host_event| {
-        let is_covered = host_event.kind == EventKind::GatewayLost
-            && storage_losses
-                .get(host_event.host)
-                .is_some_and(|losses| losses.iter().any(|loss| is_near(loss.start, host_event.at)));
-        !is_covered
-    });
-}
-
-/// Merges the events that began together and ended together.
-fn merge_simultaneous(language: Language, mut host_events: Vec<HostEvent<'_>>) -> Vec<Event> {
-    // `chunk_by` compares only neighbours, so sort by start first, and then by end among those that began together.
-    host_events.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
-    for simultaneous in host_events.chunk_by_mut(HostEvent::began_with) {
-        simultaneous.sort_by_key(|host_event| host_event.until);
+/// Shortens failures that ended while their host was not reporting. For example, a host loses its storage at 10:00,
+/// stops reporting at 10:05, and comes back healthy at 11:00. The recovery is recorded at 11:00, but the failure is
+/// only known to have lasted until 10:05, so the event ends there.
+fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
+    let gaps_by_host = periods_of(EventKind::HostUnheard, host_events);
+    for host_event in host_events {
+        if host_event.kind == EventKind::HostUnheard {
+            continue;
+        }
+        let Some(until) = host_event.until else {
+            continue;
+        };
+        let Some(gaps) = gaps_by_host.get(host_event.host) else {
+            continue;
+        };
+        // A recovery during a gap is only reported when the host resumes, so both end at about the same time.
+        let ends_with_failure = |gap: &&Period| {
+            gap.start < until
+                && gap
+                    .end
+                    .is_some_and(|resumed_at| is_simultaneous(until, resumed_at))
+        };
+        if let Some(gap) = gaps.iter().find(ends_with_failure) {
+            host_event.until = Some(gap.start.max(host_event.at));
+        }
     }
-    host_events
-        .chunk_by(|a, b| a.began_with(b) && a.ended_with(b))
-        .filter_map(|group| merged_event(language, group))
-        .collect()
 }
 
 /// The start of an event, and its end unless it is ongoing.
 struct Period {
     start: UtcTime,
     end: Option<UtcTime>,
-}
-
-/// Returns the start and end of each finished period in which no host was reporting. Returns nothing if fewer than
-/// [`OUTAGE_HOSTS_MIN`] hosts have sent a heartbeat.
-fn find_collector_outages(
-    host_events: &[HostEvent<'_>],
-    changes: &[ChangeRow],
-    known_hosts: &KnownHosts<'_>,
-) -> Vec<(UtcTime, UtcTime)> {
-    let seen_spans = seen_spans(changes, known_hosts);
-    if seen_spans.len() < OUTAGE_HOSTS_MIN {
-        return Vec::new();
-    }
-
-    // Count the reporting hosts over time. A step of +1 marks a host that starts or resumes reporting, and a step of -1
-    // a host that stops. Wherever the count is zero, no host was reporting.
-    let mut steps = Vec::new();
-    for &(first_seen, last_seen) in seen_spans.values() {
-        steps.push((first_seen, 1));
-        steps.push((last_seen, -1));
-    }
-    for gap in host_events {
-        if gap.kind != EventKind::HostUnheard {
-            continue;
-        }
-        if let Some(&(first_seen, last_seen)) = seen_spans.get(gap.host)
-            && let Some(until) = gap.until
-        {
-            // Use only gaps between the host's first and last heartbeat. At other times the host is not counted, so
-            // subtracting it would make the count too low.
-            if first_seen <= gap.at && until <= last_seen {
-                steps.push((gap.at, -1));
-                steps.push((until, 1));
-            }
-        }
-    }
-    periods_at_zero(steps)
-}
-
-/// Returns the first and the last time at which each host was seen. In between, the host was reporting except during
-/// its recorded gaps.
-fn seen_spans<'v>(
-    changes: &[ChangeRow],
-    known_hosts: &KnownHosts<'v>,
-) -> BTreeMap<&'v str, (UtcTime, UtcTime)> {
-    let first_heartbeats: BTreeMap<&str, UtcTime> = changes
-        .iter()
-        .filter(|row| row.meter == meters::HEARTBEAT.name && row.before.is_none())
-        .map(|row| (row.observer.as_str(), row.since))
-        .collect();
-    // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
-    let beginning = UtcTime::from_unix_micros(0);
-    let mut spans = BTreeMap::new();
-    for (&host, known_host) in known_hosts {
-        if let Some(last_seen) = known_host.last_seen_at {
-            let first_seen = first_heartbeats.get(host).copied().unwrap_or(beginning);
-            spans.insert(host, (first_seen, last_seen));
-        }
-    }
-    spans
-}
-
-/// Returns the start and end of each finished period in which the running total of the steps is zero. A step is a time,
-/// and the amount by which the total changes at that time.
-fn periods_at_zero(mut steps: Vec<(UtcTime, i32)>) -> Vec<(UtcTime, UtcTime)> {
-    // Among simultaneous steps, apply the increases first, so that the total does not touch zero in between.
-    steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
-    let mut total = 0;
-    let mut zero_since = None;
-    let mut periods = Vec::new();
-    for (at, step) in steps {
-        total += step;
-        if total == 0 {
-            zero_since = Some(at);
-        } else if let Some(since) = zero_since.take() {
-            periods.push((since, at));
-        }
-    }
-    periods
-}
-
-/// Converts the periods in which no host was reporting into collector outage events. Removes the per-host reporting
-/// gaps that these outages explain.
-fn extract_collector_outages(
-    language: Language,
-    host_events: &mut Vec<HostEvent<'_>>,
-    changes: &[ChangeRow],
-    known_hosts: &KnownHosts<'_>,
-) -> Vec<Event> {
-    let mut outages = find_collector_outages(host_events, changes, known_hosts);
-    // Handle the longest outage first. Each outage takes the reporting gaps that it explains out of `host_events`. A
-    // short outage just before or after a long one is then left with too few gaps, and gets no event of its own.
-    outages.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
-    let mut events = Vec::new();
-    for (from, until) in outages {
-        let length = until.seconds_since(from);
-        let margin = length.min(OUTAGE_MARGIN_SECONDS);
-        // A host's gap belongs to the outage if it began at most `margin` before the outage, and ended at most `margin`
-        // after it. A host that was silent for longer had a problem of its own, and keeps its event.
-        let is_part_of_outage = |host_event: &HostEvent<'_>| {
-            host_event.kind == EventKind::HostUnheard
-                && from.seconds_since(host_event.at) <= margin
-                && host_event
-                    .until
-                    .is_some_and(|end| end.seconds_since(until) <= margin)
-        };
-        let hosts: BTreeSet<String> = host_events
-            .iter()
-            .filter(|host_event| is_part_of_outage(host_event))
-            .map(|host_event| printable(host_event.host))
-            .collect();
-        if hosts.len() < OUTAGE_HOSTS_MIN {
-            continue;
-        }
-        host_events.retain(|host_event| !is_part_of_outage(host_event));
-        events.push(Event {
-            at: from,
-            until: Some(until),
-            kind: EventKind::CollectorAway,
-            words: tr!(
-                language,
-                "event-collector-outage",
-                count = hosts.len(),
-                age = age(length)
-            ),
-            hosts: hosts.into_iter().collect(),
-            subject: None,
-        });
-    }
-    events
 }
 
 /// Returns the periods of all events of one kind, by host.
@@ -455,34 +442,282 @@ fn periods_of<'a>(
     periods
 }
 
-/// Shortens failures that ended while their host was not reporting. For example, a host loses its storage at 10:00,
-/// stops reporting at 10:05, and comes back healthy at 11:00. The recovery is recorded at 11:00, but the failure is
-/// only known to have lasted until 10:05, so the event ends there.
-fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
-    let gaps_by_host = periods_of(EventKind::HostUnheard, host_events);
-    for host_event in host_events {
-        if host_event.kind == EventKind::HostUnheard {
+/// Converts the periods in which no host was reporting into collector outage events. Removes the per-host reporting
+/// gaps that these outages explain.
+fn replace_gaps_with_outages(
+    language: Language,
+    host_events: &mut Vec<HostEvent<'_>>,
+    changes: &[ChangeRow],
+    known_hosts: &KnownHosts<'_>,
+) -> Vec<Event> {
+    let mut outages = periods_without_any_host(host_events, changes, known_hosts);
+    // Handle the longest outage first. Each outage takes the reporting gaps that it explains out of `host_events`. A
+    // short outage just before or after a long one is then left with too few gaps, and gets no event of its own.
+    outages.sort_by_key(|outage| Reverse(outage.end.unix_micros() - outage.start.unix_micros()));
+    let mut events = Vec::new();
+    for outage in outages {
+        let hosts: BTreeSet<String> = host_events
+            .iter()
+            .filter(|host_event| host_event.is_explained_by(outage))
+            .map(|host_event| printable(host_event.host))
+            .collect();
+        if hosts.len() < OUTAGE_HOSTS_MIN {
             continue;
         }
-        let Some(until) = host_event.until else {
-            continue;
-        };
-        let Some(gaps) = gaps_by_host.get(host_event.host) else {
-            continue;
-        };
-        // A recovery during a gap is only reported when the host resumes, so both end at about the same time.
-        let ends_with_failure = |gap: &&Period| {
-            gap.start < until && gap.end.is_some_and(|resumed_at| is_near(until, resumed_at))
-        };
-        if let Some(gap) = gaps.iter().find(ends_with_failure) {
-            host_event.until = Some(gap.start.max(host_event.at));
+        host_events.retain(|host_event| !host_event.is_explained_by(outage));
+        events.push(Event {
+            at: outage.start,
+            until: Some(outage.end),
+            kind: EventKind::CollectorAway,
+            words: tr!(
+                language,
+                "event-collector-outage",
+                count = hosts.len(),
+                age = age(outage.end.seconds_since(outage.start))
+            ),
+            hosts: hosts.into_iter().collect(),
+            subject: None,
+        });
+    }
+    events
+}
+
+/// A period that has ended.
+#[derive(Clone, Copy)]
+struct FinishedPeriod {
+    start: UtcTime,
+    end: UtcTime,
+}
+
+/// Returns each finished period in which no host was reporting. Returns nothing if fewer than [`OUTAGE_HOSTS_MIN`]
+/// hosts have sent a heartbeat.
+fn periods_without_any_host(
+    host_events: &[HostEvent<'_>],
+    changes: &[ChangeRow],
+    known_hosts: &KnownHosts<'_>,
+) -> Vec<FinishedPeriod> {
+    let heartbeat_spans = heartbeat_spans(changes, known_hosts);
+    if heartbeat_spans.len() < OUTAGE_HOSTS_MIN {
+        return Vec::new();
+    }
+
+    // Count the reporting hosts over time. A step of +1 marks a host that starts or resumes reporting, and a step of -1
+    // a host that stops. Wherever the count is zero, no host was reporting.
+    let mut steps = Vec::new();
+    for span in heartbeat_spans.values() {
+        steps.push((span.start, 1));
+        steps.push((span.end, -1));
+    }
+    for gap in host_events {
+        // Use only gaps between the host's first and last heartbeat. At other times the host is not counted, so
+        // subtracting it would make the count too low.
+        if gap.kind == EventKind::HostUnheard
+            && let Some(resumed_at) = gap.until
+            && let Some(span) = heartbeat_spans.get(gap.host)
+            && span.start <= gap.at
+            && resumed_at <= span.end
+        {
+            steps.push((gap.at, -1));
+            steps.push((resumed_at, 1));
         }
     }
+    periods_at_zero(steps)
+}
+
+/// Returns the period from each host's first heartbeat to its last. In that period, the host was reporting except
+/// during its recorded gaps.
+fn heartbeat_spans<'v>(
+    changes: &[ChangeRow],
+    known_hosts: &KnownHosts<'v>,
+) -> BTreeMap<&'v str, FinishedPeriod> {
+    let first_heartbeats: BTreeMap<&str, UtcTime> = changes
+        .iter()
+        .filter(|row| row.meter == meters::HEARTBEAT.name && row.before.is_none())
+        .map(|row| (row.observer.as_str(), row.since))
+        .collect();
+    // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
+    let beginning = UtcTime::from_unix_micros(0);
+    let mut spans = BTreeMap::new();
+    for (&host, known_host) in known_hosts {
+        if let Some(last_seen) = known_host.last_seen_at {
+            let first_seen = first_heartbeats.get(host).copied().unwrap_or(beginning);
+            spans.insert(
+                host,
+                FinishedPeriod {
+                    start: first_seen,
+                    end: last_seen,
+                },
+            );
+        }
+    }
+    spans
+}
+
+/// Returns the start and end of each finished period in which the running total of the steps is zero. A step is a time,
+/// and the amount by which the total changes at that time.
+fn periods_at_zero(mut steps: Vec<(UtcTime, i32)>) -> Vec<FinishedPeriod> {
+    // Among simultaneous steps, apply the increases first, so that the total does not touch zero in between.
+    steps.sort_unstable_by_key(|(at, step)| (*at, Reverse(*step)));
+    let mut total = 0;
+    let mut zero_since = None;
+    let mut periods = Vec::new();
+    for (at, step) in steps {
+        total += step;
+        if total == 0 {
+            zero_since = Some(at);
+        } else if let Some(since) = zero_since.take() {
+            periods.push(FinishedPeriod {
+                start: since,
+                end: at,
+            });
+        }
+    }
+    periods
 }
 
 /// Whether two times are less than [`MERGE_WINDOW_SECONDS`] apart.
-fn is_near(a: UtcTime, b: UtcTime) -> bool {
+fn is_simultaneous(a: UtcTime, b: UtcTime) -> bool {
     a.seconds_since(b).abs() < MERGE_WINDOW_SECONDS
+}
+
+/// Drops gateway losses that coincide with a storage loss on the same host, because the storage loss event covers them.
+fn drop_redundant_gateway_losses(host_events: &mut Vec<HostEvent<'_>>) {
+    let storage_losses = periods_of(EventKind::StorageLost, host_events);
+    host_events.retain(|host_event| {
+        let is_covered = host_event.kind == EventKind::GatewayLost
+            && storage_losses.get(host_event.host).is_some_and(|losses| {
+                losses
+                    .iter()
+                    .any(|loss| is_simultaneous(loss.start, host_event.at))
+            });
+        !is_covered
+    });
+}
+
+/// Merges the events that began together and ended together.
+fn merge_simultaneous(language: Language, mut host_events: Vec<HostEvent<'_>>) -> Vec<Event> {
+    // `chunk_by` compares only neighbours, so sort by start first, and then by end among those that began together.
+    host_events.sort_by(|a, b| (a.kind, &a.subject, a.at).cmp(&(b.kind, &b.subject, b.at)));
+    for simultaneous in host_events.chunk_by_mut(HostEvent::began_with) {
+        simultaneous.sort_by_key(|host_event| host_event.until);
+    }
+    host_events
+        .chunk_by(|a, b| a.began_with(b) && a.ended_with(b))
+        .filter_map(|group| merged_event(language, group))
+        .collect()
+}
+
+/// Describes a group of simultaneous events as one event.
+fn merged_event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
+    let first = group.first()?;
+    let at = group.iter().map(|host_event| host_event.at).min()?;
+    let names = tally(group.iter().map(|host_event| printable(host_event.host)));
+    let until = group.iter().filter_map(|host_event| host_event.until).max();
+    let host_list = language.short_list(names.keys().cloned(), NAMED_MAX);
+    let duration = match until {
+        Some(until) if until <= at => language.text("duration-unknown"),
+        Some(until) => tr!(
+            language,
+            "duration-ended",
+            age = age(until.seconds_since(at))
+        ),
+        None => language.text("duration-ongoing"),
+    };
+    let subject = &first.subject;
+    let subject_text = match first.kind {
+        EventKind::InstanceChanged => language.code("instance", subject, subject),
+        _ => subject.clone(),
+    };
+    let resources: BTreeSet<(&str, &str)> = group
+        .iter()
+        .map(|host_event| (host_event.host, host_event.resource))
+        .collect();
+    let words = tr!(
+        language,
+        sentence_key(first.kind, subject),
+        hosts = host_list,
+        subject = subject_text,
+        count = resources.len(),
+        duration = duration
+    );
+    Some(Event {
+        at,
+        until,
+        kind: first.kind,
+        hosts: names.into_keys().collect(),
+        subject: (!subject.is_empty()).then(|| subject.clone()),
+        words,
+    })
+}
+
+/// Returns the key of an event's sentence in the message catalogue.
+fn sentence_key(kind: EventKind, subject: &str) -> &'static str {
+    // A `HostEvent` never has the kind `CollectorAway` or `Notification`. They only make the match exhaustive.
+    match kind {
+        EventKind::StorageLost => "event-storage-lost",
+        EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",
+        EventKind::HypervisorSilent => "event-libvirt",
+        EventKind::GatewayLost if is_ping(subject) => "event-gateway-lost",
+        EventKind::GatewayLost => "event-probe-lost",
+        EventKind::InstanceChanged | EventKind::Notification => "event-instance-changed",
+    }
+}
+
+impl<'a> HostEvent<'a> {
+    fn starting_with(row: &'a ChangeRow, kind: EventKind, subject: String) -> Self {
+        HostEvent {
+            at: row.since,
+            until: None,
+            kind,
+            host: &row.observer,
+            resource: &row.resource_id,
+            subject,
+        }
+    }
+
+    /// Whether this is a reporting gap that is not much longer than the collector outage. A host that was silent for
+    /// longer had a problem of its own.
+    fn is_explained_by(&self, outage: FinishedPeriod) -> bool {
+        if self.kind != EventKind::HostUnheard {
+            return false;
+        }
+        let Some(resumed_at) = self.until else {
+            return false;
+        };
+        let outage_seconds = outage.end.seconds_since(outage.start);
+        let margin_seconds = outage_seconds.min(OUTAGE_MARGIN_SECONDS);
+        let seconds_before_outage = outage.start.seconds_since(self.at);
+        let seconds_after_outage = resumed_at.seconds_since(outage.end);
+        seconds_before_outage <= margin_seconds && seconds_after_outage <= margin_seconds
+    }
+
+    /// Whether any part of the event lies in the range.
+    fn overlaps(&self, from: UtcTime, to: UtcTime) -> bool {
+        let ended_earlier = match self.until {
+            Some(until) => until < from,
+            // An instance's state change has no end because it is instantaneous. Any other such event is ongoing.
+            None => self.kind == EventKind::InstanceChanged && self.at < from,
+        };
+        self.at < to && !ended_earlier
+    }
+
+    /// Whether both events have the same kind and subject and started together, so that they can be merged.
+    fn began_with(&self, next: &HostEvent<'_>) -> bool {
+        let is_alike = self.kind == next.kind && self.subject == next.subject;
+        // Two failures of the same host stay separate events, however close together they are. State changes of
+        // instances are the exception, because one host can have many of them at once.
+        let is_repeat = self.host == next.host && self.kind != EventKind::InstanceChanged;
+        is_alike && !is_repeat && is_simultaneous(self.at, next.at)
+    }
+
+    /// Whether both events ended at about the same time, or both are ongoing.
+    fn ended_with(&self, next: &HostEvent<'_>) -> bool {
+        match (self.until, next.until) {
+            (Some(a), Some(b)) => is_simultaneous(a, b),
+            (None, None) => true,
+            _ => false,
+        }
+    }
 }
 
 /// Parses a time range. Each bound is a time in UTC or an age. An empty `since` means 24 hours ago, and an empty
@@ -548,212 +783,6 @@ pub fn render_events(events: &[Event], options: &TableOptions) -> String {
         printer.line("No events.");
     }
     printer.text
-}
-
-/// Turns change rows into events. A row with an unhealthy value starts an event, and the next row of the same host,
-/// meter and resource ends it, unless that row shows the same failure. If `changes` holds only the recovery, the
-/// failure began before the queried range, and its event starts at `from`.
-fn pair_failures_with_recoveries(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> {
-    let mut events: Vec<HostEvent<'_>> = Vec::new();
-    // The index of each ongoing event in `events`, by observer, meter and resource.
-    let mut ongoing: BTreeMap<(&str, &str, &str), usize> = BTreeMap::new();
-    for row in changes {
-        let key = (&*row.observer, &*row.meter, &*row.resource_id);
-        if ongoing.contains_key(&key) && continues_failure(row) {
-            continue;
-        }
-
-        let ongoing_index = ongoing.remove(&key);
-        if let Some(event) = ongoing_index.and_then(|index| events.get_mut(index)) {
-            event.until = Some(row.since);
-        }
-        if let Some(gap) = reporting_gap_ended_by(row) {
-            events.push(gap);
-            continue;
-        }
-        if ongoing_index.is_none() {
-            events.extend(earlier_failure_ended_by(row, from));
-        }
-
-        let Some((kind, subject)) = event_started_by(row, row.volume) else {
-            continue;
-        };
-        let event = HostEvent::starting_with(row, kind, subject);
-        if kind != EventKind::InstanceChanged {
-            ongoing.insert(key, events.len());
-            events.push(event);
-        } else if changes_value(row) {
-            events.push(event);
-        }
-    }
-    events
-}
-
-/// Whether a row shows the same failure as the one before it. Such a row was stored only because readings resumed after
-/// a gap, or because a lost gateway went from one failure status to another.
-fn continues_failure(row: &ChangeRow) -> bool {
-    row.before.is_some_and(|(previous_volume, _)| {
-        event_started_by(row, previous_volume) == event_started_by(row, row.volume)
-    })
-}
-
-/// Whether a row replaces a different value. A first reading does not.
-fn changes_value(row: &ChangeRow) -> bool {
-    row.before
-        .is_some_and(|(previous_volume, _)| previous_volume != row.volume)
-}
-
-/// A heartbeat row with a previous value means that the host has resumed reporting. Returns the gap between the two
-/// heartbeats.
-fn reporting_gap_ended_by(row: &ChangeRow) -> Option<HostEvent<'_>> {
-    if row.meter != meters::HEARTBEAT.name {
-        return None;
-    }
-    let (_, last_seen_at) = row.before?;
-    Some(HostEvent {
-        at: last_seen_at,
-        until: Some(row.since),
-        kind: EventKind::HostUnheard,
-        host: &row.observer,
-        resource: &row.resource_id,
-        subject: String::new(),
-    })
-}
-
-/// Returns the failure that a row's previous value shows. Its start is unknown, so it is shown as beginning at `from`.
-fn earlier_failure_ended_by(row: &ChangeRow, from: UtcTime) -> Option<HostEvent<'_>> {
-    let (previous_volume, _) = row.before?;
-    let (kind, subject) = event_started_by(row, previous_volume)?;
-    if kind == EventKind::InstanceChanged {
-        return None;
-    }
-    Some(HostEvent {
-        at: from,
-        until: Some(row.since),
-        kind,
-        host: &row.observer,
-        resource: &row.resource_id,
-        subject,
-    })
-}
-
-/// Returns the kind and subject of the event that this value starts, or `None` if the value is healthy.
-fn event_started_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
-    let meter = row.meter.as_str();
-    let is_about_own_host = row.resource_id == row.observer;
-    if meter == meters::STORAGE_CONNECTIVITY.name && is_about_own_host && volume == 0.0 {
-        return Some((EventKind::StorageLost, String::new()));
-    }
-    if meter == meters::HYPERVISOR_CONNECTIVITY.name && volume == 0.0 {
-        return Some((EventKind::HypervisorSilent, String::new()));
-    }
-    if meter == meters::GATEWAY_STATUS.name
-        && code_of(volume) != Some(GatewayStatus::Answered.code())
-    {
-        let (_host, address) = row.resource_id.split_once('/')?;
-        return Some((EventKind::GatewayLost, printable(address)));
-    }
-    if meter == meters::INSTANCE_STATE.name {
-        let state = code_of(volume)
-            .and_then(instance_state_name)
-            .unwrap_or("unknown");
-        return Some((EventKind::InstanceChanged, state.to_owned()));
-    }
-    None
-}
-
-impl<'a> HostEvent<'a> {
-    fn starting_with(row: &'a ChangeRow, kind: EventKind, subject: String) -> Self {
-        HostEvent {
-            at: row.since,
-            until: None,
-            kind,
-            host: &row.observer,
-            resource: &row.resource_id,
-            subject,
-        }
-    }
-
-    /// Whether any part of the event lies in the range.
-    fn overlaps(&self, from: UtcTime, to: UtcTime) -> bool {
-        let ended_earlier = match self.until {
-            Some(until) => until < from,
-            // An instance's state change has no end because it is instantaneous. Any other such event is ongoing.
-            None => self.kind == EventKind::InstanceChanged && self.at < from,
-        };
-        self.at < to && !ended_earlier
-    }
-
-    /// Whether both events have the same kind and subject and started together, so that they can be merged.
-    fn began_with(&self, next: &HostEvent<'_>) -> bool {
-        let is_alike = self.kind == next.kind && self.subject == next.subject;
-        // Two failures of the same host stay separate events, however close together they are. State changes of
-        // instances are the exception, because one host can have many of them at once.
-        let is_repeat = self.host == next.host && self.kind != EventKind::InstanceChanged;
-        is_alike && !is_repeat && is_near(self.at, next.at)
-    }
-
-    /// Whether both events ended at about the same time, or both are ongoing.
-    fn ended_with(&self, next: &HostEvent<'_>) -> bool {
-        match (self.until, next.until) {
-            (Some(a), Some(b)) => is_near(a, b),
-            (None, None) => true,
-            _ => false,
-        }
-    }
-}
-
-/// Describes a group of simultaneous events as one event.
-fn merged_event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
-    let first = group.first()?;
-    let at = group.iter().map(|host_event| host_event.at).min()?;
-    let names = tally(group.iter().map(|host_event| printable(host_event.host)));
-    let until = group.iter().filter_map(|host_event| host_event.until).max();
-    let host_list = language.short_list(names.keys().cloned(), NAMED_MAX);
-    let duration = match until {
-        Some(until) if until <= at => language.text("duration-unknown"),
-        Some(until) => tr!(
-            language,
-            "duration-ended",
-            age = age(until.seconds_since(at))
-        ),
-        None => language.text("duration-ongoing"),
-    };
-    let subject = &first.subject;
-    // `key` selects the sentence in the message catalogue. The kinds `CollectorAway` and `Notification` are listed only
-    // to make the match exhaustive: those events are described by the code that detects them.
-    let key = match first.kind {
-        EventKind::StorageLost => "event-storage-lost",
-        EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",
-        EventKind::HypervisorSilent => "event-libvirt",
-        EventKind::GatewayLost if !is_ping(subject) => "event-probe-lost",
-        EventKind::GatewayLost => "event-gateway-lost",
-        EventKind::InstanceChanged | EventKind::Notification => "event-instance-changed",
-    };
-    let translated = match first.kind {
-        EventKind::InstanceChanged => language.code("instance", subject, subject),
-        _ => subject.clone(),
-    };
-    let resources: BTreeSet<(&str, &str)> = group
-        .iter()
-        .map(|host_event| (host_event.host, host_event.resource))
-        .collect();
-    let words = tr!(
-        language,
-        key,
-        hosts = host_list,
-        subject = translated,
-        count = resources.len(),
-        duration = duration
-    );
-    Some(Event {
-        at,
-        until,
-        kind: first.kind,
-        hosts: names.into_keys().collect(),
-        subject: (!subject.is_empty()).then(|| subject.clone()),
-        words,
-    })
 }
 
 #[cfg(test)]

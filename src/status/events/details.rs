@@ -39,15 +39,15 @@ impl Deref for DetailedEvent {
     }
 }
 
-/// Adds details to events that were derived from `changes`, which cover the time up to `end`.
+/// Adds details to events that were derived from `changes`, which cover the time up to `range_end`.
 pub fn with_details(
     language: Language,
     status: &FleetStatus,
     events: Vec<Event>,
     changes: &[ChangeRow],
-    end: UtcTime,
+    range_end: UtcTime,
 ) -> Vec<DetailedEvent> {
-    let mut histories: BTreeMap<&str, History<'_>> = BTreeMap::new();
+    let mut histories: BTreeMap<&str, HostHistory<'_>> = BTreeMap::new();
     // Only storage losses need the histories.
     let has_storage_loss = events
         .iter()
@@ -59,7 +59,7 @@ pub fn with_details(
     }
     events
         .into_iter()
-        .map(|event| detail_event(language, status, &histories, event, end))
+        .map(|event| detail_event(language, status, &histories, event, range_end))
         .collect()
 }
 
@@ -67,18 +67,18 @@ pub fn with_details(
 fn detail_event(
     language: Language,
     status: &FleetStatus,
-    histories: &BTreeMap<&str, History<'_>>,
+    histories: &BTreeMap<&str, HostHistory<'_>>,
     mut event: Event,
-    end: UtcTime,
+    range_end: UtcTime,
 ) -> DetailedEvent {
     let mut failed_probes = BTreeSet::new();
     let mut affected_instances = Vec::new();
     if event.kind == EventKind::StorageLost {
-        let empty_history = History::default();
+        let empty_history = HostHistory::default();
         for host in &event.hosts {
             let history = histories.get(host.as_str()).unwrap_or(&empty_history);
             failed_probes.extend(history.failed_probes(&event));
-            affected_instances.extend(history.affected_instances(status, host, &event, end));
+            affected_instances.extend(history.affected_instances(status, host, &event, range_end));
         }
     }
 
@@ -98,11 +98,11 @@ fn detail_event(
 
 /// The changes of one host that concern its storage and instances.
 #[derive(Default)]
-struct History<'a> {
-    /// The entries of `lost_storage` with the times at which they were reported, oldest first.
-    losses: Vec<(UtcTime, &'a str)>,
+struct HostHistory<'a> {
+    /// The names of the lost storage, such as `rbd:`, with the times at which they were reported, oldest first.
+    lost_storage: Vec<(UtcTime, &'a str)>,
     /// The status changes of services and paths with their times, oldest first.
-    statuses: Vec<(UtcTime, ProbeStatus<'a>)>,
+    probe_changes: Vec<(UtcTime, ProbeChange<'a>)>,
     /// By UUID, the instances that have a state change in the range.
     arrivals: BTreeMap<&'a str, Arrival>,
 }
@@ -110,23 +110,24 @@ struct History<'a> {
 /// When an instance came to a host.
 #[derive(Clone, Copy)]
 enum Arrival {
-    /// Before the first of its changes in the range.
+    /// The instance was already on the host at its first state change in the range.
     Earlier,
+    /// The instance was first reported at this time.
     At(UtcTime),
 }
 
 /// The new status of a service or path probe.
 #[derive(Clone, Copy)]
-struct ProbeStatus<'a> {
+struct ProbeChange<'a> {
     name: &'a str,
     has_failed: bool,
 }
 
-impl<'a> History<'a> {
+impl<'a> HostHistory<'a> {
     /// Adds a change if it concerns lost storage, an instance, or a service or path probe.
     fn add(&mut self, row: &'a ChangeRow) {
         if row.meter == LOST_STORAGE {
-            self.losses.push((row.since, &row.resource_id));
+            self.lost_storage.push((row.since, &row.resource_id));
         } else if row.meter == meters::INSTANCE_STATE.name {
             // A change without a previous value is the instance's first reading on this host.
             let arrival = match row.before {
@@ -138,23 +139,25 @@ impl<'a> History<'a> {
             && let Some((_, name)) = row.resource_id.split_once('/')
             && !is_ping(name)
         {
+            // Status 0 means that the probe was answered.
             let has_failed = row.volume != 0.0;
-            self.statuses
-                .push((row.since, ProbeStatus { name, has_failed }));
+            self.probe_changes
+                .push((row.since, ProbeChange { name, has_failed }));
         }
     }
 
     /// Returns the probes that failed during the event. Also includes probes that failed shortly before the event and
     /// had not recovered when it began.
     fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
-        let start = event.at.before(MERGE_WINDOW_SECONDS);
+        let shortly_before = event.at.before(MERGE_WINDOW_SECONDS);
         let mut failed = BTreeSet::new();
-        for (at, ProbeStatus { name, has_failed }) in
-            entries_between(&self.statuses, start, event.until)
+        for (at, ProbeChange { name, has_failed }) in
+            entries_between(&self.probe_changes, shortly_before, event.until)
         {
+            let is_before_event = at <= event.at;
             if has_failed {
                 failed.insert(name);
-            } else if at <= event.at {
+            } else if is_before_event {
                 failed.remove(name);
             }
         }
@@ -167,17 +170,31 @@ impl<'a> History<'a> {
         status: &FleetStatus,
         host: &str,
         event: &Event,
-        end: UtcTime,
+        range_end: UtcTime,
     ) -> Vec<DependentInstance> {
         let Some(details) = status.host_details.get(host) else {
             return Vec::new();
         };
-        let mut lost: Vec<String> = entries_between(&self.losses, event.at, event.until)
+        let lost = self.storage_lost_in(event, &details.impact.lost_storage);
+        let mut affected: Vec<DependentInstance> = details
+            .residents
+            .iter()
+            .filter(|instance| self.arrived_before_end_of(instance, event, range_end))
+            .filter(|instance| !left_before_start_of(instance, event))
+            .filter_map(|instance| instance.affected_by(host, &lost, event.until))
+            .collect();
+        affected.sort_by(|a, b| a.label().cmp(b.label()));
+        affected
+    }
+
+    /// Returns the names of the storage that the host lost in the event. `lost_now` is what it lacks at present.
+    fn storage_lost_in(&self, event: &Event, lost_now: &[String]) -> Vec<String> {
+        let mut lost: Vec<String> = entries_between(&self.lost_storage, event.at, event.until)
             .map(|(_, storage)| printable(storage))
             .collect();
-        // For an ongoing event, the current state also shows what is lost.
-        if event.until.is_none() {
-            lost.extend(details.impact.lost_storage.iter().cloned());
+        let is_ongoing = event.until.is_none();
+        if is_ongoing {
+            lost.extend_from_slice(lost_now);
         }
         // If there is no record of which storage was lost, assume that all shared storage was. Such a loss was detected
         // by pings alone, or was stored by an older collector.
@@ -185,38 +202,44 @@ impl<'a> History<'a> {
             lost.push(ANY_STORAGE.to_owned());
         }
         affected::add_storage_of_probes(&mut lost, self.failed_probes(event));
-
-        let mut affected: Vec<DependentInstance> = details
-            .residents
-            .iter()
-            .filter(|resident| self.was_present(resident, event, end))
-            .filter_map(|resident| resident.affected_by(host, &lost, event.until))
-            .collect();
-        affected.sort_by(|a, b| a.label().cmp(b.label()));
-        affected
+        lost
     }
 
-    /// Whether the instance was on the host at some time during the event.
-    fn was_present(&self, resident: &Resident, event: &Event, end: UtcTime) -> bool {
-        let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
-            Some(Arrival::At(arrival)) => event.until.is_none_or(|until| *arrival <= until),
+    /// Whether the instance came to the host before the event ended.
+    fn arrived_before_end_of(
+        &self,
+        instance: &Resident,
+        event: &Event,
+        range_end: UtcTime,
+    ) -> bool {
+        let Some(event_end) = event.until else {
+            // The event is ongoing.
+            return true;
+        };
+        match self.arrivals.get(instance.uuid.as_str()) {
+            Some(Arrival::At(arrived_at)) => *arrived_at <= event_end,
             Some(Arrival::Earlier) => true,
-            // The instance has no state change in the range, so it arrived on the host either before the range or after
-            // it.
-            None => resident.since < end || event.until.is_none(),
-        };
-        // An instance that migrates or is deleted is last reported as shut off, so that report marks when it left. An
-        // instance that was last reported in another state may have stayed on the host for some time after that report.
-        let slack = if resident.is_shut_off {
-            0.0
-        } else {
-            LAST_POLL_SECONDS
-        };
-        let had_left = resident
-            .gone_after
-            .is_some_and(|last_seen| last_seen < event.at.before(slack));
-        has_arrived && !had_left
+            // Without a state change in the range, the instance arrived either before the range or after it. The time
+            // at which it entered its current state tells which.
+            None => instance.since < range_end,
+        }
     }
+}
+
+/// Whether the instance had left the host when the event began.
+fn left_before_start_of(instance: &Resident, event: &Event) -> bool {
+    let Some(last_seen_at) = instance.gone_after else {
+        // The instance is still on the host.
+        return false;
+    };
+    // An instance that migrates or is deleted is last reported as shut off, so that report marks when it left. An
+    // instance that was last reported in another state may have stayed on the host for some time after that report.
+    let grace_seconds = if instance.is_shut_off {
+        0.0
+    } else {
+        LAST_POLL_SECONDS
+    };
+    last_seen_at < event.at.before(grace_seconds)
 }
 
 /// Returns the entries from `from` to `until`, or to the end if `until` is `None`.

@@ -15,7 +15,7 @@ use ha_support::text::printable;
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use crate::text::i18n::{Language, tr};
 
-/// A rollback within this many seconds of an abort is part of the abort.
+/// A live migration that fails within this many seconds of an operator's abort has failed because of the abort.
 const ABORT_SECONDS: f64 = 60.0;
 
 /// Converts notifications into events, optionally only for one host.
@@ -25,12 +25,7 @@ pub(crate) fn events(
     host: Option<&str>,
 ) -> Vec<Event> {
     // Index all notifications, because a failure on one host can be explained by a notification about another.
-    let mut by_instance: HashMap<&str, Vec<&NovaChange>> = HashMap::new();
-    for change in notifications {
-        if let Some(id) = &change.instance_id {
-            by_instance.entry(id).or_default().push(change);
-        }
-    }
+    let by_instance = index_by_instance(notifications);
 
     let mut service_updates = Vec::new();
     let mut operations = Vec::new();
@@ -38,29 +33,34 @@ pub(crate) fn events(
         if host.is_some_and(|host| !involves_host(change, host)) {
             continue;
         }
-        if let Some(id) = change.instance_id.as_deref()
-            && let Some(others) = by_instance.get(id)
-            && is_superseded(change, others)
-        {
-            continue;
-        }
         if is_service_update(change) {
             service_updates.push(change);
-        } else {
+        } else if !is_explained_failure(change, &by_instance) {
             operations.push(change);
         }
     }
 
-    service_updates.sort_by_key(|change| change.sent_at);
     operations.sort_by_key(|change| (merge_key(change), change.sent_at));
-    operations
-        .chunk_by(|a, b| {
-            merge_key(a) == merge_key(b)
-                && b.sent_at.seconds_since(a.sent_at) < MERGE_WINDOW_SECONDS
-        })
+    let mut events: Vec<Event> = operations
+        .chunk_by(|earlier, later| can_merge(earlier, later))
         .filter_map(|group| operation_event(language, group))
-        .chain(service_events(language, &service_updates))
-        .collect()
+        .collect();
+    service_updates.sort_by_key(|change| change.sent_at);
+    events.extend(service_events(language, &service_updates));
+    events
+}
+
+/// The notifications about each instance, by its ID.
+type ByInstance<'a> = HashMap<&'a str, Vec<&'a NovaChange>>;
+
+fn index_by_instance(notifications: &[NovaChange]) -> ByInstance<'_> {
+    let mut by_instance: ByInstance<'_> = HashMap::new();
+    for change in notifications {
+        if let Some(id) = &change.instance_id {
+            by_instance.entry(id).or_default().push(change);
+        }
+    }
+    by_instance
 }
 
 fn involves_host(change: &NovaChange, host: &str) -> bool {
@@ -69,7 +69,14 @@ fn involves_host(change: &NovaChange, host: &str) -> bool {
 
 /// Whether a failure is explained by another notification about the instance: Nova rescheduled the build, or an
 /// operator aborted the migration.
-fn is_superseded(change: &NovaChange, others: &[&NovaChange]) -> bool {
+fn is_explained_failure(change: &NovaChange, by_instance: &ByInstance<'_>) -> bool {
+    let Some(others) = change
+        .instance_id
+        .as_deref()
+        .and_then(|id| by_instance.get(id))
+    else {
+        return false;
+    };
     match change.event {
         Kind::CreateFailed => others.iter().any(|other| other.event == Kind::Created),
         Kind::LiveMigrationFailed => others.iter().any(|other| {
@@ -92,16 +99,23 @@ fn is_service_update(change: &NovaChange) -> bool {
 }
 
 /// The state of a compute service. Each Nova update carries the full state and does not indicate what changed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Service<'a> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ServiceState<'a> {
     is_forced_down: bool,
     is_disabled: bool,
     reason: Option<&'a str>,
 }
 
-impl<'a> Service<'a> {
+impl<'a> ServiceState<'a> {
+    const IN_SERVICE: Self = ServiceState {
+        is_forced_down: false,
+        is_disabled: false,
+        reason: None,
+    };
+
     fn from_update(update: &'a NovaChange) -> Self {
-        Service {
+        // A service that is forced down can also be disabled. If it has a reason for that, only the reason shows it.
+        ServiceState {
             is_forced_down: matches!(update.event, Kind::ForcedDown | Kind::ForcedDownAndDisabled),
             is_disabled: matches!(update.event, Kind::Disabled | Kind::ForcedDownAndDisabled)
                 || update.reason.is_some(),
@@ -119,41 +133,44 @@ impl<'a> Service<'a> {
                 "nova-forced-down-cleared"
             });
         }
-        keys.extend(self.status_change_key(before));
+        keys.extend(self.enabled_or_disabled_key(before));
         keys
     }
 
     /// The message key if the service was enabled or disabled, or stays disabled for a new reason.
-    fn status_change_key(self, before: Self) -> Option<&'static str> {
-        if !self.is_disabled {
-            return before.is_disabled.then_some("nova-enabled");
-        }
-        if before.is_disabled {
-            let has_new_reason = self.reason.is_some() && self.reason != before.reason;
-            return has_new_reason.then_some("nova-still-disabled");
-        }
-        match self.reason {
-            Some(_) => Some("nova-disabled-because"),
-            None => Some("nova-disabled"),
+    fn enabled_or_disabled_key(self, before: Self) -> Option<&'static str> {
+        let has_new_reason = self.reason.is_some() && self.reason != before.reason;
+        if self.is_disabled && !before.is_disabled {
+            match self.reason {
+                Some(_) => Some("nova-disabled-because"),
+                None => Some("nova-disabled"),
+            }
+        } else if self.is_disabled && has_new_reason {
+            Some("nova-still-disabled")
+        } else if !self.is_disabled && before.is_disabled {
+            Some("nova-enabled")
+        } else {
+            None
         }
     }
 }
 
 /// Returns one event for each update that changed a service. `updates` must be in chronological order.
 fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
-    let mut states = HashMap::new();
+    let mut state_by_host = HashMap::new();
     let mut events = Vec::new();
     for update in updates {
-        let state = Service::from_update(update);
+        let state = ServiceState::from_update(update);
         let keys = if update.event == Kind::ServiceDeleted {
-            states.remove(&update.host);
+            state_by_host.remove(&update.host);
             vec!["nova-service-deleted"]
         } else {
-            let previous_state = states.insert(&update.host, state);
+            let previous_state = state_by_host.insert(&update.host, state);
             match previous_state {
-                // Without the previous state, it is unknown which flag was cleared.
-                None if state == Service::default() => vec!["nova-in-service"],
-                before => state.change_keys(before.unwrap_or_default()),
+                Some(before) => state.change_keys(before),
+                // This is the host's first update, so it is unknown whether the service had been disabled or down.
+                None if state == ServiceState::IN_SERVICE => vec!["nova-in-service"],
+                None => state.change_keys(ServiceState::IN_SERVICE),
             }
         };
         let host = host_name(language, update.host.as_deref());
@@ -173,10 +190,28 @@ fn host_name(language: Language, host: Option<&str>) -> String {
     host.map_or_else(|| language.text("nova-unknown-host"), printable)
 }
 
-/// Returns the key by which notifications are merged into one event.
-fn merge_key(change: &NovaChange) -> (Kind, [Option<&str>; 3]) {
-    let texts = [&change.host, &change.destination, &change.reason];
-    (change.event, texts.map(Option::as_deref))
+/// What must be equal for two operations to be merged into one event.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct MergeKey<'a> {
+    kind: Kind,
+    host: Option<&'a str>,
+    destination: Option<&'a str>,
+    reason: Option<&'a str>,
+}
+
+fn merge_key(change: &NovaChange) -> MergeKey<'_> {
+    MergeKey {
+        kind: change.event,
+        host: change.host.as_deref(),
+        destination: change.destination.as_deref(),
+        reason: change.reason.as_deref(),
+    }
+}
+
+/// Whether two notifications report the same operation at about the same time.
+fn can_merge(earlier: &NovaChange, later: &NovaChange) -> bool {
+    let apart_seconds = later.sent_at.seconds_since(earlier.sent_at);
+    merge_key(earlier) == merge_key(later) && apart_seconds < MERGE_WINDOW_SECONDS
 }
 
 /// Describes the same operation on one or more instances.
@@ -191,6 +226,7 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
             names.insert(id, printable(name));
         }
     }
+    // A notification without an instance ID is still about one instance.
     let count = names.len().max(1);
     let name_list = language.short_list(names.into_values(), NAMED_MAX);
     let key = operation_key(first)?;

@@ -11,7 +11,7 @@ use ha_model::{Place, ReadingStatus, UtcTime, meters};
 use ha_support::text::printable;
 use serde::Serialize;
 
-use super::instances::{is_shut_off, trouble_of};
+use super::instances::{is_shut_off, libvirt_fault};
 use super::rows::{HostRows, has_answered, is_valid, metadata_text, metadata_texts};
 use super::view::Trouble;
 use crate::events::event::NAMED_MAX;
@@ -62,33 +62,27 @@ impl Resident {
                     disks: reports_disks.then(|| metadata_texts(Some(row), "disks")),
                     since: row.since,
                     is_shut_off: is_shut_off(row),
-                    has_io_error: trouble_of(row) == Some(Trouble::IoError),
+                    has_io_error: libvirt_fault(row) == Some(Trouble::IoError),
                     gone_after: is_gone.then(|| rows.now.before(row.age_seconds)),
                 }
             })
     }
 
     /// Returns how a storage outage affected this instance, or `None` if it did not. `lost` identifies the failed
-    /// storage, and `until` is the end of the outage, if it has ended.
+    /// storage, and `outage_end` is the end of the outage, if it has ended.
     pub(crate) fn affected_by(
         &self,
         host: &str,
         lost: &[String],
-        until: Option<UtcTime>,
+        outage_end: Option<UtcTime>,
     ) -> Option<DependentInstance> {
-        let disks: Vec<String> = self
-            .disks
-            .iter()
-            .flatten()
-            .filter(|disk| {
-                lost.iter()
-                    .any(|storage| storage_probe::depends_on(disk, storage))
-            })
-            .cloned()
-            .collect();
+        if lost.is_empty() {
+            return None;
+        }
+        let disks = self.disks_on(lost);
         // I/O errors that began after the outage had ended must have another cause.
-        let began_before_end = until.is_none_or(|until| self.since <= until);
-        let io_error = self.has_io_error && !lost.is_empty() && began_before_end;
+        let began_after_outage = outage_end.is_some_and(|end| self.since > end);
+        let io_error = self.has_io_error && !began_after_outage;
         if disks.is_empty() && !io_error {
             return None;
         }
@@ -99,6 +93,20 @@ impl Resident {
             disks,
             io_error,
         })
+    }
+
+    /// Returns the instance's disks that match one of the patterns in `lost`.
+    fn disks_on(&self, lost: &[String]) -> Vec<String> {
+        let mut matching = Vec::new();
+        for disk in self.disks.as_deref().unwrap_or_default() {
+            if lost
+                .iter()
+                .any(|pattern| storage_probe::depends_on(disk, pattern))
+            {
+                matching.push(disk.clone());
+            }
+        }
+        matching
     }
 
     /// Whether the agent reports no disk list for the instance, or could not identify the storage of one of its disks.
@@ -171,28 +179,29 @@ fn find_lost_storage(rows: &HostRows<'_>) -> Vec<String> {
         .readings_of_meter(&meters::GATEWAY_STATUS)
         .into_iter()
         .filter(|row| is_valid(row) && !has_answered(row))
-        .filter_map(|row| rows.part_of(&row.resource_id));
+        .filter_map(|row| rows.strip_host_prefix(&row.resource_id));
     add_storage_of_probes(&mut lost, failed_probes);
     lost
 }
 
 /// Extends `lost`, the list of patterns for a host's failed storage, based on the names of the host's failed probes.
-///
-/// A failed NFS server is always added, even if enough other servers respond for the host's storage to count as
-/// reachable. Each NFS server holds its own disks, so the other servers do not help the instances on it.
-///
-/// A failed path probe matters only if `lost` does not identify the storage. The disks whose storage the agent could
-/// not identify are then added, because they are most likely on that path.
 pub(crate) fn add_storage_of_probes<'a>(
     lost: &mut Vec<String>,
-    failed: impl Iterator<Item = &'a str>,
+    failed_probes: impl Iterator<Item = &'a str>,
 ) {
-    let is_unidentified = lost.iter().any(|storage| storage == ANY_STORAGE);
-    for name in failed {
-        match (ProbeKind::of(name), storage_probe::server(name)) {
-            (ProbeKind::Nfs, Some(server)) => lost.push(printable(&format!("nfs:{server}:"))),
-            (ProbeKind::Path, _) if is_unidentified => lost.push(UNKNOWN_DISK.to_owned()),
-            _ => {}
+    let is_storage_unidentified = lost.iter().any(|storage| storage == ANY_STORAGE);
+    for probe in failed_probes {
+        let kind = ProbeKind::of(probe);
+        if kind == ProbeKind::Nfs
+            && let Some(server) = storage_probe::server(probe)
+        {
+            // A failed NFS server is added even if enough other servers respond for the host's storage to count as
+            // reachable. Each server holds its own disks, so the others do not help the instances on it.
+            lost.push(printable(&format!("nfs:{server}:")));
+        } else if kind == ProbeKind::Path && is_storage_unidentified {
+            // A mounted directory cannot be read, and it is unknown which storage is behind it. The disks whose storage
+            // the agent could not identify are most likely in that directory.
+            lost.push(UNKNOWN_DISK.to_owned());
         }
     }
     lost.sort();
@@ -204,24 +213,24 @@ pub(crate) fn describe_instances<'a>(
     language: Language,
     instances: impl Iterator<Item = &'a DependentInstance> + Clone,
 ) -> Option<String> {
-    let paused = instances
-        .clone()
-        .filter(|instance| instance.io_error)
-        .count();
     let is_empty = instances.clone().next().is_none();
     if is_empty {
         return None;
     }
+    let io_error_count = instances
+        .clone()
+        .filter(|instance| instance.io_error)
+        .count();
     let labels = instances.map(|instance| instance.label().to_owned());
     let names = language.short_list(labels, NAMED_MAX);
-    if paused == 0 {
+    if io_error_count == 0 {
         Some(tr!(language, "evidence-affected", names = names))
     } else {
         Some(tr!(
             language,
             "evidence-affected-paused",
             names = names,
-            count = paused
+            count = io_error_count
         ))
     }
 }

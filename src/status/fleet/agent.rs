@@ -10,7 +10,7 @@ use super::external::ExternalProbes;
 use super::instances::placed_instances;
 use super::rows::HostRows;
 use super::view::{
-    HostView, InstancesView, ObserverView, OutsideView, PlacedInstanceView, StorageState,
+    HostView, InstancesView, ObserverView, OutsideView, PathView, PlacedInstanceView, StorageState,
 };
 
 /// One agent's part of the fleet status. The host's liveness, its aliases and the results of external probes of the
@@ -30,16 +30,20 @@ pub(super) struct AgentStatus {
 impl AgentStatus {
     /// Builds the status with an instance count, listing only the instances that have a problem.
     pub(super) fn without_instances(rows: &HostRows<'_>) -> Self {
-        let external = ExternalProbes::from_rows(rows);
-        // An agent counts as a compute host unless all that it does is probe other hosts.
-        let is_host = external.is_none() || rows.monitors_own_host();
-        let probes = external
-            .as_ref()
-            .map(ExternalProbes::target_views)
-            .unwrap_or_default();
+        let mut is_host = true;
+        let mut observer = None;
+        let mut probes = Vec::new();
+        if let Some(external) = ExternalProbes::from_rows(rows) {
+            // An agent counts as a compute host unless all that it does is probe other hosts.
+            is_host = rows.monitors_own_host();
+            probes = external.target_views();
+            observer = Some(external.observer_view(is_host, &probes));
+        }
+        // Other agents report the probes of this host, so their results are added later.
+        let probes_of_host = Vec::new();
         AgentStatus {
-            host: is_host.then(|| rows.host_view(Vec::new())),
-            observer: external.map(|external| external.observer_view(is_host, &probes)),
+            host: is_host.then(|| rows.host_view(probes_of_host)),
+            observer,
             probes: probes
                 .into_iter()
                 .map(|(target, view)| (target.to_owned(), view))
@@ -75,32 +79,36 @@ impl AgentStatus {
     /// Whether the agent is in an abnormal condition. Such a condition can end without a change in any reading's value,
     /// so a caller that follows only the changes must read this agent again.
     pub(super) fn is_unsettled(&self) -> bool {
-        self.host.as_ref().is_some_and(is_host_unsettled)
-            || self.observer.as_ref().is_some_and(is_observer_unsettled)
+        self.host.as_ref().is_some_and(is_host_abnormal)
+            || self.observer.as_ref().is_some_and(is_observer_abnormal)
             || !self.details.mtu_failures.is_empty()
     }
 }
 
-fn is_host_unsettled(host: &HostView) -> bool {
-    // A host without an overall state has never reported on its storage, so its unknown verdict is normal.
+fn is_host_abnormal(host: &HostView) -> bool {
+    // An unknown verdict is normal for a host that has never reported on its storage.
+    let has_reported_storage = host.state().is_some();
     let has_storage_problem =
-        host.storage.verdict != StorageState::Reachable && host.state().is_some();
+        has_reported_storage && host.storage.verdict != StorageState::Reachable;
     let has_gateway_problem = host
         .gateways
         .iter()
         .any(|gateway| gateway.stale || !gateway.answers);
-    let has_libvirt_problem = host
+    let is_libvirt_stale = host
         .hypervisor
         .as_ref()
-        .is_some_and(|hypervisor| hypervisor.stale)
-        || host.instances.as_ref().is_some_and(are_instances_unsettled);
-    let has_agent_problem = !host.failures.is_empty() || host.paths.iter().any(|path| !path.fresh);
-    let has_connectivity_problem = has_storage_problem || has_gateway_problem;
-    has_connectivity_problem || has_libvirt_problem || has_agent_problem
+        .is_some_and(|hypervisor| hypervisor.stale);
+    let has_instance_problem = host.instances.as_ref().is_some_and(are_instances_abnormal);
+    has_storage_problem
+        || has_gateway_problem
+        || is_libvirt_stale
+        || has_instance_problem
+        || !host.failures.is_empty()
+        || has_stale_publisher(&host.paths)
 }
 
 /// Whether the instance list is stale or incomplete, or an instance has a fault.
-fn are_instances_unsettled(instances: &InstancesView) -> bool {
+fn are_instances_abnormal(instances: &InstancesView) -> bool {
     let is_incomplete = instances
         .round
         .as_ref()
@@ -108,6 +116,11 @@ fn are_instances_unsettled(instances: &InstancesView) -> bool {
     instances.stale || is_incomplete || !instances.troubled.is_empty()
 }
 
-fn is_observer_unsettled(observer: &ObserverView) -> bool {
-    observer.stale || !observer.failures.is_empty() || observer.paths.iter().any(|path| !path.fresh)
+fn is_observer_abnormal(observer: &ObserverView) -> bool {
+    observer.stale || !observer.failures.is_empty() || has_stale_publisher(&observer.paths)
+}
+
+/// Whether one of the routes by which an agent sends its readings has stopped delivering them.
+fn has_stale_publisher(paths: &[PathView]) -> bool {
+    paths.iter().any(|path| !path.fresh)
 }

@@ -72,6 +72,146 @@ pub fn view(fleet: &Fleet) -> FleetView {
     FleetStatus::new(fleet, None).view
 }
 
+/// Builds the status without liveness and problems. `known_duplicates` lists the host and UUID of each instance that is
+/// already known to run on two hosts.
+fn build_without_problems(fleet: &Fleet, known_duplicates: &[(&str, &str)]) -> FleetStatus {
+    let mut hosts = group_by_observer(fleet);
+    mark_known_duplicates(&mut hosts, fleet, known_duplicates);
+    // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at once.
+    let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
+    let contested = Duplicates::among(claims.iter()).contested;
+    let agents = hosts.into_iter().map(|(name, mut rows)| {
+        rows.mark_contested(&contested);
+        (name, AgentStatus::with_instances(&rows))
+    });
+    let collectors = collector_views(&fleet.collectors, Contact::all_in_fleet(fleet).iter());
+    assemble(fleet.now, agents, collectors)
+}
+
+/// Marks each known duplicate that its host still reports. In a partial update, `fleet` may lack the instance's second
+/// host, so the duplicate could not be detected again.
+fn mark_known_duplicates<'a>(
+    hosts: &mut BTreeMap<&'a str, HostRows<'a>>,
+    fleet: &'a Fleet,
+    known_duplicates: &[(&str, &str)],
+) {
+    for row in &fleet.states {
+        let host = row.observer.as_str();
+        let uuid = row.resource_id.as_str();
+        let is_instance_on_host =
+            row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
+        if is_instance_on_host
+            && known_duplicates.contains(&(host, uuid))
+            && let Some(rows) = hosts.get_mut(host)
+        {
+            rows.on_two_hosts.insert(uuid);
+        }
+    }
+}
+
+/// Combines the agents' statuses into a fleet status without liveness and problems. `agents` must be sorted by name.
+pub(super) fn assemble<'a>(
+    now: UtcTime,
+    agents: impl Iterator<Item = (&'a str, AgentStatus)>,
+    collectors: Vec<CollectorView>,
+) -> FleetStatus {
+    let mut view = FleetView {
+        now,
+        problems: Vec::new(),
+        hosts: Vec::with_capacity(agents.size_hint().0),
+        observers: Vec::new(),
+        instances: Vec::new(),
+        collectors,
+    };
+    let mut host_details = Details::new();
+    let mut names = StoredNames::default();
+    let mut probes = Vec::new();
+    for (name, agent) in agents {
+        names.agents.push(name);
+        if let Some(host) = agent.host {
+            names.hosts.push(name);
+            view.hosts.push(host);
+        }
+        if let Some(observer) = agent.observer {
+            names.observers.push(name);
+            view.observers.push(observer);
+        }
+        view.instances.extend(agent.instances);
+        host_details.insert(printable(name), agent.details);
+        probes.extend(agent.probes);
+    }
+    sort_by_uuid(&mut view.instances);
+    add_external_probes(&mut view, &mut host_details, &names, probes);
+    FleetStatus {
+        view,
+        problems: Vec::new(),
+        host_details,
+    }
+}
+
+/// The agents' names as the database stores them. Probes are matched by these, whereas the views hold sanitised names.
+#[derive(Default)]
+struct StoredNames<'a> {
+    agents: Vec<&'a str>,
+    /// In the order of `FleetView::hosts`.
+    hosts: Vec<&'a str>,
+    /// In the order of `FleetView::observers`.
+    observers: Vec<&'a str>,
+}
+
+/// Adds each probe result to the view of the probed node. `probes` pairs each result with the name of its target.
+fn add_external_probes(
+    view: &mut FleetView,
+    host_details: &mut Details,
+    names: &StoredNames<'_>,
+    probes: Vec<(String, OutsideView)>,
+) {
+    let (targets, results): (Vec<String>, Vec<OutsideView>) = probes.into_iter().unzip();
+    let mut by_target: BTreeMap<&str, Vec<OutsideView>> = BTreeMap::new();
+    for (target, result) in targets.iter().zip(results) {
+        by_target.entry(target).or_default().push(result);
+    }
+    match_names(&names.agents, &mut by_target, host_details);
+
+    // An observer that is also a compute host gets its results in the next loop.
+    for (&name, observer) in names.observers.iter().zip(&mut view.observers) {
+        if !observer.is_host {
+            observer.outside = by_target.remove(name).unwrap_or_default();
+        }
+    }
+    for (&name, host) in names.hosts.iter().zip(&mut view.hosts) {
+        host.outside = by_target.remove(name).unwrap_or_default();
+    }
+    // The remaining targets have no agent, and are known only from the probes.
+    for (name, results) in by_target {
+        let no_rows = HostRows::new(view.now, name);
+        view.hosts.push(no_rows.host_view(results));
+    }
+}
+
+fn sort_by_uuid(instances: &mut [PlacedInstanceView]) {
+    instances.sort_by(|a, b| (&a.uuid, &a.host).cmp(&(&b.uuid, &b.host)));
+}
+
+/// Sorts hosts and observers in the order in which their problems are listed. Hosts without a problem come last. Among
+/// these, hosts with an unknown state come first.
+fn sort_by_urgency(fleet: &mut FleetView) {
+    // A host's rank is the position of its first problem in the list.
+    let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
+    for (rank, problem) in fleet.problems.iter().enumerate() {
+        if let Some(host) = &problem.host {
+            ranks.entry(host).or_insert(rank);
+        }
+    }
+    let rank_of = |name: &String| ranks.get(name.as_str()).copied().unwrap_or(usize::MAX);
+    fleet
+        .hosts
+        .sort_by_cached_key(|view| (rank_of(&view.host), view.storage.verdict, view.host.clone()));
+    fleet
+        .observers
+        .sort_by_cached_key(|view| (rank_of(&view.observer), view.observer.clone()));
+}
+
 /// Updates an earlier view with the current rows of some hosts. `updates` must hold all rows of those hosts. Results
 /// that can only be computed from the whole fleet are copied from `before`: external probes, instances on two hosts,
 /// and each collector's count of unknown hosts.
@@ -158,123 +298,4 @@ fn renewed_details(before: &FleetView, updated: Details) -> Details {
         details.insert(host, host_details);
     }
     details
-}
-
-/// Builds the status without liveness and problems. `duplicates` lists the host and UUID of each instance that is
-/// already known to run on two hosts.
-fn build_without_problems(fleet: &Fleet, duplicates: &[(&str, &str)]) -> FleetStatus {
-    let mut hosts = group_by_observer(fleet);
-    let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
-    // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at the same
-    // time.
-    let contested = Duplicates::among(claims.iter()).contested;
-    for row in &fleet.states {
-        let host = row.observer.as_str();
-        let uuid = row.resource_id.as_str();
-        // For a partial update, `fleet` may lack the second host of a duplicate instance. Keep the mark on each known
-        // duplicate that this host still reports.
-        let is_present =
-            row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
-        if is_present
-            && duplicates.contains(&(host, uuid))
-            && let Some(rows) = hosts.get_mut(host)
-        {
-            rows.on_two_hosts.insert(uuid);
-        }
-    }
-    let agents = hosts.into_iter().map(|(name, mut rows)| {
-        rows.mark_contested(&contested);
-        (name, AgentStatus::with_instances(&rows))
-    });
-    let collectors = collector_views(&fleet.collectors, Contact::all_in_fleet(fleet).iter());
-    assemble(fleet.now, agents, collectors)
-}
-
-/// Combines the agents' statuses into a fleet status without liveness and problems. `agents` must be sorted by name.
-pub(super) fn assemble<'a>(
-    now: UtcTime,
-    agents: impl Iterator<Item = (&'a str, AgentStatus)>,
-    collectors: Vec<CollectorView>,
-) -> FleetStatus {
-    let mut view = FleetView {
-        now,
-        problems: Vec::new(),
-        hosts: Vec::with_capacity(agents.size_hint().0),
-        observers: Vec::new(),
-        instances: Vec::new(),
-        collectors,
-    };
-    let mut host_details = Details::new();
-    // The views hold sanitised names, but probes are matched by the names in the database. `host_names` and
-    // `observer_names` keep those, in the order of `view.hosts` and `view.observers`.
-    let mut agent_names = Vec::new();
-    let mut host_names = Vec::new();
-    let mut observer_names = Vec::new();
-    let mut targets = Vec::new();
-    let mut probes = Vec::new();
-    for (name, mut agent) in agents {
-        agent_names.push(name);
-        if let Some(host) = agent.host {
-            host_names.push(name);
-            view.hosts.push(host);
-        }
-        if let Some(observer) = agent.observer {
-            observer_names.push(name);
-            view.observers.push(observer);
-        }
-        view.instances.append(&mut agent.instances);
-        host_details.insert(printable(name), agent.details);
-        for (target, probe) in agent.probes {
-            targets.push(target);
-            probes.push(probe);
-        }
-    }
-    sort_by_uuid(&mut view.instances);
-
-    // The external probe results, by target host.
-    let mut outside: BTreeMap<&str, Vec<OutsideView>> = BTreeMap::new();
-    for (target, probe) in targets.iter().zip(probes) {
-        outside.entry(target).or_default().push(probe);
-    }
-    match_names(agent_names.iter().copied(), &mut outside, &mut host_details);
-    // An observer that is not a compute host is listed only as an observer, even if another observer probes it.
-    for (name, observer) in observer_names.into_iter().zip(&mut view.observers) {
-        if !observer.is_host {
-            observer.outside = outside.remove(name).unwrap_or_default();
-        }
-    }
-    for (name, host) in host_names.into_iter().zip(&mut view.hosts) {
-        host.outside = outside.remove(name).unwrap_or_default();
-    }
-    // The remaining targets have no agent, and are known only from the probes.
-    for (host, probes) in outside {
-        view.hosts.push(HostRows::new(now, host).host_view(probes));
-    }
-    FleetStatus {
-        view,
-        problems: Vec::new(),
-        host_details,
-    }
-}
-
-fn sort_by_uuid(instances: &mut [PlacedInstanceView]) {
-    instances.sort_by(|a, b| (&a.uuid, &a.host).cmp(&(&b.uuid, &b.host)));
-}
-
-/// Sorts hosts and observers in the order in which their problems are listed. Hosts without a problem come last. Among
-/// these, hosts with an unknown state come first.
-fn sort_by_urgency(fleet: &mut FleetView) {
-    let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
-    for (rank, problem) in fleet.problems.iter().enumerate() {
-        if let Some(host) = &problem.host {
-            ranks.entry(host).or_insert(rank);
-        }
-    }
-    let rank = |name: &String| ranks.get(name.as_str()).copied().unwrap_or(usize::MAX);
-    fleet
-        .hosts
-        .sort_by_cached_key(|view| (rank(&view.host), view.storage.verdict, view.host.clone()));
-    fleet
-        .observers
-        .sort_by_cached_key(|view| (rank(&view.observer), view.observer.clone()));
 }

@@ -40,7 +40,7 @@ pub(super) struct Claim {
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     /// All instances that more than one host claims.
-    pub(crate) all: InstanceKeys,
+    pub(crate) claimed_twice: InstanceKeys,
     /// The instances that ran on two hosts at once: each host reported the instance after the other host had started
     /// it. Both copies may write to the same disks.
     pub(super) contested: InstanceKeys,
@@ -50,22 +50,30 @@ impl Duplicates {
     /// Compares the claims of all hosts. A host has at most one claim per instance.
     pub(crate) fn among<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Self {
         // Find the repeated keys first, so that only the claims of those few instances need to be grouped.
-        let mut keys: Vec<u64> = claims.clone().map(|claim| claim.key).collect();
-        keys.sort_unstable();
-        let all: InstanceKeys = keys
-            .chunk_by(u64::eq)
-            .filter(|equal_keys| equal_keys.len() > 1)
-            .filter_map(|equal_keys| equal_keys.first().copied())
-            .collect();
-
-        let mut rivals: BTreeMap<u64, Vec<&Claim>> = BTreeMap::new();
-        for claim in claims.filter(|claim| all.contains(&claim.key)) {
-            rivals.entry(claim.key).or_default().push(claim);
+        let claimed_twice = repeated_keys(claims.clone().map(|claim| claim.key).collect());
+        let mut by_instance: BTreeMap<u64, Vec<&Claim>> = BTreeMap::new();
+        for claim in claims.filter(|claim| claimed_twice.contains(&claim.key)) {
+            by_instance.entry(claim.key).or_default().push(claim);
         }
-        rivals.retain(|_, claims| any_overlap(claims));
-        let contested = rivals.into_keys().collect();
-        Duplicates { all, contested }
+        let contested = by_instance
+            .into_iter()
+            .filter(|(_, claims)| any_overlap(claims))
+            .map(|(key, _)| key)
+            .collect();
+        Duplicates {
+            claimed_twice,
+            contested,
+        }
     }
+}
+
+/// Returns the keys that occur more than once.
+fn repeated_keys(mut keys: Vec<u64>) -> InstanceKeys {
+    keys.sort_unstable();
+    keys.chunk_by(u64::eq)
+        .filter(|equal_keys| equal_keys.len() > 1)
+        .filter_map(|equal_keys| equal_keys.first().copied())
+        .collect()
 }
 
 impl<'a> HostRows<'a> {
@@ -99,17 +107,19 @@ impl<'a> HostRows<'a> {
 
 /// Whether any two of these hosts ran the instance at the same time.
 fn any_overlap(claims: &[&Claim]) -> bool {
-    claims.iter().enumerate().any(|(index, claim)| {
-        claims.iter().take(index).any(|rival| {
-            is_seen_after_start_of(claim, rival) && is_seen_after_start_of(rival, claim)
-        })
-    })
-}
-
-/// Whether `claim`'s host still reported the instance more than [`TWO_HOSTS_SECONDS`] after the instance entered its
-/// current state on `rival`'s host.
-fn is_seen_after_start_of(claim: &Claim, rival: &Claim) -> bool {
-    claim.seen_at.seconds_since(rival.since) > TWO_HOSTS_SECONDS
+    for (index, first) in claims.iter().enumerate() {
+        for second in claims.iter().skip(index + 1) {
+            // After a migration, the source last reported the instance no later than it started on the destination, so
+            // one of these two is about zero or negative.
+            let first_stayed_seconds = first.seen_at.seconds_since(second.since);
+            let second_stayed_seconds = second.seen_at.seconds_since(first.since);
+            if first_stayed_seconds > TWO_HOSTS_SECONDS && second_stayed_seconds > TWO_HOSTS_SECONDS
+            {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 fn instance_key(row: &StateRow) -> u64 {

@@ -6,7 +6,6 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use ha_model::{
@@ -21,85 +20,6 @@ use super::view::{CollectorView, HostView};
 /// nothing). A collector writes its own heartbeat every second. Until the next collector heartbeat, it is unclear
 /// whether the host or the collector is at fault.
 const OVERDUE_GRACE_SECONDS: f64 = 3.0;
-
-/// An agent's latest contact with a collector.
-#[derive(Debug, Clone)]
-pub(super) struct Contact {
-    pub(crate) agent: ObserverRow,
-    /// The agent's liveness reading, or `None` if it has no readings.
-    liveness: Option<LivenessReading>,
-}
-
-/// The reading that shows whether an agent is still reporting.
-#[derive(Debug, Clone, Copy)]
-struct LivenessReading {
-    /// Why the reading is no longer valid, or `None` while it is valid.
-    reason: Option<UnknownReason>,
-    /// Seconds since the reading expired; negative while it is valid.
-    overdue_seconds: f64,
-}
-
-impl LivenessReading {
-    fn from_row(row: &StateRow) -> Self {
-        let interval = row.metadata.get(INTERVAL).and_then(declared_interval);
-        LivenessReading {
-            reason: row.verdict.reason(),
-            // `believed_for` returns how long a reading with this polling interval stays valid.
-            overdue_seconds: row.age_seconds - believed_for(interval).as_secs_f64(),
-        }
-    }
-}
-
-impl Contact {
-    /// Returns one contact per agent record.
-    pub(crate) fn all_in_fleet(fleet: &Fleet) -> Vec<Contact> {
-        let readings = liveness_readings(&fleet.states);
-        fleet
-            .observers
-            .iter()
-            .filter(|agent| may_be_host(&agent.observer))
-            .map(|agent| Contact {
-                agent: agent.clone(),
-                liveness: readings
-                    .get(agent.observer.as_str())
-                    .map(|row| LivenessReading::from_row(row)),
-            })
-            .collect()
-    }
-
-    /// Whether the agent's heartbeat was valid when it was read.
-    pub(super) fn is_current(&self) -> bool {
-        self.liveness
-            .is_some_and(|liveness| liveness.reason.is_none())
-    }
-
-    pub(super) fn advance_ages(&mut self, seconds: f64) {
-        self.agent.age_seconds += seconds;
-        if let Some(liveness) = &mut self.liveness {
-            liveness.overdue_seconds += seconds;
-        }
-    }
-}
-
-/// Picks each agent's liveness reading: the heartbeat of the newest epoch or, without one, the latest reading.
-fn liveness_readings(states: &[StateRow]) -> BTreeMap<&str, &StateRow> {
-    // Rank the readings by epoch, which identifies a run of the agent, and then put the heartbeat first. The heartbeat
-    // is preferred because other readings can expire on a live host, for example when a gateway is removed.
-    let rank = |row: &StateRow| (row.epoch, row.meter == meters::HEARTBEAT.name);
-    let mut readings = BTreeMap::new();
-    for row in states {
-        let best = readings.entry(row.observer.as_str()).or_insert(row);
-        let is_better = match rank(row).cmp(&rank(best)) {
-            Ordering::Greater => true,
-            Ordering::Equal => row.age_seconds < best.age_seconds,
-            Ordering::Less => false,
-        };
-        if is_better {
-            *best = row;
-        }
-    }
-    readings
-}
 
 /// Returns a view of each collector, in the order of `collectors`.
 pub(super) fn collector_views<'a>(
@@ -116,50 +36,6 @@ pub(super) fn collector_views<'a>(
             collector_view(row, &assigned)
         })
         .collect()
-}
-
-/// What a collector receives from the agents that report to it.
-struct Reception {
-    /// For each agent that has stopped reporting, the reason.
-    silence_reasons: Vec<UnknownReason>,
-    /// Whether any agent's readings still get through.
-    is_receiving: bool,
-    /// Seconds since any agent was last seen.
-    heard_seconds: Option<f64>,
-}
-
-impl Reception {
-    fn of(row: &CollectorRow, assigned: &[&Contact]) -> Self {
-        let machine = match row.collector.rsplit_once(':') {
-            Some((machine, _port)) => machine,
-            None => &row.collector,
-        };
-        let is_local = |contact: &Contact| is_same_host(&contact.agent.observer, machine);
-        let has_remote_agent = assigned.iter().any(|contact| !is_local(contact));
-
-        let mut ages = Vec::new();
-        let mut silence_reasons = Vec::new();
-        let mut is_receiving = false;
-        for contact in assigned {
-            let Some(liveness) = contact.liveness else {
-                continue;
-            };
-            if let Some(reason) = silence_reason(liveness) {
-                silence_reasons.push(reason);
-            } else if has_remote_agent && is_local(contact) {
-                // Readings from the collector's own machine do not prove that it can receive from the network.
-                continue;
-            } else {
-                is_receiving = true;
-            }
-            ages.push(contact.agent.age_seconds);
-        }
-        Reception {
-            silence_reasons,
-            is_receiving,
-            heard_seconds: ages.into_iter().reduce(f64::min),
-        }
-    }
 }
 
 /// Derives a collector's health from the agents that report to it.
@@ -195,6 +71,142 @@ fn collector_view(row: &CollectorRow, assigned: &[&Contact]) -> CollectorView {
     }
 }
 
+/// What a collector receives from the agents that report to it.
+struct Reception {
+    /// For each agent that has stopped reporting, the reason.
+    silence_reasons: Vec<UnknownReason>,
+    /// Whether any agent's readings still get through.
+    is_receiving: bool,
+    /// Seconds since any agent was last seen.
+    heard_seconds: Option<f64>,
+}
+
+impl Reception {
+    fn of(row: &CollectorRow, assigned: &[&Contact]) -> Self {
+        // A collector is named `MACHINE:PORT`.
+        let machine = match row.collector.rsplit_once(':') {
+            Some((machine, _port)) => machine,
+            None => &row.collector,
+        };
+        let is_local = |contact: &Contact| is_same_host(&contact.agent.observer, machine);
+        let has_remote_agent = assigned.iter().any(|contact| !is_local(contact));
+
+        let mut ages = Vec::new();
+        let mut silence_reasons = Vec::new();
+        let mut is_receiving = false;
+        for contact in assigned {
+            let Some(liveness) = contact.liveness else {
+                continue;
+            };
+            if let Some(reason) = silence_reason(liveness) {
+                silence_reasons.push(reason);
+                ages.push(contact.agent.age_seconds);
+                continue;
+            }
+            // Readings from the collector's own machine do not prove that it can receive from the network, so they
+            // count only if it has no other agents.
+            if !is_local(contact) || !has_remote_agent {
+                is_receiving = true;
+                ages.push(contact.agent.age_seconds);
+            }
+        }
+        Reception {
+            silence_reasons,
+            is_receiving,
+            heard_seconds: ages.into_iter().reduce(f64::min),
+        }
+    }
+}
+
+/// An agent's latest contact with a collector.
+#[derive(Debug, Clone)]
+pub(super) struct Contact {
+    pub(crate) agent: ObserverRow,
+    /// The agent's liveness reading, or `None` if it has no readings.
+    liveness: Option<LivenessReading>,
+}
+
+/// The reading that shows whether an agent is still reporting.
+#[derive(Debug, Clone, Copy)]
+struct LivenessReading {
+    /// Why the reading is no longer valid, or `None` while it is valid.
+    reason: Option<UnknownReason>,
+    /// Seconds since the reading expired; negative while it is valid.
+    overdue_seconds: f64,
+}
+
+impl LivenessReading {
+    fn from_row(row: &StateRow) -> Self {
+        let interval = row.metadata.get(INTERVAL).and_then(declared_interval);
+        LivenessReading {
+            reason: row.verdict.reason(),
+            overdue_seconds: row.age_seconds - validity_seconds(interval),
+        }
+    }
+}
+
+/// Returns how long a reading with this polling interval stays valid.
+fn validity_seconds(interval_seconds: Option<f64>) -> f64 {
+    believed_for(interval_seconds).as_secs_f64()
+}
+
+impl Contact {
+    /// Returns one contact per agent record.
+    pub(crate) fn all_in_fleet(fleet: &Fleet) -> Vec<Contact> {
+        let readings = liveness_readings(&fleet.states);
+        fleet
+            .observers
+            .iter()
+            .filter(|agent| may_be_host(&agent.observer))
+            .map(|agent| Contact {
+                agent: agent.clone(),
+                liveness: readings
+                    .get(agent.observer.as_str())
+                    .map(|row| LivenessReading::from_row(row)),
+            })
+            .collect()
+    }
+
+    /// Whether the agent's heartbeat was valid when it was read.
+    pub(super) fn is_current(&self) -> bool {
+        self.liveness
+            .is_some_and(|liveness| liveness.reason.is_none())
+    }
+
+    pub(super) fn advance_ages(&mut self, seconds: f64) {
+        self.agent.age_seconds += seconds;
+        if let Some(liveness) = &mut self.liveness {
+            liveness.overdue_seconds += seconds;
+        }
+    }
+}
+
+/// Picks each agent's liveness reading: the heartbeat of the newest epoch or, without one, the latest reading.
+fn liveness_readings(states: &[StateRow]) -> BTreeMap<&str, &StateRow> {
+    let mut readings = BTreeMap::new();
+    for row in states {
+        let best = readings.entry(row.observer.as_str()).or_insert(row);
+        if shows_liveness_better(row, best) {
+            *best = row;
+        }
+    }
+    readings
+}
+
+fn shows_liveness_better(row: &StateRow, other: &StateRow) -> bool {
+    // The epoch grows with each restart of the agent.
+    if row.epoch != other.epoch {
+        return row.epoch > other.epoch;
+    }
+    // The heartbeat is preferred because other readings can expire on a live host, for example when a gateway is
+    // removed.
+    let is_heartbeat = |row: &StateRow| row.meter == meters::HEARTBEAT.name;
+    if is_heartbeat(row) != is_heartbeat(other) {
+        return is_heartbeat(row);
+    }
+    row.age_seconds < other.age_seconds
+}
+
 impl CollectorView {
     /// Describes the messages rejected since the collector started, such as `153 bad signature`. Empty if there were
     /// none.
@@ -211,11 +223,11 @@ impl CollectorView {
 /// Whether a host's heartbeat has been overdue for so long that a working collector would have confirmed the host as
 /// silent.
 pub(crate) fn is_long_overdue(host: &HostView) -> bool {
-    let declared = host
+    let interval_seconds = host
         .heartbeat
         .as_ref()
         .and_then(|heartbeat| heartbeat.interval_seconds);
-    let timeout = believed_for(declared).as_secs_f64();
+    let timeout = validity_seconds(interval_seconds);
     host.heard_seconds
         .is_some_and(|seconds| seconds >= timeout + OVERDUE_GRACE_SECONDS)
 }
@@ -223,13 +235,16 @@ pub(crate) fn is_long_overdue(host: &HostView) -> bool {
 /// Returns the reason why a host has stopped reporting, based on its heartbeat. Returns `None` if the host is still
 /// reporting, or might be.
 fn silence_reason(liveness: LivenessReading) -> Option<UnknownReason> {
-    let reason = liveness.reason?;
-    match reason {
-        UnknownReason::Silent | UnknownReason::CollectorSilent => Some(reason),
-        // The host is alive and its readings arrive.
-        UnknownReason::ClockOff => None,
-        _ if liveness.overdue_seconds >= OVERDUE_GRACE_SECONDS => Some(reason),
-        _ => None,
+    match liveness.reason {
+        // The heartbeat is valid.
+        None => None,
+        // The host's clock is wrong, but its readings arrive.
+        Some(UnknownReason::ClockOff) => None,
+        // The database has already found out whether the host or its collector has stopped.
+        Some(UnknownReason::Silent | UnknownReason::CollectorSilent) => liveness.reason,
+        // Any other reason counts only after the grace period.
+        Some(_) if liveness.overdue_seconds >= OVERDUE_GRACE_SECONDS => liveness.reason,
+        Some(_) => None,
     }
 }
 

@@ -153,23 +153,13 @@ impl HostDetails {
     pub(super) fn from_rows(rows: &HostRows<'_>) -> Self {
         let info = rows.get(&meters::HOST, rows.host);
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
-        let mtu_failures = rows
-            .readings_of_meter(&meters::GATEWAY_MTU)
-            .into_iter()
-            .filter(|row| is_valid(row) && row.volume == 0.0)
-            .map(|row| MtuFailure {
-                gateway: metadata_text(row, "gateway").unwrap_or_default(),
-                mtu: metadata_text(row, "mtu").and_then(|mtu| mtu.parse().ok()),
-                since: row.since,
-            })
-            .collect();
         HostDetails {
             impact: Arc::new(Impact::from_rows(rows)),
             boot_id: heartbeat.and_then(|row| metadata_text(row, "boot_id")),
             system_uuid: info.and_then(|row| metadata_text(row, "system_uuid")),
             addresses: metadata_texts(info, "addresses"),
             storage_network_paths: working_storage_network_paths(rows),
-            mtu_failures,
+            mtu_failures: mtu_failures(rows),
             ..HostDetails::default()
         }
     }
@@ -177,16 +167,20 @@ impl HostDetails {
     /// Adds the details whose size grows with the number of instances.
     pub(super) fn add_instances(&mut self, rows: &HostRows<'_>) {
         self.residents = Resident::all_on_host(rows).collect();
-        self.disks = self
-            .residents
-            .iter()
-            .filter(|resident| resident.gone_after.is_none())
-            .filter_map(|resident| Some((resident.uuid.clone(), resident.disks.clone()?)))
-            .filter(|(_, disks)| !disks.is_empty())
-            .collect();
+        self.disks.clear();
+        for instance in self.residents.iter() {
+            let is_still_on_host = instance.gone_after.is_none();
+            if is_still_on_host
+                && let Some(disks) = &instance.disks
+                && !disks.is_empty()
+            {
+                self.disks.insert(instance.uuid.clone(), disks.clone());
+            }
+        }
     }
 
-    fn set_liveness(&mut self, row: LivenessRow) {
+    /// Copies the host's row of the SQL view `ha_host`.
+    fn copy_liveness_row(&mut self, row: LivenessRow) {
         self.liveness = row.state;
         self.since = row.since;
         self.unusable = row.unusable.as_deref().map(printable);
@@ -209,7 +203,7 @@ impl HostDetails {
     }
 
     /// Whether the host is silent or dead.
-    pub(crate) fn is_missing(&self) -> bool {
+    pub(crate) fn is_silent_or_dead(&self) -> bool {
         matches!(self.liveness, Liveness::Silent | Liveness::Dead)
     }
 
@@ -248,12 +242,13 @@ impl HostDetails {
 
     /// Describes the shutdown that the host's agent announced, if any.
     pub(crate) fn shutdown_words(&self, language: Language) -> Option<String> {
-        let key = match (self.announced?, self.excused) {
-            (Shutdown::Stop, _) => "shutdown-stop",
-            (Shutdown::Reboot, true) => "shutdown-reboot",
-            (Shutdown::Reboot, false) => "shutdown-reboot-overdue",
-            (Shutdown::Poweroff, true) => "shutdown-poweroff",
-            (Shutdown::Poweroff, false) => "shutdown-poweroff-with-instances",
+        // A reboot stops excusing the host's silence if it takes too long, and a power-off if it leaves instances.
+        let key = match self.announced? {
+            Shutdown::Stop => "shutdown-stop",
+            Shutdown::Reboot if self.excused => "shutdown-reboot",
+            Shutdown::Reboot => "shutdown-reboot-overdue",
+            Shutdown::Poweroff if self.excused => "shutdown-poweroff",
+            Shutdown::Poweroff => "shutdown-poweroff-with-instances",
         };
         Some(language.text(key))
     }
@@ -267,6 +262,19 @@ impl HostDetails {
     }
 }
 
+/// Returns the gateways that currently do not answer full-size pings, for which the reading is 0.
+fn mtu_failures(rows: &HostRows<'_>) -> Vec<MtuFailure> {
+    rows.readings_of_meter(&meters::GATEWAY_MTU)
+        .into_iter()
+        .filter(|row| is_valid(row) && row.volume == 0.0)
+        .map(|row| MtuFailure {
+            gateway: metadata_text(row, "gateway").unwrap_or_default(),
+            mtu: metadata_text(row, "mtu").and_then(|mtu| mtu.parse().ok()),
+            since: row.since,
+        })
+        .collect()
+}
+
 /// How much the ages of rows from different queries of one snapshot can differ, in seconds.
 const SKEW_SECONDS: f64 = 0.1;
 
@@ -277,14 +285,16 @@ fn working_storage_network_paths(rows: &HostRows<'_>) -> Vec<String> {
         return Vec::new();
     };
     // Only a delivery since the loss began contradicts the loss.
-    let max_age_seconds = rows.held_seconds(loss) + SKEW_SECONDS;
-    let mut paths = metadata_texts(Some(loss), "storage_network_paths");
-    paths.retain(|path| {
+    let max_age_seconds = rows.seconds_since_change(loss) + SKEW_SECONDS;
+    let has_delivered_since_loss = |publisher: &String| {
         rows.paths
             .iter()
-            .any(|row| row.path == *path && row.is_fresh && row.age_seconds <= max_age_seconds)
-    });
-    paths
+            .any(|row| row.path == *publisher && row.is_fresh && row.age_seconds <= max_age_seconds)
+    };
+    // The agent lists the publishers whose route leads over the storage network.
+    let mut publishers = metadata_texts(Some(loss), "storage_network_paths");
+    publishers.retain(has_delivered_since_loss);
+    publishers
 }
 
 /// Sets every host's liveness from the SQL view `ha_host`. If the database lacks that view, liveness is derived from
@@ -297,7 +307,7 @@ pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Optio
         .map(|(host, row)| (printable(&host), row))
         .collect();
     for (host, details) in details {
-        details.set_liveness(rows.remove(host).unwrap_or_default());
+        details.copy_liveness_row(rows.remove(host).unwrap_or_default());
     }
 }
 

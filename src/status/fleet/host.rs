@@ -11,11 +11,9 @@
 
 use std::net::IpAddr;
 
-use ha_model::storage_probe::INSTANCES_PATH;
-use ha_model::storage_probe::is_ping;
+use ha_model::storage_probe::{INSTANCES_PATH, is_ping};
 use ha_model::{
-    FailReason, INTERVAL, Meter, ReadingStatus as RowVerdict, StateRow, UnknownReason,
-    declared_interval, meters,
+    FailReason, INTERVAL, Meter, ReadingStatus, StateRow, UnknownReason, declared_interval, meters,
 };
 use ha_support::text::{age, printable};
 
@@ -24,7 +22,7 @@ use super::identity::{conflict_view, conflict_words};
 use super::instances::instances_view;
 use super::probes;
 use super::rows::{
-    HostRows, gateway_status, has_answered, is_same_round, is_valid, metadata_text, order_key,
+    HostRows, gateway_status, has_answered, is_same_poll, is_valid, metadata_text, recency,
 };
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
@@ -63,22 +61,22 @@ impl<'a> HostRows<'a> {
 
     /// Builds the host's view from its own readings and the results of external probes.
     pub(crate) fn host_view(&self, outside: Vec<OutsideView>) -> HostView {
-        let newest = self.states.values().max_by_key(|row| order_key(row));
-        let newest_tagged = self
+        let newest = self.states.values().max_by_key(|row| recency(row));
+        let newest_with_cluster = self
             .states
             .values()
             .filter(|row| row.resource_id == self.host && row.cluster.is_some())
-            .max_by_key(|row| order_key(row));
+            .max_by_key(|row| recency(row));
         let mut view = HostView {
             host: printable(self.host),
-            cluster: newest_tagged
+            cluster: newest_with_cluster
                 .and_then(|row| row.cluster.as_deref())
                 .map(printable),
             storage: self.storage_view(),
-            conflict: self.observer.and_then(conflict_view),
+            conflict: self.agent_record.and_then(conflict_view),
             clock_behind_seconds: self.clock_behind_seconds(),
             quality: newest.map(|row| printable(&row.quality)),
-            heard_seconds: self.observer.map(|row| row.age_seconds),
+            heard_seconds: self.agent_record.map(|row| row.age_seconds),
             heartbeat: self.heartbeat_view(),
             gateways: self.gateway_views(),
             hypervisor: self.hypervisor_view(),
@@ -117,17 +115,20 @@ impl<'a> HostRows<'a> {
         if !is_reporting {
             return None;
         }
-        self.observer.map(|row| row.clock_behind_seconds)
+        self.agent_record.map(|row| row.clock_behind_seconds)
     }
 
     /// Translates the host's storage reading, or the lack of one, into a verdict.
     fn storage_view(&self) -> StorageView {
         let row = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
         let (verdict, reason) = match row.map(|row| row.verdict) {
-            Some(RowVerdict::Up) => (StorageState::Reachable, None),
-            Some(RowVerdict::Down) => (StorageState::Lost, None),
-            Some(RowVerdict::Known) => (StorageState::Unknown, Some(UnknownReason::StrangeValue)),
-            Some(RowVerdict::Unknown(reason)) => (StorageState::Unknown, Some(reason)),
+            Some(ReadingStatus::Up) => (StorageState::Reachable, None),
+            Some(ReadingStatus::Down) => (StorageState::Lost, None),
+            // The reading is valid, but neither 0 nor 1.
+            Some(ReadingStatus::Known) => {
+                (StorageState::Unknown, Some(UnknownReason::StrangeValue))
+            }
+            Some(ReadingStatus::Unknown(reason)) => (StorageState::Unknown, Some(reason)),
             None => (StorageState::Unknown, Some(self.why_no_reading())),
         };
         StorageView {
@@ -137,29 +138,32 @@ impl<'a> HostRows<'a> {
             words: None,
             value: row.map(|row| row.volume).filter(|value| value.is_finite()),
             age_seconds: row.map(|row| row.age_seconds),
-            held_seconds: row.map(|row| self.held_seconds(row)),
+            held_seconds: row.map(|row| self.seconds_since_change(row)),
             rounds: row.map(|row| row.rounds),
             verdict_seconds: self.verdict_seconds(row, reason),
         }
     }
 
     /// Returns the seconds since the storage verdict last changed. `reason` is why the verdict is `unknown`, if it is.
-    /// In that case the time is estimated from the cause: the age of the last reading, or the duration of the
-    /// pollster's failure. Returns `None` for a cause that has no known start.
     fn verdict_seconds(
         &self,
         row: Option<&StateRow>,
         reason: Option<UnknownReason>,
     ) -> Option<f64> {
         match reason {
-            None | Some(UnknownReason::StrangeValue) => row.map(|row| self.held_seconds(row)),
+            // The reading is valid, so the verdict changed when its value did.
+            None | Some(UnknownReason::StrangeValue) => {
+                row.map(|row| self.seconds_since_change(row))
+            }
+            // The reading is too old, or from before the agent's restart.
             Some(UnknownReason::EarlierLife | UnknownReason::Stale) => {
                 row.map(|row| row.age_seconds)
             }
             Some(UnknownReason::ProbeFailed) => {
                 let failure = self.active_failure(&meters::STORAGE_CONNECTIVITY.name)?;
-                Some(self.held_seconds(failure))
+                Some(self.seconds_since_change(failure))
             }
+            // These causes have no known start.
             Some(
                 UnknownReason::IdentityConflict
                 | UnknownReason::ClockWentBack
@@ -198,7 +202,7 @@ impl<'a> HostRows<'a> {
         let mut names: Vec<&str> = GATEWAY_METERS
             .iter()
             .flat_map(|meter| self.readings_of_meter(meter))
-            .filter_map(|row| self.part_of(&row.resource_id))
+            .filter_map(|row| self.strip_host_prefix(&row.resource_id))
             .collect();
         // Sort addresses numerically, IPv4 before IPv6, followed by names.
         names.sort_by_cached_key(|name| {
@@ -220,34 +224,37 @@ impl<'a> HostRows<'a> {
         let rtt = self.get_part(&meters::GATEWAY_RTT, address);
         // The status reading identifies the last evaluated poll. If there is no status reading, use the newest loss or
         // round-trip time reading.
-        let figures = loss_ratio.into_iter().chain(rtt);
-        let latest = status.or(figures.max_by_key(|row| order_key(row)))?;
+        let newest_measurement = loss_ratio
+            .into_iter()
+            .chain(rtt)
+            .max_by_key(|row| recency(row));
+        let latest = status.or(newest_measurement)?;
         if self.is_removed_gateway(address, latest) {
             return None;
         }
+
         // Use only readings of that poll. A poll without replies has no round-trip time, but the database still holds
         // the value from an earlier poll.
-        let if_from_latest_poll = |row: Option<&'a StateRow>| {
-            row.filter(|row| is_same_round(row, latest) && row.volume.is_finite())
+        let is_usable = |row: &StateRow| is_same_poll(row, latest) && row.volume.is_finite();
+        let loss_ratio = loss_ratio.filter(|row| is_usable(row));
+        let rtt = rtt.filter(|row| is_usable(row));
+
+        // The status can change during one outage, for example from silent to unreachable. The outage has then lasted
+        // for as long as all packets have been lost.
+        let total_loss_seconds = match loss_ratio {
+            Some(row) if row.volume == 1.0 => self.seconds_since_change(row),
+            _ => 0.0,
         };
-        // Measure the outage by how long packet loss has been total. The status is unsuitable, because it can change
-        // during an outage, for example from silent to unreachable.
-        let total_loss = if_from_latest_poll(loss_ratio).filter(|row| row.volume == 1.0);
-        let outage_seconds = total_loss.map_or(0.0, |row| self.held_seconds(row));
         // The API reports a loss ratio only for pings, not for services and paths.
-        let packet_loss = if is_ping(address) {
-            if_from_latest_poll(loss_ratio)
-        } else {
-            None
-        };
+        let packet_loss = if is_ping(address) { loss_ratio } else { None };
         let stale = !is_valid(latest);
         Some(GatewayView {
             address: printable(address),
             probed: metadata_text(latest, "address"),
             loss_ratio: packet_loss.map(|row| row.volume),
-            rtt_us: if_from_latest_poll(rtt).map(|row| row.volume),
+            rtt_us: rtt.map(|row| row.volume),
             age_seconds: latest.age_seconds,
-            held_seconds: outage_seconds.max(self.held_seconds(latest)),
+            held_seconds: total_loss_seconds.max(self.seconds_since_change(latest)),
             stale,
             answers: status.is_some_and(has_answered) && !stale,
             status: status.map(|row| probe_status(address, row)),
@@ -261,11 +268,12 @@ impl<'a> HostRows<'a> {
         let is_much_older = storage.is_some_and(|storage| {
             is_valid(storage) && newest.age_seconds - storage.age_seconds > GATEWAY_REMOVED_SECONDS
         });
+        if !is_much_older {
+            return false;
+        }
         // A gateway whose pollster keeps failing has no readings either, but is still configured.
-        is_much_older
-            && self
-                .active_failure(&format!("{GATEWAY_POLLSTER}{address}"))
-                .is_none()
+        let pollster = format!("{GATEWAY_POLLSTER}{address}");
+        self.active_failure(&pollster).is_none()
     }
 
     fn hypervisor_view(&self) -> Option<HypervisorView> {
@@ -274,7 +282,7 @@ impl<'a> HostRows<'a> {
         Some(HypervisorView {
             value: Some(row.volume).filter(|value| value.is_finite()),
             age_seconds: row.age_seconds,
-            held_seconds: self.held_seconds(row),
+            held_seconds: self.seconds_since_change(row),
             stale,
             answers: row.volume == 1.0 && !stale,
         })
@@ -285,7 +293,7 @@ impl<'a> HostRows<'a> {
     pub(crate) fn failure_rows(&self) -> Vec<(&'a str, &'a StateRow)> {
         self.readings_of_meter(&meters::POLLSTER_FAILED)
             .into_iter()
-            .filter_map(|row| Some((self.part_of(&row.resource_id)?, row)))
+            .filter_map(|row| Some((self.strip_host_prefix(&row.resource_id)?, row)))
             .collect()
     }
 
@@ -304,17 +312,25 @@ impl<'a> HostRows<'a> {
     /// Returns this pollster's failure, unless it is stale or superseded by a newer reading.
     fn active_failure(&self, pollster: &str) -> Option<&'a StateRow> {
         let failure = self.get_part(&meters::POLLSTER_FAILED, pollster)?;
-        let reading = match pollster.strip_prefix(GATEWAY_POLLSTER) {
-            Some(address) => self.get_part(&meters::GATEWAY_STATUS, address),
-            None if pollster == INSTANCES_PATH => self.get(&meters::INSTANCE_ROUND, self.host),
-            // Any other pollster is named after the meter that it reports.
-            None => self.states.get(&(pollster, self.host)).copied(),
-        };
-        let is_superseded = reading.is_some_and(|reading| order_key(reading) > order_key(failure));
-        if is_superseded || !is_valid(failure) {
+        let has_recovered = self
+            .latest_reading_of(pollster)
+            .is_some_and(|reading| recency(reading) > recency(failure));
+        if has_recovered || !is_valid(failure) {
             return None;
         }
         Some(failure)
+    }
+
+    /// Returns the reading that shows when a pollster last worked.
+    fn latest_reading_of(&self, pollster: &str) -> Option<&'a StateRow> {
+        if let Some(address) = pollster.strip_prefix(GATEWAY_POLLSTER) {
+            self.get_part(&meters::GATEWAY_STATUS, address)
+        } else if pollster == INSTANCES_PATH {
+            self.get(&meters::INSTANCE_ROUND, self.host)
+        } else {
+            // Any other pollster is named after the meter that it reports.
+            self.states.get(&(pollster, self.host)).copied()
+        }
     }
 
     pub(super) fn failure_view(&self, pollster: &str, row: &StateRow) -> FailureView {
@@ -326,7 +342,7 @@ impl<'a> HostRows<'a> {
             reason: CodeView::new(row.volume, lookup_code, name),
             detail: metadata_text(row, "detail").or_else(|| metadata_text(row, "error")),
             age_seconds: row.age_seconds,
-            held_seconds: self.held_seconds(row),
+            held_seconds: self.seconds_since_change(row),
         }
     }
 
@@ -339,17 +355,6 @@ impl<'a> HostRows<'a> {
                 fresh: row.is_fresh,
             })
             .collect()
-    }
-
-    /// Returns the part of a resource ID after `HOST/`, if the resource belongs to this host.
-    pub(super) fn part_of<'b>(&self, resource_id: &'b str) -> Option<&'b str> {
-        let part = resource_id.strip_prefix(self.host)?.strip_prefix('/')?;
-        (!part.is_empty()).then_some(part)
-    }
-
-    /// Returns the seconds since a reading's value last changed.
-    pub(crate) fn held_seconds(&self, row: &StateRow) -> f64 {
-        self.now.seconds_since(row.since)
     }
 }
 

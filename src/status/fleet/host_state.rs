@@ -64,7 +64,7 @@ impl HostView {
     }
 
     /// Returns the host's libvirt state if libvirt is known not to respond.
-    pub(crate) fn dead_hypervisor(&self) -> Option<&HypervisorView> {
+    pub(crate) fn unresponsive_hypervisor(&self) -> Option<&HypervisorView> {
         self.hypervisor
             .as_ref()
             .filter(|hypervisor| !hypervisor.stale && !hypervisor.answers)
@@ -72,14 +72,15 @@ impl HostView {
 
     /// Returns the pollster failures. A failed instance poll is omitted if libvirt is already reported as unresponsive.
     pub(crate) fn reportable_failures(&self) -> impl Iterator<Item = &FailureView> {
-        let is_implied_by_libvirt = |failure: &&FailureView| {
-            self.dead_hypervisor().is_some()
+        let is_libvirt_down = self.unresponsive_hypervisor().is_some();
+        let repeats_libvirt_failure = move |failure: &FailureView| {
+            is_libvirt_down
                 && failure.pollster == meters::INSTANCE_ROUND.name
                 && failure.reason.code == Some(FailReason::HypervisorSilent.code())
         };
         self.failures
             .iter()
-            .filter(move |failure| !is_implied_by_libvirt(failure))
+            .filter(move |failure| !repeats_libvirt_failure(failure))
     }
 }
 
@@ -90,17 +91,25 @@ impl FailureView {
         let Some(detail) = &self.detail else {
             return reason;
         };
-        let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
-        let is_service_or_path = target.is_some_and(|name| !is_ping(name));
-        let has_never_answered = self.reason.code == Some(FailReason::NeverAnswered.code());
-        // The standard reason texts are worded for pings, so services and paths get only the agent's detail message.
-        if is_service_or_path && has_never_answered {
-            tr!(language, "reply-never", detail = detail)
-        } else if is_service_or_path || self.pollster == INSTANCES_PATH {
+        // The standard reasons are worded for pings, so other probes are described by the agent's detail alone.
+        if self.is_of_service_or_path() {
+            let has_never_answered = self.reason.code == Some(FailReason::NeverAnswered.code());
+            if has_never_answered {
+                tr!(language, "reply-never", detail = detail)
+            } else {
+                detail.clone()
+            }
+        } else if self.pollster == INSTANCES_PATH {
             detail.clone()
         } else {
             format!("{reason} ({detail})")
         }
+    }
+
+    /// Whether the failed pollster probes a storage service or a mounted directory, instead of pinging a gateway.
+    fn is_of_service_or_path(&self) -> bool {
+        let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
+        target.is_some_and(|name| !is_ping(name))
     }
 }
 
@@ -119,7 +128,8 @@ impl GatewayView {
     #[doc(hidden)]
     pub fn status_words(&self, language: Language) -> String {
         match &self.status {
-            // In English, use the agent's own error message for a failed service or path.
+            // The stored text is in English. For a failed service or path, it is the agent's own error message, which
+            // has no translation.
             Some(status) if language == Language::English => status.words.clone(),
             Some(status) => probes::status_words(language, &self.address, status),
             None => language.text("evidence-no-status"),

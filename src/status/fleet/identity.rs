@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use ha_model::{HostNames, ObserverRow, Resolved};
 use ha_support::text::{age, printable};
 
-use super::details::Details;
+use super::details::{Details, HostDetails};
 use super::view::{ConflictView, OutsideView};
 use crate::text::i18n::{Language, tr};
 
@@ -21,44 +21,49 @@ use crate::text::i18n::{Language, tr};
 /// batching and a busy database add less than this threshold.
 pub const CLOCK_OFF_SECONDS: f64 = 1.0;
 
-/// Files external probe results under the host name that the probed host's agent reports. Also records aliases and
-/// ambiguous names. `outside` holds the results by the name that the observers use.
+/// Moves the results of external probes from the name that an observer uses to the name that the probed host's own
+/// agent reports. Records the aliases and ambiguous names in each agent's `details`.
 pub(super) fn match_names<'a>(
-    agents: impl Iterator<Item = &'a str> + Clone,
-    outside: &mut BTreeMap<&'a str, Vec<OutsideView>>,
+    agents: &[&'a str],
+    probes_by_target: &mut BTreeMap<&'a str, Vec<OutsideView>>,
     details: &mut Details,
 ) {
-    let names: HostNames<'a> = agents.clone().collect();
-    // Pairs of an agent and a name that could mean either it or another host.
-    let mut ambiguous = Vec::new();
-    for (name, resolved) in names.resolve_all(outside.keys().copied()) {
+    let agent_names: HostNames<'a> = agents.iter().copied().collect();
+    // `resolve_all` omits the targets that are spelled exactly like an agent.
+    for (target, resolved) in agent_names.resolve_all(probes_by_target.keys().copied()) {
         match resolved {
             Resolved::Host(agent) => {
-                let mut views = outside.remove(name).unwrap_or_default();
+                let mut probes = probes_by_target.remove(target).unwrap_or_default();
                 // An agent's probes of its own host are ignored, under any spelling of its name.
-                views.retain(|view| view.observer != agent);
-                outside.entry(agent).or_default().extend(views);
-                let agent_details = details.entry(printable(agent)).or_default();
-                agent_details.aliases.push(printable(name));
+                probes.retain(|probe| probe.observer != agent);
+                probes_by_target.entry(agent).or_default().extend(probes);
+                details_of(details, agent).aliases.push(printable(target));
             }
-            Resolved::Ambiguous(agents) => {
-                ambiguous.extend(agents.into_iter().map(|agent| (agent, name)));
+            Resolved::Ambiguous(candidates) => {
+                for agent in candidates {
+                    details_of(details, agent)
+                        .ambiguous_names
+                        .push(printable(target));
+                }
             }
             Resolved::Unknown => {}
         }
     }
-    for agent in agents {
-        for other in names.similar(agent) {
-            // Similar names are not ambiguous if they are known to belong to different machines.
+
+    // Two agents' names, such as `node-1` and `node-1.example.org`, are ambiguous too, because they may be one machine.
+    for &agent in agents {
+        for other in agent_names.similar(agent) {
             if other != agent && !are_different_machines(details, agent, other) {
-                ambiguous.push((agent, other));
+                details_of(details, agent)
+                    .ambiguous_names
+                    .push(printable(other));
             }
         }
     }
-    for (agent, name) in ambiguous {
-        let agent_details = details.entry(printable(agent)).or_default();
-        agent_details.ambiguous_names.push(printable(name));
-    }
+}
+
+fn details_of<'d>(details: &'d mut Details, agent: &str) -> &'d mut HostDetails {
+    details.entry(printable(agent)).or_default()
 }
 
 /// Whether both agents report a system UUID, and the UUIDs differ.
@@ -85,7 +90,8 @@ pub fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
     format!("{name} fits several hosts: {hosts}")
 }
 
-/// Returns the agent's host name conflict, if it has one.
+/// Returns the agent's host name conflict, if it has one. Each run of an agent has a number, its epoch. The `rival` is
+/// an older run under the same host name that is still reporting.
 pub(super) fn conflict_view(row: &ObserverRow) -> Option<ConflictView> {
     let rival = row.rival?;
     Some(ConflictView {

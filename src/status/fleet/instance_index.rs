@@ -18,8 +18,8 @@ use super::rows::{HostRows, is_valid, metadata_text, metadata_texts};
 #[derive(Debug, Default)]
 pub struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
 
-/// The instances of one agent. Each list is a string with one line per instance. This is safe because sanitised strings
-/// contain no line breaks.
+/// The instances of one agent. To save memory, each list is a single string with one line per instance. Sanitised
+/// strings contain no line breaks.
 #[derive(Debug)]
 pub(super) struct AgentIndex {
     /// The agent's name in the database.
@@ -31,7 +31,7 @@ pub(super) struct AgentIndex {
     /// The names of the instances on the host, in lower case.
     names: Box<str>,
     /// The UUIDs of the instances that have left the host.
-    departed: Box<str>,
+    departed_uuids: Box<str>,
     /// A hash of the disks of the instances on the host.
     disks_digest: u64,
     /// A hash of the state and placement of all instances, including those that have left.
@@ -42,7 +42,7 @@ impl AgentIndex {
     pub(crate) fn from_rows(rows: &HostRows<'_>) -> Self {
         let mut uuids = String::new();
         let mut names = String::new();
-        let mut departed = String::new();
+        let mut departed_uuids = String::new();
         let mut disks_hasher = DefaultHasher::new();
         let mut states_hasher = DefaultHasher::new();
         for row in rows.readings_of_meter(&meters::INSTANCE_STATE) {
@@ -54,14 +54,17 @@ impl AgentIndex {
             } else {
                 None
             };
-            (&uuid, place, row.volume.to_bits()).hash(&mut states_hasher);
+            // The reading's value is libvirt's state code.
+            let state_code = row.volume.to_bits();
+            (&uuid, place, state_code).hash(&mut states_hasher);
+
             if is_gone {
-                departed.extend([&uuid, "\n"]);
+                push_line(&mut departed_uuids, &uuid);
                 continue;
             }
-            uuids.extend([&uuid, "\n"]);
+            push_line(&mut uuids, &uuid);
             if let Some(name) = metadata_text(row, "name") {
-                names.extend([&name.to_lowercase(), "\n"]);
+                push_line(&mut names, &name.to_lowercase());
             }
             let instance_disks = metadata_texts(Some(row), "disks");
             if !instance_disks.is_empty() {
@@ -73,15 +76,20 @@ impl AgentIndex {
             host: printable(rows.host),
             uuids: uuids.as_str().into(),
             names: names.as_str().into(),
-            departed: departed.as_str().into(),
+            departed_uuids: departed_uuids.as_str().into(),
             disks_digest: disks_hasher.finish(),
             states_digest: states_hasher.finish(),
         }
     }
 
     fn all_uuids(&self) -> impl Iterator<Item = &str> {
-        self.uuids.lines().chain(self.departed.lines())
+        self.uuids.lines().chain(self.departed_uuids.lines())
     }
+}
+
+fn push_line(list: &mut String, line: &str) {
+    list.push_str(line);
+    list.push('\n');
 }
 
 impl InstanceIndex {
@@ -101,14 +109,20 @@ impl InstanceIndex {
         self.hosts_where(|index| index.all_uuids().any(|indexed| indexed == uuid))
     }
 
-    /// The hosts of the first `count` instances whose UUIDs sort after `after`.
+    /// The hosts needed for one page of the instance list, which is sorted by UUID. The page holds the first `count`
+    /// UUIDs that follow `after`. For the first page, `after` is empty.
     pub fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
-        let is_later = |uuid: &&str| after.is_empty() || *uuid > after;
+        let is_after_start = |uuid: &&str| after.is_empty() || *uuid > after;
         let all_uuids = self.0.iter().flat_map(|index| index.all_uuids());
-        let Some(last) = last_of_first(count, all_uuids.filter(is_later)) else {
+        let Some(page_end) = largest_on_page(count, all_uuids.filter(is_after_start)) else {
             return BTreeSet::new();
         };
-        self.hosts_where(|index| index.all_uuids().filter(is_later).any(|uuid| uuid <= last))
+        self.hosts_where(|index| {
+            index
+                .all_uuids()
+                .filter(is_after_start)
+                .any(|uuid| uuid <= page_end)
+        })
     }
 
     /// Returns the database names of the agents on the selected hosts, sorted.
@@ -147,8 +161,8 @@ impl InstanceIndex {
     }
 }
 
-/// Returns the last of the first `count` UUIDs in sorted order, without sorting them all.
-fn last_of_first<'a>(count: usize, uuids: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+/// Returns the largest UUID on a page that holds the `count` smallest ones, without sorting them all.
+fn largest_on_page<'a>(count: usize, uuids: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // This max-heap keeps the `count` smallest UUIDs so far.
     let mut smallest = BinaryHeap::new();
     for uuid in uuids {

@@ -9,7 +9,7 @@
 use ha_model::{Place, StateRow, Value, instance_state_name, meters};
 use ha_support::text::printable;
 
-use super::rows::{HostRows, code_of, is_valid, metadata_text, order_key, tally};
+use super::rows::{HostRows, code_of, is_valid, metadata_text, recency, tally};
 use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
     Trouble,
@@ -23,12 +23,7 @@ pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
             let view = instance_view(rows, row);
             PlacedInstanceView {
                 host: printable(rows.host),
-                place: match row.place {
-                    // A departed instance stays `Gone` even when the host's readings become stale.
-                    Some(Place::Gone) => Place::Gone,
-                    Some(place) if is_valid(row) => place,
-                    _ => Place::Unknown,
-                },
+                place: current_place(row),
                 two_hosts: view.trouble == Some(Trouble::TwoHosts),
                 uuid: view.uuid,
                 name: view.name,
@@ -41,14 +36,23 @@ pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {
         .collect()
 }
 
+/// Returns whether an instance is on the host. A stale reading cannot tell, unless the instance had already left.
+fn current_place(row: &StateRow) -> Place {
+    match row.place {
+        Some(Place::Gone) => Place::Gone,
+        Some(place) if is_valid(row) => place,
+        _ => Place::Unknown,
+    }
+}
+
 /// Summarizes a host's instances. Returns `None` if the host has never reported an instance or an instance poll.
 pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
     let instances = rows.readings_of_meter(&meters::INSTANCE_STATE);
-    // The reading that determines the summary's age and staleness.
+    // The latest poll determines the summary's age and staleness. If none was received, the newest instance does.
     let latest = rows
         .get(&meters::INSTANCE_ROUND, rows.host)
-        .or_else(|| instances.iter().copied().max_by_key(|row| order_key(row)))?;
-    let rows_at = |place| -> Vec<&StateRow> {
+        .or_else(|| instances.iter().copied().max_by_key(|row| recency(row)))?;
+    let instances_with_place = |place| -> Vec<&StateRow> {
         instances
             .iter()
             .copied()
@@ -56,25 +60,27 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
             .collect()
     };
 
-    let present = rows_at(Place::There);
+    let present = instances_with_place(Place::There);
     let states = present
         .iter()
         .map(|row| state_name(row.volume).unwrap_or("unknown"));
     let mut troubled: Vec<InstanceView> = present
         .iter()
-        .filter(|row| trouble_across_hosts(rows, row).is_some())
+        .filter(|row| fault_of(rows, row).is_some())
         .map(|row| instance_view(rows, row))
         .collect();
     // Sort by fault first, because the problem list groups neighbours with the same fault.
     troubled.sort_by(|a, b| (a.trouble, &a.name, &a.uuid).cmp(&(b.trouble, &b.name, &b.uuid)));
-    let mut unconfirmed = rows_at(Place::Unconfirmed);
-    unconfirmed.sort_by_key(|row| std::cmp::Reverse(order_key(row)));
+    let mut unconfirmed = instances_with_place(Place::Unconfirmed);
+    // Most recently seen first.
+    unconfirmed.sort_by_key(|row| std::cmp::Reverse(recency(row)));
 
-    let round = rows
+    // A poll is identified by the epoch and sequence number of the reading that counts its instances.
+    let latest_poll = rows
         .rounds
         .iter()
-        .find(|round| (round.epoch, round.seq) == order_key(latest));
-    let complete = rows.rounds.iter().rfind(|round| round.missing == 0);
+        .find(|round| (round.epoch, round.seq) == recency(latest));
+    let last_complete_poll = rows.rounds.iter().rfind(|round| round.missing == 0);
     Some(InstancesView {
         there: present.len(),
         by_state: tally(states.map(str::to_owned)),
@@ -83,11 +89,11 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
             .iter()
             .map(|row| instance_view(rows, row))
             .collect(),
-        round: round.map(|row| RoundView {
+        round: latest_poll.map(|row| RoundView {
             instances: row.instances,
             missing_readings: row.missing,
         }),
-        complete_round: complete.map(|row| CompleteRoundView {
+        complete_round: last_complete_poll.map(|row| CompleteRoundView {
             instances: row.instances,
             age_seconds: row.age_seconds,
         }),
@@ -97,6 +103,7 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
 }
 
 fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
+    // A state's name also serves as its description.
     let lookup_code = |code| instance_state_name(code).map(|name| (name, name));
     InstanceView {
         uuid: printable(&row.resource_id),
@@ -104,19 +111,19 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
         project: metadata_text(row, "project"),
         state: CodeView::new(row.volume, lookup_code, None),
         reason: metadata_text(row, "reason"),
-        trouble: trouble_across_hosts(rows, row),
+        trouble: fault_of(rows, row),
         age_seconds: row.age_seconds,
-        held_seconds: rows.held_seconds(row),
+        held_seconds: rows.seconds_since_change(row),
         confirmed_age_seconds: row.confirmed_age_seconds,
     }
 }
 
-/// Like [`trouble_of`], but running on two hosts takes precedence over any other fault.
-fn trouble_across_hosts(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
+/// Like [`libvirt_fault`], but running on two hosts takes precedence over any other fault.
+fn fault_of(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
     if rows.on_two_hosts.contains(row.resource_id.as_str()) {
         Some(Trouble::TwoHosts)
     } else {
-        trouble_of(row)
+        libvirt_fault(row)
     }
 }
 
@@ -130,12 +137,14 @@ pub(super) fn state_name(volume: f64) -> Option<&'static str> {
 
 /// Derives an instance's fault from libvirt's state and reason. A crash is a fault regardless of whether the guest is
 /// then running, paused or shut off.
-pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
-    match (state_name(row.volume)?, reason_of(row).unwrap_or_default()) {
+pub(super) fn libvirt_fault(row: &StateRow) -> Option<Trouble> {
+    let state = state_name(row.volume)?;
+    let reason = reason_of(row).unwrap_or_default();
+    // Depending on its disks' error policy, a guest with I/O errors is paused or keeps running.
+    let has_io_errors = row.metadata.get("io_errors") == Some(&Value::Bool(true));
+    match (state, reason) {
         ("paused", "ioerror") => Some(Trouble::IoError),
-        ("running", _) if row.metadata.get("io_errors") == Some(&Value::Bool(true)) => {
-            Some(Trouble::IoError)
-        }
+        ("running", _) if has_io_errors => Some(Trouble::IoError),
         ("paused", "watchdog") => Some(Trouble::Watchdog),
         ("crashed", _) | ("running" | "paused" | "shutoff", "crashed") => Some(Trouble::Crashed),
         ("shutoff", "failed") => Some(Trouble::Failed),

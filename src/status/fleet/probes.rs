@@ -17,19 +17,34 @@ use crate::text::i18n::{Language, tr};
 /// Describes the status of the probe with this name. Services and paths share the status codes of pings, but have their
 /// own texts.
 pub fn status_words(language: Language, name: &str, status: &CodeView) -> String {
-    use GatewayStatus::{Answered, Silent, Unreachable};
     let code = status.code.and_then(GatewayStatus::from_code);
-    let key = match (ProbeKind::of(name), code) {
-        (ProbeKind::Path, Some(Answered)) => "reply-path-readable",
-        (ProbeKind::Path, Some(Silent)) => "reply-path-timeout",
-        (ProbeKind::Path, Some(_)) => "reply-path-error",
-        (ProbeKind::Ping, _) => return language.reported("gateway", status),
-        (_, Some(Answered)) => "reply-service-responds",
-        (_, Some(Silent)) => "reply-service-silent",
-        (_, Some(Unreachable)) => "reply-service-failed",
-        _ => return language.reported("gateway", status),
+    let own_key = match ProbeKind::of(name) {
+        ProbeKind::Ping => None,
+        ProbeKind::Path => code.map(path_status_key),
+        _ => code.and_then(service_status_key),
     };
-    language.text(key)
+    match own_key {
+        Some(key) => language.text(key),
+        // Use the text for pings, which also covers codes that this version does not know.
+        None => language.reported("gateway", status),
+    }
+}
+
+fn path_status_key(status: GatewayStatus) -> &'static str {
+    match status {
+        GatewayStatus::Answered => "reply-path-readable",
+        GatewayStatus::Silent => "reply-path-timeout",
+        _ => "reply-path-error",
+    }
+}
+
+fn service_status_key(status: GatewayStatus) -> Option<&'static str> {
+    match status {
+        GatewayStatus::Answered => Some("reply-service-responds"),
+        GatewayStatus::Silent => Some("reply-service-silent"),
+        GatewayStatus::Unreachable => Some("reply-service-failed"),
+        _ => None,
+    }
 }
 
 impl GatewayView {
@@ -46,8 +61,8 @@ impl GatewayView {
 }
 
 impl HostView {
-    /// Finds a service or path probe that responds although pings to the gateway `lost` fail. The probe must be for the
-    /// same server. If no ping is answered at all, any responding probe qualifies.
+    /// Looks for evidence that the gateway `lost` only filters ICMP: a service or path probe that still responds. For
+    /// example, a server ignores pings, but its NFS port answers.
     pub(crate) fn find_contradicting_probe(&self, lost: &GatewayView) -> Option<&GatewayView> {
         let is_failed_ping = lost.is_ping() && lost.is_lost();
         if !is_failed_ping || self.storage.verdict != StorageState::Reachable {
@@ -63,6 +78,7 @@ impl HostView {
         if responding().any(GatewayView::is_ping) {
             return None;
         }
+        // No ping is answered at all, so any responding probe suggests that ICMP is filtered.
         responding().next()
     }
 
@@ -95,7 +111,8 @@ impl ProblemCode {
         }
     }
 
-    /// Returns the code for a probe that fails on a host that still has its storage.
+    /// Returns the code for a probe that fails on a host that still has its storage. `is_contradicted` tells whether
+    /// [`HostView::find_contradicting_probe`] has found one.
     pub(crate) fn of_lost_gateway(name: &str, is_contradicted: bool) -> Self {
         match ProbeKind::of(name) {
             ProbeKind::Ping if is_contradicted => ProblemCode::PingFiltered,

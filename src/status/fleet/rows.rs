@@ -33,7 +33,7 @@ pub(super) struct HostRows<'a> {
     /// The instance polls, oldest first.
     pub(crate) rounds: Vec<&'a RoundRow>,
     /// The agent's record, which holds its epoch and its latest contact with a collector.
-    pub(crate) observer: Option<&'a ObserverRow>,
+    pub(crate) agent_record: Option<&'a ObserverRow>,
     /// The UUIDs of the host's instances that are also active on another host.
     pub(super) on_two_hosts: BTreeSet<&'a str>,
 }
@@ -47,7 +47,7 @@ impl<'a> HostRows<'a> {
             states: BTreeMap::new(),
             paths: Vec::new(),
             rounds: Vec::new(),
-            observer: None,
+            agent_record: None,
             on_two_hosts: BTreeSet::new(),
         }
     }
@@ -57,7 +57,7 @@ impl<'a> HostRows<'a> {
     pub(crate) fn add(&mut self, row: &'a StateRow) {
         let key = (row.meter.as_str(), row.resource_id.as_str());
         let newest = self.states.entry(key).or_insert(row);
-        if order_key(row) > order_key(newest) {
+        if recency(row) > recency(newest) {
             *newest = row;
         }
     }
@@ -66,9 +66,20 @@ impl<'a> HostRows<'a> {
         self.states.get(&(&*meter.name, resource_id)).copied()
     }
 
-    /// The reading about a part of this host, such as a gateway or a pollster.
+    /// The reading about a part of this host, such as a gateway. Its resource ID is `HOST/PART`.
     pub(super) fn get_part(&self, meter: &Meter, part: &str) -> Option<&'a StateRow> {
         self.get(meter, &format!("{}/{part}", self.host))
+    }
+
+    /// Returns the part of a resource ID after `HOST/`, if the resource belongs to this host.
+    pub(super) fn strip_host_prefix<'b>(&self, resource_id: &'b str) -> Option<&'b str> {
+        let part = resource_id.strip_prefix(self.host)?.strip_prefix('/')?;
+        (!part.is_empty()).then_some(part)
+    }
+
+    /// Returns the seconds since a reading's value last changed.
+    pub(crate) fn seconds_since_change(&self, row: &StateRow) -> f64 {
+        self.now.seconds_since(row.since)
     }
 
     /// All readings of one meter, by resource.
@@ -83,7 +94,8 @@ impl<'a> HostRows<'a> {
     }
 }
 
-/// Groups the rows by agent. Poll and observer rows are kept only for agents that have states or paths.
+/// Groups the rows by agent. Only a reading or a publisher's row makes an agent known, so the other rows of unknown
+/// agents are dropped. `may_be_host` leaves out the test readings of `compute-ha send-sample`.
 pub(super) fn group_by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
     let empty_rows = |host| HostRows::new(fleet.now, host);
@@ -106,25 +118,25 @@ pub(super) fn group_by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     }
     for row in &fleet.observers {
         if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
-            rows.observer = Some(row);
+            rows.agent_record = Some(row);
         }
     }
     hosts
 }
 
-/// Whether a reading is still valid, that is, describes the current state.
+/// Whether a reading still describes the current state. A verdict has a reason only if it is `Unknown`.
 pub(super) fn is_valid(row: &StateRow) -> bool {
     row.verdict.reason().is_none()
 }
 
 /// Returns the key that orders one agent's readings from oldest to newest. The epoch identifies a run of the agent and
 /// grows with each restart. The sequence number counts the readings within that run.
-pub(crate) fn order_key(row: &StateRow) -> (u64, u64) {
+pub(crate) fn recency(row: &StateRow) -> (u64, u64) {
     (row.epoch, row.seq)
 }
 
 /// Whether two readings of one observer belong to the same poll, judging by their timestamps.
-pub(super) fn is_same_round(row: &StateRow, other: &StateRow) -> bool {
+pub(super) fn is_same_poll(row: &StateRow, other: &StateRow) -> bool {
     let apart_seconds = row.observed_at.seconds_since(other.observed_at).abs();
     row.epoch == other.epoch && apart_seconds < SAME_ROUND_SECONDS
 }

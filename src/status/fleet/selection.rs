@@ -70,7 +70,7 @@ impl Selection {
 
     /// Returns the fleet's status. All agents must have been added.
     pub fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
-        self.into_status().with_problems(liveness)
+        self.assemble_agents().with_problems(liveness)
     }
 
     /// Returns the views, details and instances of the named hosts. The agents of these hosts must already have been
@@ -82,13 +82,14 @@ impl Selection {
         fleet: &FleetStatus,
         liveness: Option<LivenessRows>,
     ) -> FleetStatus {
+        // Drop the probes that these agents made. Otherwise, each of their targets would be added as a host.
         for agent in self.agents.values_mut() {
             agent.value.probes.clear();
         }
-        let mut status = self.into_status();
+        let mut status = self.assemble_agents();
         let fresh_hosts = std::mem::take(&mut status.view.hosts);
         status.view.hosts = merge_hosts(names, fleet, fresh_hosts, status.view.now);
-        copy_other_names(fleet, &mut status);
+        copy_aliases_and_ambiguous_names(fleet, &mut status);
         status.view.observers.clear();
         status.view.collectors.clone_from(&fleet.collectors);
         set_liveness(&mut status.host_details, &status.view, liveness);
@@ -96,7 +97,7 @@ impl Selection {
     }
 
     /// Combines the added agents into a status without liveness and problems.
-    fn into_status(mut self) -> FleetStatus {
+    fn assemble_agents(mut self) -> FleetStatus {
         let now = self.now;
         // The chunks were read at different times, so bring all ages to the time of the last one.
         for contact in &mut self.contacts {
@@ -106,6 +107,8 @@ impl Selection {
         }
         let contacts = self.contacts.iter().map(|contact| &contact.value);
         let collectors = collector_views(&self.collectors, contacts);
+
+        // `assemble` borrows the names, but takes the statuses.
         let names: Vec<String> = self.agents.keys().cloned().collect();
         let agents = self.agents.into_values().map(|mut agent| {
             agent.value.advance_ages(now.seconds_since(agent.read_at));
@@ -132,23 +135,25 @@ fn merge_hosts(
         .map(|view| (view.host.clone(), view))
         .collect();
     let mut merged = Vec::new();
-    for view in &earlier.hosts {
-        if !names.contains(view.host.as_str()) {
+    for earlier_view in &earlier.hosts {
+        if !names.contains(earlier_view.host.as_str()) {
             continue;
         }
-        let mut view = view.clone();
-        view.advance_ages(now.seconds_since(earlier.now));
-        if let Some(mut fresh_view) = fresh.remove(&view.host) {
-            fresh_view.outside = view.outside;
-            view = fresh_view;
+        let mut aged_view = earlier_view.clone();
+        aged_view.advance_ages(now.seconds_since(earlier.now));
+        match fresh.remove(&aged_view.host) {
+            Some(fresh_view) => merged.push(HostView {
+                outside: aged_view.outside,
+                ..fresh_view
+            }),
+            None => merged.push(aged_view),
         }
-        merged.push(view);
     }
     merged
 }
 
 /// Copies each host's aliases and ambiguous names, which only a comparison of all hosts' names can find.
-fn copy_other_names(earlier: &FleetStatus, status: &mut FleetStatus) {
+fn copy_aliases_and_ambiguous_names(earlier: &FleetStatus, status: &mut FleetStatus) {
     for (name, details) in &mut status.host_details {
         if let Some(earlier_details) = earlier.host_details.get(name) {
             details.aliases.clone_from(&earlier_details.aliases);

@@ -21,18 +21,19 @@ use super::collectors::{Contact, collector_views};
 use super::details::FleetStatus;
 use super::instance_index::{AgentIndex, InstanceIndex};
 use super::rows::group_by_observer;
+use super::view::HostView;
 
 /// The latest summary of every agent, by its name in the database.
 #[derive(Debug, Default)]
 pub struct FleetSummary {
-    agents: BTreeMap<String, Box<Summary>>,
+    agents: BTreeMap<String, Box<AgentSummary>>,
     /// The result of the last call to [`FleetSummary::compare_instances`].
     duplicates: Duplicates,
 }
 
 /// What is kept of one agent between two reads of its rows.
 #[derive(Debug)]
-struct Summary {
+struct AgentSummary {
     /// The time that the summary's ages are relative to.
     at: UtcTime,
     status: AgentStatus,
@@ -52,7 +53,7 @@ impl FleetSummary {
         for (name, mut rows) in group_by_observer(fleet) {
             rows.mark_contested(&self.duplicates.contested);
             let claims: Vec<Claim> = rows.claims().collect();
-            let summary = Summary {
+            let summary = AgentSummary {
                 at: fleet.now,
                 status: AgentStatus::without_instances(&rows),
                 contact: None,
@@ -76,22 +77,19 @@ impl FleetSummary {
         };
         summary.advance_to(now);
         let Some(contact) = &mut summary.contact else {
+            // There is no earlier contact to compare with, so the agent may have restarted.
             return true;
         };
         // An epoch is one run of the agent, and `seq` counts the readings within it.
-        let has_reported = contact.agent.seq != agent.seq;
+        let has_new_readings = contact.agent.seq != agent.seq;
         let has_restarted = contact.agent.epoch != agent.epoch;
-        let has_resumed = has_reported && !contact.is_current();
+        let was_reporting = contact.is_current();
+        let has_resumed = has_new_readings && !was_reporting;
         if has_restarted || has_resumed {
             return true;
         }
-        if has_reported && let Some(host) = &mut summary.status.host {
-            host.heard_seconds = Some(agent.age_seconds);
-            host.clock_behind_seconds = Some(agent.clock_behind_seconds);
-            // The event list uses the heartbeat's age to determine which hosts kept reporting.
-            if let Some(heartbeat) = &mut host.heartbeat {
-                heartbeat.age_seconds = agent.age_seconds;
-            }
+        if has_new_readings && let Some(host) = &mut summary.status.host {
+            update_last_seen(host, &agent);
         }
         contact.agent = agent;
         false
@@ -102,6 +100,7 @@ impl FleetSummary {
     pub fn compare_instances(&mut self) -> Vec<String> {
         let duplicates =
             Duplicates::among(self.agents.values().flat_map(|summary| &summary.claims));
+        // The instances that are contested now or were before, but not both.
         let changed: InstanceKeys = duplicates
             .contested
             .symmetric_difference(&self.duplicates.contested)
@@ -120,12 +119,13 @@ impl FleetSummary {
         Contested(self.duplicates.contested.clone())
     }
 
-    /// The agents whose status is likely to change without a row in the table of changes, `ha_change`.
+    /// The agents that should be read again even if the database lists no change for them: those in an abnormal
+    /// condition, and those with an instance that another host also claims. Both can end without a value changing.
     pub fn unsettled(&self) -> impl Iterator<Item = &str> {
         self.agents
             .iter()
             .filter(|(_, summary)| {
-                summary.status.is_unsettled() || summary.claims_any(&self.duplicates.all)
+                summary.status.is_unsettled() || summary.claims_any(&self.duplicates.claimed_twice)
             })
             .map(|(name, _)| name.as_str())
     }
@@ -160,11 +160,21 @@ impl FleetSummary {
     }
 }
 
+/// Brings a host's view up to date with its agent's latest contact, when no reading has changed its value.
+fn update_last_seen(host: &mut HostView, agent: &ObserverRow) {
+    host.heard_seconds = Some(agent.age_seconds);
+    host.clock_behind_seconds = Some(agent.clock_behind_seconds);
+    // The event list uses the heartbeat's age to determine which hosts kept reporting.
+    if let Some(heartbeat) = &mut host.heartbeat {
+        heartbeat.age_seconds = agent.age_seconds;
+    }
+}
+
 /// The instances that are active on two hosts. Detecting them needs the rows of all hosts.
 #[derive(Debug, Default)]
 pub struct Contested(pub(super) InstanceKeys);
 
-impl Summary {
+impl AgentSummary {
     /// Advances all ages, so that they are relative to `now`.
     fn advance_to(&mut self, now: UtcTime) {
         let seconds = now.seconds_since(self.at);

@@ -40,6 +40,7 @@ macro_rules! catalogue {
     };
 }
 
+// Each line reads `CODE: KIND;`. The most general code of a kind has the same name as the kind.
 catalogue! {
     /// A collector's heartbeat has stopped, so the state of its hosts is unknown.
     CollectorSilent: CollectorSilent;
@@ -144,6 +145,7 @@ impl ProblemCode {
         let kind = self.kind();
         match self.remedy_override() {
             Some(key) => language.text(key),
+            // The English advice is defined with the kind, and its translations have the key `advice-KIND`.
             None => language.code("advice", &code_name(kind), kind.advice()),
         }
     }

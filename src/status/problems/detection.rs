@@ -7,8 +7,7 @@
 //! kind of reading, and a publisher is one route by which the agent sends its readings.
 //!
 //! Each problem can have a subject, which is the affected gateway, network or other component, and evidence, which is a
-//! short text with the supporting observations. Variables named `held` or `held_seconds` give the number of seconds for
-//! which a condition has lasted.
+//! short text with the supporting observations. `held_seconds` is the time for which a condition has lasted.
 //!
 //! Pure: no I/O and no clock.
 
@@ -23,8 +22,8 @@ use crate::fleet::collectors::is_long_overdue;
 use crate::fleet::details::{FleetStatus, HostDetails, append_affected};
 use crate::fleet::rows::tally;
 use crate::fleet::view::{
-    CollectorView, FailureView, GatewayView, HostView, ObserverView, OutsideView, PathView,
-    StorageState, Trouble,
+    CollectorView, FailureView, GatewayView, HostView, InstanceView, ObserverView, OutsideView,
+    PathView, StorageState, Trouble,
 };
 use crate::text::i18n::{Language, code_name, tr};
 
@@ -85,7 +84,7 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// Collects problems. Each added problem is attributed to the host that is currently set in this struct.
+/// Collects problems. Each is attributed to the host of the last call to `select_host`, or to no host before the first.
 struct ProblemListBuilder<'a> {
     language: Language,
     now: UtcTime,
@@ -100,7 +99,7 @@ struct ProblemListBuilder<'a> {
     duplicate_seconds: BTreeMap<&'a str, f64>,
     /// Whether any collector is silent or receives no readings. Hosts whose state is unknown for that reason get no
     /// problem of their own, because the collector's problem covers them.
-    is_collector_blamed: bool,
+    has_collector_problem: bool,
     problems: Vec<CodedProblem>,
 }
 
@@ -118,7 +117,7 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
             .iter()
             .all(|host| host.storage.verdict == StorageState::Unknown),
         duplicate_seconds: duplicate_seconds(&fleet.hosts),
-        is_collector_blamed: fleet
+        has_collector_problem: fleet
             .collectors
             .iter()
             .any(|collector| collector.trouble.is_some()),
@@ -127,21 +126,20 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     for collector in &fleet.collectors {
         builder.add_collector_problems(collector, fleet);
     }
-    let dead_gateways = builder.add_dead_gateways(&fleet.hosts);
+    let dead_gateways = find_dead_gateways(&fleet.hosts);
+    for (address, views) in &dead_gateways {
+        builder.add_dead_gateway(address, views);
+    }
     for host in &fleet.hosts {
-        builder.host = Some(&host.host);
-        builder.cluster = host.cluster.as_deref();
-        builder.details = fleet.host_details.get(&host.host).unwrap_or(&no_details);
+        let details = fleet.host_details.get(&host.host).unwrap_or(&no_details);
+        builder.select_host(&host.host, host.cluster.as_deref(), details);
         builder.add_ambiguous_names();
         builder.add_host_problems(host, &dead_gateways);
     }
-    builder.cluster = None;
     for observer in &fleet.observers {
-        builder.host = Some(&observer.observer);
-        builder.details = fleet
-            .host_details
-            .get(&observer.observer)
-            .unwrap_or(&no_details);
+        let name = &observer.observer;
+        let details = fleet.host_details.get(name).unwrap_or(&no_details);
+        builder.select_host(name, None, details);
         builder.add_observer_problems(observer);
     }
 
@@ -178,7 +176,14 @@ fn describe_with_instances(
     words
 }
 
-impl ProblemListBuilder<'_> {
+impl<'a> ProblemListBuilder<'a> {
+    /// Sets the host to which the next problems are attributed.
+    fn select_host(&mut self, host: &'a str, cluster: Option<&'a str>, details: &'a HostDetails) {
+        self.host = Some(host);
+        self.cluster = cluster;
+        self.details = details;
+    }
+
     /// Adds a problem of the current host. If the host is in maintenance, the problem is not marked urgent unless it
     /// risks disk corruption.
     fn add(&mut self, finding: Finding<'_>) {
@@ -189,8 +194,9 @@ impl ProblemListBuilder<'_> {
             since,
             evidence: mut clauses,
         } = finding;
-        let is_muted = self.details.maintenance.is_some() && code != ProblemCode::InstanceTwice;
-        if is_muted {
+        let is_excused_by_maintenance =
+            self.details.maintenance.is_some() && code != ProblemCode::InstanceTwice;
+        if is_excused_by_maintenance {
             clauses.push(self.language.text("evidence-maintenance"));
         }
         let evidence = if clauses.is_empty() {
@@ -200,7 +206,7 @@ impl ProblemListBuilder<'_> {
         };
         let problem = Problem {
             kind: code.kind(),
-            urgent: is_urgent && !is_muted,
+            urgent: is_urgent && !is_excused_by_maintenance,
             host: self.host.map(str::to_owned),
             cluster: self.cluster.map(str::to_owned),
             subject: (!subject.is_empty()).then(|| subject.to_owned()),
@@ -258,65 +264,64 @@ impl ProblemListBuilder<'_> {
         }
     }
 
-    /// Adds a problem for each gateway that is probed by several hosts and reachable from none of them. Returns those
-    /// gateways' addresses.
-    fn add_dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
-        let mut probed: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
-        // The gateways whose failed pings are contradicted by a service or path probe that still responds on some host.
-        // Such a gateway may merely filter ICMP, so it is not reported as dead.
-        let mut contradicted = BTreeSet::new();
-        for host in hosts {
-            for gateway in &host.gateways {
-                if !gateway.has_current_status() {
-                    continue;
-                }
-                probed.entry(&gateway.address).or_default().push(gateway);
-                if host.find_contradicting_probe(gateway).is_some() {
-                    contradicted.insert(gateway.address.as_str());
-                }
-            }
-        }
-        probed.retain(|address, _| !contradicted.contains(address));
-        probed.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
-
-        for (address, views) in &probed {
-            let statuses: BTreeSet<String> = views
-                .iter()
-                .map(|gateway| gateway.status_words(self.language))
-                .collect();
-            let statuses: Vec<String> = statuses.into_iter().collect();
-            let evidence = tr!(
-                self.language,
-                "evidence-dead-gateway",
-                statuses = statuses.join(&self.language.text("list-or")),
-                count = views.len()
-            );
-            // The outage began when the last host lost the gateway.
-            let held = views
-                .iter()
-                .map(|gateway| gateway.held_seconds)
-                .reduce(f64::min);
-            self.add(
-                Finding::new(ProblemCode::of_dead_gateway(address))
-                    .subject(address)
-                    .since(self.ago(held))
-                    .evidence(evidence),
-            );
-        }
-        probed.into_keys().collect()
+    /// Adds the problem of a gateway that no host reaches. `views` has an entry for each host that probes it.
+    fn add_dead_gateway(&mut self, address: &str, views: &[&GatewayView]) {
+        let statuses: BTreeSet<String> = views
+            .iter()
+            .map(|gateway| gateway.status_words(self.language))
+            .collect();
+        let statuses: Vec<String> = statuses.into_iter().collect();
+        let evidence = tr!(
+            self.language,
+            "evidence-dead-gateway",
+            statuses = statuses.join(&self.language.text("list-or")),
+            count = views.len()
+        );
+        // The outage began when the last host lost the gateway.
+        let outage_seconds = views
+            .iter()
+            .map(|gateway| gateway.held_seconds)
+            .reduce(f64::min);
+        self.add(
+            Finding::new(ProblemCode::of_dead_gateway(address))
+                .subject(address)
+                .since(self.ago(outage_seconds))
+                .evidence(evidence),
+        );
     }
 
     /// Adds all problems of one host. `dead_gateways` are already reported for the whole fleet, and are not repeated.
-    fn add_host_problems(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
+    fn add_host_problems(&mut self, host: &HostView, dead_gateways: &GatewaysByAddress<'_>) {
         self.add_storage_problem(host);
         // Without usable readings, nothing else is known about the host.
-        if host.is_silent() || self.details.is_missing() || self.details.unusable.is_some() {
+        if host.is_silent() || self.details.is_silent_or_dead() || self.details.unusable.is_some() {
             return;
         }
         // A storage loss already lists the lost gateways as its evidence.
         if host.storage.verdict != StorageState::Lost {
             self.add_lost_gateways(host, dead_gateways);
         }
+        self.add_mtu_failures();
+        if let Some(hypervisor) = host.unresponsive_hypervisor() {
+            let since = self.ago(hypervisor.held_seconds);
+            self.add(Finding::new(ProblemCode::HypervisorSilent).since(since));
+        }
+        self.add_instance_problems(host);
+        self.add_lost_networks(&host.outside);
+        // If a failure of the storage pollster is why the state is unknown, the storage problem already reports it.
+        let is_storage_failure_reported = host.storage.reason == Some(UnknownReason::ProbeFailed);
+        let is_reported = |failure: &FailureView| {
+            is_storage_failure_reported && failure.pollster == meters::STORAGE_CONNECTIVITY.name
+        };
+        self.add_failed_pollsters(
+            host.reportable_failures()
+                .filter(|failure| !is_reported(failure)),
+        );
+        self.add_stale_publishers(&host.paths);
+    }
+
+    /// Adds a problem for each gateway that answers small pings, but not full-size ones.
+    fn add_mtu_failures(&mut self) {
         for failure in &self.details.mtu_failures {
             let mtu = failure
                 .mtu
@@ -329,27 +334,15 @@ impl ProblemListBuilder<'_> {
                     .evidence(evidence),
             );
         }
-        if let Some(hypervisor) = host.dead_hypervisor() {
-            let held = hypervisor.held_seconds;
-            self.add(Finding::new(ProblemCode::HypervisorSilent).since(self.ago(held)));
-        }
-        self.add_instance_problems(host);
-        self.add_lost_networks(&host.outside);
-        // If a failure of the storage pollster is why the state is unknown, the storage problem already reports it.
-        let is_reported = host.storage.reason == Some(UnknownReason::ProbeFailed);
-        self.add_failed_pollsters(host.reportable_failures().filter(|failure| {
-            !is_reported || failure.pollster != meters::STORAGE_CONNECTIVITY.name
-        }));
-        self.add_quiet_publishers(&host.paths);
     }
 
     /// Adds a problem for each gateway that the host has lost, unless it is already reported as dead for all hosts.
-    fn add_lost_gateways(&mut self, host: &HostView, dead_gateways: &BTreeSet<&str>) {
+    fn add_lost_gateways(&mut self, host: &HostView, dead_gateways: &GatewaysByAddress<'_>) {
         for gateway in &host.gateways {
-            if !gateway.is_lost() || dead_gateways.contains(gateway.address.as_str()) {
+            if !gateway.is_lost() || dead_gateways.contains_key(gateway.address.as_str()) {
                 continue;
             }
-            let since = Some(self.now.before(gateway.held_seconds));
+            let since = self.ago(gateway.held_seconds);
             let caveat = host
                 .find_contradicting_probe(gateway)
                 .map(|probe| tr!(self.language, "evidence-ping-vetoed", name = &probe.address));
@@ -367,11 +360,10 @@ impl ProblemListBuilder<'_> {
     /// Adds the host's storage problem. If the storage state is unknown because the host is silent or has a name
     /// conflict, adds that problem instead.
     fn add_storage_problem(&mut self, host: &HostView) {
-        let held = host.storage.verdict_seconds;
-        let since = held.map(|seconds| self.now.before(seconds));
+        let since = self.ago(host.storage.verdict_seconds);
         if host.conflict.is_some() {
-            self.add(Finding::new(ProblemCode::IdentityConflict).since(self.ago(held)));
-        } else if self.details.is_missing() {
+            self.add(Finding::new(ProblemCode::IdentityConflict).since(since));
+        } else if self.details.is_silent_or_dead() {
             self.add_silent_host(&host.outside, since);
         } else if let Some(reason) = host.storage.reason {
             self.add_unknown_storage(host, reason, since);
@@ -414,7 +406,7 @@ impl ProblemListBuilder<'_> {
             return;
         }
         // This is already reported as a collector problem.
-        if reason.is_of_collector() && self.is_collector_blamed {
+        if reason.is_of_collector() && self.has_collector_problem {
             return;
         }
 
@@ -432,30 +424,20 @@ impl ProblemListBuilder<'_> {
             return;
         }
 
-        // An unknown state is normally not urgent. There are two exceptions. A clock problem is urgent if the state of
-        // every host is unknown. A collector problem is urgent once the host's heartbeat has been missing for so long
-        // that a working collector would have reported the host as silent.
-        let evidence = describe_unknown_reason(self.language, host, reason);
-        if matches!(
+        let is_clock_problem = matches!(
             reason,
             UnknownReason::ClockOff | UnknownReason::ClockWentBack
-        ) {
-            let is_urgent = self.is_whole_fleet_unknown;
-            self.add(
-                Finding::new(ProblemCode::ReadingsMistimed)
-                    .urgent_if(is_urgent)
-                    .since(since)
-                    .evidence(evidence),
-            );
+        );
+        let finding = if is_clock_problem {
+            Finding::new(ProblemCode::ReadingsMistimed).urgent_if(self.is_whole_fleet_unknown)
         } else {
-            let is_urgent = reason.is_of_collector() && is_long_overdue(host);
-            self.add(
-                Finding::new(ProblemCode::StorageUnknown)
-                    .urgent_if(is_urgent)
-                    .since(since)
-                    .evidence(evidence),
-            );
-        }
+            // An unknown state is normally not urgent. It is if a working collector would by now have reported the host
+            // as silent.
+            let may_hide_silent_host = reason.is_of_collector() && is_long_overdue(host);
+            Finding::new(ProblemCode::StorageUnknown).urgent_if(may_hide_silent_host)
+        };
+        let evidence = describe_unknown_reason(self.language, host, reason);
+        self.add(finding.since(since).evidence(evidence));
     }
 
     /// Adds a problem for a silent or dead host, with the results of the external probes as evidence. The start time
@@ -495,56 +477,53 @@ impl ProblemListBuilder<'_> {
                 .map(|instance| instance.name.as_ref().unwrap_or(&instance.uuid).clone());
             // Name one instance and count the others.
             let evidence = self.language.short_list(names, 1);
-            let held = same_fault
+            let longest_seconds = same_fault
                 .iter()
-                .filter_map(|instance| match instance.trouble {
-                    Some(Trouble::TwoHosts) => self.duplicate_seconds.get(&*instance.uuid).copied(),
-                    _ => Some(instance.held_seconds),
-                })
+                .filter_map(|instance| self.fault_seconds(instance))
                 .reduce(f64::max);
-            match same_fault.first().and_then(|instance| instance.trouble) {
-                Some(Trouble::TwoHosts) => {
-                    self.add(
-                        Finding::new(ProblemCode::InstanceTwice)
-                            .since(self.ago(held))
-                            .evidence(evidence),
-                    );
-                }
+            let (code, subject) = match same_fault.first().and_then(|instance| instance.trouble) {
+                Some(Trouble::TwoHosts) => (ProblemCode::InstanceTwice, String::new()),
                 Some(fault) => {
-                    let subject = self
+                    let fault_text = self
                         .language
                         .code("fault", &code_name(fault), fault.words());
-                    self.add(
-                        Finding::new(ProblemCode::InstanceTrouble)
-                            .subject(&subject)
-                            .since(self.ago(held))
-                            .evidence(evidence),
-                    );
+                    (ProblemCode::InstanceTrouble, fault_text)
                 }
-                None => self.add(
-                    Finding::new(ProblemCode::InstanceTrouble)
-                        .since(self.ago(held))
-                        .evidence(evidence),
-                ),
-            }
+                None => (ProblemCode::InstanceTrouble, String::new()),
+            };
+            self.add(
+                Finding::new(code)
+                    .subject(&subject)
+                    .since(self.ago(longest_seconds))
+                    .evidence(evidence),
+            );
+        }
+    }
+
+    /// Returns how long an instance has had its fault.
+    fn fault_seconds(&self, instance: &InstanceView) -> Option<f64> {
+        match instance.trouble {
+            Some(Trouble::TwoHosts) => self.duplicate_seconds.get(instance.uuid.as_str()).copied(),
+            _ => Some(instance.held_seconds),
         }
     }
 
     /// Adds a problem for each network on which the host fails external probes.
     fn add_lost_networks(&mut self, outside: &[OutsideView]) {
-        // Maps each lost network to the duration of the loss and the observers whose probes fail. The duration is the
-        // shortest one among those observers.
-        let mut lost: BTreeMap<&str, (f64, Vec<&str>)> = BTreeMap::new();
+        // For each lost network, the observers whose probes fail, each with the seconds for which they have.
+        let mut failures_by_network: BTreeMap<&str, Vec<(&str, f64)>> = BTreeMap::new();
         for view in outside {
             for network in view.networks.iter().filter(|network| network.is_lost()) {
-                let (held, observers) = lost
-                    .entry(&network.network)
-                    .or_insert((f64::INFINITY, Vec::new()));
-                *held = held.min(network.held_seconds);
-                observers.push(&view.observer);
+                let failures = failures_by_network.entry(&network.network).or_default();
+                failures.push((view.observer.as_str(), network.held_seconds));
             }
         }
-        for (network, (held, observers)) in lost {
+        for (network, failures) in failures_by_network {
+            let observers: Vec<&str> = failures.iter().map(|(observer, _)| *observer).collect();
+            let shortest_seconds = failures
+                .iter()
+                .map(|(_, seconds)| *seconds)
+                .reduce(f64::min);
             let evidence = tr!(
                 self.language,
                 "evidence-observers",
@@ -554,7 +533,7 @@ impl ProblemListBuilder<'_> {
                 .details
                 .ignores_pings
                 .then(|| self.language.text("evidence-ignores-pings"));
-            let since = Some(self.now.before(held));
+            let since = self.ago(shortest_seconds);
             self.add(
                 Finding::new(ProblemCode::NetworkLost)
                     .subject(network)
@@ -578,7 +557,7 @@ impl ProblemListBuilder<'_> {
 
     /// Adds a problem for each publisher that delivers no readings while another publisher does. If no publisher
     /// delivers, the host is already reported as silent.
-    fn add_quiet_publishers(&mut self, paths: &[PathView]) {
+    fn add_stale_publishers(&mut self, paths: &[PathView]) {
         if !paths.iter().any(|path| path.fresh) {
             return;
         }
@@ -602,8 +581,8 @@ impl ProblemListBuilder<'_> {
                 return;
             }
             self.add_ambiguous_names();
-            if self.details.is_missing() {
-                self.add_silent_host(&observer.outside, Some(self.now.before(age)));
+            if self.details.is_silent_or_dead() {
+                self.add_silent_host(&observer.outside, self.ago(age));
                 return;
             }
             if let Some(evidence) = self.details.unusable_words(self.language) {
@@ -617,7 +596,7 @@ impl ProblemListBuilder<'_> {
                 return;
             }
             self.add_lost_networks(&observer.outside);
-            self.add_quiet_publishers(&observer.paths);
+            self.add_stale_publishers(&observer.paths);
         }
         self.add_failed_pollsters(observer.failures.iter());
         // The observer still sends heartbeats, but its probe results have stopped arriving.
@@ -632,6 +611,30 @@ impl ProblemListBuilder<'_> {
             );
         }
     }
+}
+
+/// For each gateway's address, its view from each host that probes it.
+type GatewaysByAddress<'v> = BTreeMap<&'v str, Vec<&'v GatewayView>>;
+
+/// Returns the gateways that are probed by several hosts and reachable from none of them.
+fn find_dead_gateways(hosts: &[HostView]) -> GatewaysByAddress<'_> {
+    let mut gateways: GatewaysByAddress<'_> = BTreeMap::new();
+    // If a host's pings fail while its service or path probe responds, the gateway may merely filter ICMP.
+    let mut may_filter_icmp = BTreeSet::new();
+    for host in hosts {
+        for gateway in &host.gateways {
+            if !gateway.has_current_status() {
+                continue;
+            }
+            gateways.entry(&gateway.address).or_default().push(gateway);
+            if host.find_contradicting_probe(gateway).is_some() {
+                may_filter_icmp.insert(gateway.address.as_str());
+            }
+        }
+    }
+    gateways.retain(|address, _| !may_filter_icmp.contains(address));
+    gateways.retain(|_, views| views.len() > 1 && views.iter().all(|gateway| !gateway.answers));
+    gateways
 }
 
 /// Returns a collector's problem, if it has one, and for how many seconds it has lasted, if that is known.
@@ -657,6 +660,7 @@ fn collector_problem(
     } else if is_gone(collector) {
         Some((ProblemCode::CollectorGone, heartbeat_age))
     } else if fleet.hosts.is_empty() && !collector.refused.is_empty() {
+        // Messages arrive, but no host is known, so none of them has been accepted.
         Some((ProblemCode::CollectorDeaf, None))
     } else {
         None
@@ -667,21 +671,28 @@ fn collector_problem(
 /// rejection counts add up since its start, so they may be old. They are taken as the cause only if no host is known at
 /// all, or if some host's messages are unusable right now.
 fn is_rejecting(collector: &CollectorView, fleet: &FleetStatus) -> bool {
-    let mut details = fleet.host_details.values();
-    let is_recent = fleet.hosts.is_empty() || details.any(|details| details.unusable.is_some());
+    let is_any_host_unusable = fleet
+        .host_details
+        .values()
+        .any(|details| details.unusable.is_some());
+    let is_recent = fleet.hosts.is_empty() || is_any_host_unusable;
     is_recent && !collector.refused.is_empty()
 }
 
 /// Returns how long each duplicate instance has been active on two hosts, counted from when the second copy started.
 fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
-    let instances = hosts.iter().flat_map(|host| &host.instances);
-    let troubled = instances.flat_map(|instances| &instances.troubled);
-    let mut seconds = BTreeMap::new();
-    for instance in troubled.filter(|instance| instance.trouble == Some(Trouble::TwoHosts)) {
-        let held = seconds.entry(&*instance.uuid).or_insert(f64::INFINITY);
-        *held = held.min(instance.held_seconds);
+    let faulty_instances = hosts
+        .iter()
+        .filter_map(|host| host.instances.as_ref())
+        .flat_map(|instances| &instances.troubled);
+    let mut seconds_by_uuid = BTreeMap::new();
+    for copy in faulty_instances.filter(|instance| instance.trouble == Some(Trouble::TwoHosts)) {
+        let shortest = seconds_by_uuid
+            .entry(copy.uuid.as_str())
+            .or_insert(copy.held_seconds);
+        *shortest = f64::min(*shortest, copy.held_seconds);
     }
-    seconds
+    seconds_by_uuid
 }
 
 /// Describes whether a silent host still answers the observers' pings.

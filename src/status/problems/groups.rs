@@ -80,7 +80,7 @@ pub fn problem_groups_in(
     // `problems` is sorted by kind, so each chunk holds all problems of one kind.
     let mut groups: Vec<CodedGroup> = problems
         .chunk_by(|a, b| a.kind == b.kind)
-        .flat_map(group_by_code)
+        .flat_map(groups_of_one_kind)
         .filter_map(|group| describe_group(language, &group, &cluster_sizes, fleet.now))
         .collect();
     for CodedGroup { group, .. } in &mut groups {
@@ -93,51 +93,55 @@ pub fn problem_groups_in(
 
 /// Describes one problem in a sentence.
 pub(crate) fn describe_problem(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
-    let alone = describe_group(language, &[problem], &BTreeMap::new(), now);
-    alone.map_or_else(String::new, |coded| coded.group.words)
+    // One host is never named as a whole cluster, so the sizes of the clusters are not needed.
+    let no_cluster_sizes = BTreeMap::new();
+    let group_of_one = describe_group(language, &[problem], &no_cluster_sizes, now);
+    group_of_one.map_or_else(String::new, |coded| coded.group.words)
 }
 
 /// Groups problems of one kind by code, so that one remedy fits each group. Urgent groups come first, then the newest.
-fn group_by_code(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
+fn groups_of_one_kind(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
     let codes: BTreeSet<ProblemCode> = same_kind.iter().map(|problem| problem.code).collect();
     let mut groups = Vec::new();
     for code in codes {
-        groups.extend(group_by_start(
+        groups.extend(groups_of_one_code(
             same_kind.iter().filter(|problem| problem.code == code),
         ));
     }
-    sort_groups(&mut groups);
+    sort_urgent_and_newest_first(&mut groups);
     groups
 }
 
 /// Sorts urgent groups first, then the newest.
-fn sort_groups(groups: &mut [Vec<&CodedProblem>]) {
+fn sort_urgent_and_newest_first(groups: &mut [Vec<&CodedProblem>]) {
     groups
         .sort_by_key(|group| Reverse(group.first().map(|problem| (problem.urgent, problem.since))));
 }
 
 /// Groups problems with one code by urgency, subject and start time.
-fn group_by_start<'p>(
+fn groups_of_one_code<'p>(
     same_code: impl Iterator<Item = &'p CodedProblem>,
 ) -> Vec<Vec<&'p CodedProblem>> {
-    let mut by_subject: BTreeMap<(bool, Option<&String>), Vec<&CodedProblem>> = BTreeMap::new();
+    let mut by_urgency_and_subject: BTreeMap<(bool, Option<&String>), Vec<&CodedProblem>> =
+        BTreeMap::new();
     for problem in same_code {
-        by_subject
+        by_urgency_and_subject
             .entry((problem.urgent, problem.subject.as_ref()))
             .or_default()
             .push(problem);
     }
     let mut groups = Vec::new();
-    for problems in by_subject.values() {
+    for problems in by_urgency_and_subject.values() {
         // The problems are sorted newest first, so a long pause between two neighbours separates two groups.
         let began_together =
             problems.chunk_by(|a, b| seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS);
         groups.extend(began_together.map(|group| group.to_vec()));
     }
-    sort_groups(&mut groups);
+    sort_urgent_and_newest_first(&mut groups);
     if groups.len() > GROUPS_MAX {
-        let rest = groups.split_off(GROUPS_MAX - 1);
-        groups.push(rest.concat());
+        // The last group takes all problems that do not fit into the others.
+        let overflow = groups.split_off(GROUPS_MAX - 1);
+        groups.push(overflow.concat());
     }
     groups
 }
@@ -166,7 +170,7 @@ fn describe_group(
         .filter_map(|problem| Some((problem.host.as_deref()?, problem.cluster.as_deref())))
         .collect();
     let host_list = format_host_list(language, &hosts, cluster_sizes);
-    let summary = summarize_group(language, problems, &host_list, hosts.len(), now)?;
+    let summary = format_sentence(language, code, problems, &host_list, hosts.len(), now);
     let evidence = summarize_evidence(language, problems);
     let group = ProblemGroup {
         kind: code.kind(),
@@ -191,28 +195,29 @@ fn describe_group(
 }
 
 /// Describes the problem, the affected hosts and the duration.
-fn summarize_group(
+fn format_sentence(
     language: Language,
+    code: ProblemCode,
     problems: &[&CodedProblem],
     host_list: &str,
-    count: usize,
+    host_count: usize,
     now: UtcTime,
-) -> Option<String> {
+) -> String {
     let duration_text = describe_duration(language, problems, now);
     let subjects: BTreeSet<String> = problems
         .iter()
         .filter_map(|problem| problem.subject.clone())
         .collect();
+    // Name one subject and count the others.
     let subject = language.short_list(subjects.into_iter(), 1);
-    let key = problems.first()?.code.sentence_key();
-    Some(tr!(
+    tr!(
         language,
-        &key,
+        &code.sentence_key(),
         hosts = host_list,
-        count = count,
+        count = host_count,
         subject = subject,
         duration = duration_text
-    ))
+    )
 }
 
 /// If the oldest and the newest problem have the same age after rounding, gives that age. Otherwise, gives the age of
@@ -242,15 +247,20 @@ fn format_host_list(
     let mut whole_clusters = tally(hosts.values().flatten().copied());
     whole_clusters.retain(|cluster, count| *count > 1 && cluster_sizes.get(cluster) == Some(count));
 
-    let cluster_names = whole_clusters.iter().map(|(&cluster, &count)| {
+    // Each entry of the list is a name, and the number of hosts that it stands for.
+    let mut entries: Vec<(String, usize)> = Vec::new();
+    for (&cluster, &count) in &whole_clusters {
         let name = tr!(language, "list-cluster", count = count, cluster = cluster);
-        (name, count)
-    });
-    let other_hosts = hosts
-        .iter()
-        .filter(|(_, cluster)| cluster.is_none_or(|cluster| !whole_clusters.contains_key(cluster)))
-        .map(|(&host, _)| (host.to_owned(), 1));
-    language.some_of(cluster_names.chain(other_hosts), NAMED_MAX)
+        entries.push((name, count));
+    }
+    for (&host, cluster) in hosts {
+        let is_in_whole_cluster =
+            cluster.is_some_and(|cluster| whole_clusters.contains_key(cluster));
+        if !is_in_whole_cluster {
+            entries.push((host.to_owned(), 1));
+        }
+    }
+    language.some_of(entries.into_iter(), NAMED_MAX)
 }
 
 /// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it

@@ -95,6 +95,7 @@ impl ProblemKind {
     /// Whether this kind normally warrants paging an operator. [`Problem::urgent`] also takes the host's situation into
     /// account, such as maintenance.
     pub fn is_urgent(self) -> bool {
+        // The kinds are declared most urgent first, and `IdentityConflict` is the last urgent one.
         self <= ProblemKind::IdentityConflict
     }
 }

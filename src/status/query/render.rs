@@ -29,8 +29,7 @@ pub struct Answer {
     is_terminal: bool,
     /// The table's column widths, determined by the first page.
     widths: Vec<usize>,
-    /// The number of rows rendered so far.
-    count: u64,
+    rows_rendered: u64,
 }
 
 impl Answer {
@@ -41,27 +40,27 @@ impl Answer {
             columns,
             is_terminal,
             widths: Vec::new(),
-            count: 0,
+            rows_rendered: 0,
         }
     }
 
     /// Renders a page of rows, preceded by the header if it is the first. Each row has a value for every column.
     pub fn rows(&mut self, rows: &[Row]) -> String {
-        let is_first_page = self.count == 0 && !rows.is_empty();
+        let is_first_page = self.rows_rendered == 0 && !rows.is_empty();
         let mut text = if is_first_page {
-            self.render_header(rows)
+            self.start_output(rows)
         } else {
             String::new()
         };
         for row in rows {
             let line = match self.format {
                 Format::Table => self.table_line(&self.table_cells(row)),
-                Format::Json if self.count == 0 => format!("\n{}", self.json_row(row)),
+                Format::Json if self.rows_rendered == 0 => format!("\n{}", self.json_row(row)),
                 Format::Json => format!(",\n{}", self.json_row(row)),
                 Format::Csv => self.csv_row(row),
             };
             text += &line;
-            self.count += 1;
+            self.rows_rendered += 1;
         }
         text
     }
@@ -69,42 +68,28 @@ impl Answer {
     /// Renders the text that follows the last row.
     pub fn end(&mut self) -> String {
         // An empty result still needs its header.
-        let header = if self.count == 0 {
-            self.render_header(&[])
+        let header = if self.rows_rendered == 0 {
+            self.start_output(&[])
         } else {
             String::new()
         };
         let footer = match self.format {
             Format::Table => self.table_rule(),
-            Format::Json if self.count > 0 => "\n]\n".to_owned(),
+            Format::Json if self.rows_rendered > 0 => "\n]\n".to_owned(),
             Format::Json => "]\n".to_owned(),
             Format::Csv => String::new(),
         };
         header + &footer
     }
 
-    /// Renders the header, and fits a table's columns to `rows`.
-    fn render_header(&mut self, rows: &[Row]) -> String {
+    /// Starts the output, and returns its header. `first_page` determines the widths of a table's columns.
+    fn start_output(&mut self, first_page: &[Row]) -> String {
         match self.format {
             Format::Table => {
-                let headings: Vec<String> = self
-                    .columns
-                    .iter()
-                    .filter_map(|column| column.heading)
-                    .map(str::to_owned)
-                    .collect();
-                self.widths = headings.iter().map(|heading| width_of(heading)).collect();
-                for row in rows {
-                    let cells = self.table_cells(row);
-                    for (width, cell) in self.widths.iter_mut().zip(cells) {
-                        *width = width_of(&cell).max(*width);
-                    }
-                }
-                format!(
-                    "{rule}{}{rule}",
-                    self.table_line(&headings),
-                    rule = self.table_rule()
-                )
+                self.fit_widths_to(first_page);
+                let rule = self.table_rule();
+                let headings = self.table_line(&self.table_headings());
+                format!("{rule}{headings}{rule}")
             }
             Format::Json => "[".to_owned(),
             Format::Csv => {
@@ -112,6 +97,29 @@ impl Answer {
                 names.join(",") + "\n"
             }
         }
+    }
+
+    /// Widens each column of the table to its longest cell in `rows`, or to its heading.
+    fn fit_widths_to(&mut self, rows: &[Row]) {
+        self.widths = self
+            .table_headings()
+            .iter()
+            .map(|heading| width_of(heading))
+            .collect();
+        for row in rows {
+            let cells = self.table_cells(row);
+            for (width, cell) in self.widths.iter_mut().zip(cells) {
+                *width = width_of(&cell).max(*width);
+            }
+        }
+    }
+
+    fn table_headings(&self) -> Vec<String> {
+        self.columns
+            .iter()
+            .filter_map(|column| column.heading)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns a row's cells for the columns that tables show.
@@ -129,6 +137,7 @@ impl Answer {
         let dashes: Vec<String> = self
             .widths
             .iter()
+            // Each cell has a space on either side.
             .map(|width| "-".repeat(width + 2))
             .collect();
         format!("+{}+\n", dashes.join("+"))
@@ -157,7 +166,9 @@ impl Answer {
                 }
                 _ => format!("\"{}\": {value}", column.name),
             });
-        escaped(&format!("{{{}}}", fields.collect::<Vec<_>>().join(", ")))
+        let fields: Vec<String> = fields.collect();
+        let object = format!("{{{}}}", fields.join(", "));
+        escaped(&object)
     }
 
     fn csv_row(&self, row: &Row) -> String {

@@ -56,13 +56,15 @@ impl Language {
         text.unwrap_or_else(|| key.to_owned())
     }
 
-    /// Translates a code whose English text is defined in Rust. The key is `GROUP-NAME`.
+    /// Translates a code whose English text is defined in Rust, and not in the catalogue. Looks up the key
+    /// `GROUP-NAME`, such as `gateway-silent`, and returns `english` if the catalogue lacks it.
     pub fn code(self, group: &str, name: &str, english: &str) -> String {
         let text = self.lookup(&format!("{group}-{name}"), None);
         text.unwrap_or_else(|| english.to_owned())
     }
 
-    /// Translates a reported code. An unknown code from a newer agent is shown by number.
+    /// Translates a status or reason code that an agent has reported. A code from a newer agent has no translation, so
+    /// its English text is returned, such as `code 99`.
     pub fn reported(self, group: &str, code: &CodeView) -> String {
         self.code(group, code.name.as_deref().unwrap_or_default(), &code.words)
     }
@@ -91,12 +93,12 @@ impl Language {
         mut names: impl Iterator<Item = (String, usize)>,
         shown: usize,
     ) -> String {
-        let first = self.list(names.by_ref().take(shown).map(|(name, _)| name));
-        let remaining: usize = names.map(|(_, weight)| weight).sum();
-        if remaining == 0 {
-            first
+        let listed = self.list(names.by_ref().take(shown).map(|(name, _)| name));
+        let unlisted_count: usize = names.map(|(_, count)| count).sum();
+        if unlisted_count == 0 {
+            listed
         } else {
-            tr!(self, "list-more", names = first, count = remaining)
+            tr!(self, "list-more", names = listed, count = unlisted_count)
         }
     }
 
@@ -115,6 +117,7 @@ impl Language {
         Some(text.into_owned())
     }
 
+    /// Returns the Fluent source text of the language's catalogue.
     pub fn source(self) -> &'static str {
         match self {
             Language::English => concat!(

@@ -164,9 +164,9 @@ struct Table<'p> {
     printer: &'p mut Printer,
     details: &'p Details,
     /// The width of the column of host names.
-    host_columns: usize,
+    host_width: usize,
     /// The width of the column of gateway addresses.
-    address_columns: usize,
+    address_width: usize,
 }
 
 impl<'p> Table<'p> {
@@ -178,15 +178,15 @@ impl<'p> Table<'p> {
         let host_room = printer.width - FIXED_COLUMNS - CLUSTER_COLUMNS;
         let address_room = printer.width - FIGURE_COLUMNS - STATUS_COLUMNS_MIN;
         Table {
-            host_columns: hosts.max().unwrap_or(0).clamp("HOST".len(), host_room),
-            address_columns: addresses.max().unwrap_or(0).min(address_room),
+            host_width: hosts.max().unwrap_or(0).clamp("HOST".len(), host_room),
+            address_width: addresses.max().unwrap_or(0).min(address_room),
             printer,
             details,
         }
     }
 
     fn print(&mut self, view: &FleetView) {
-        let host = pad_right("HOST", self.host_columns);
+        let host = pad_right("HOST", self.host_width);
         let heading = format!("{host}  STORAGE    FOR      LAST SEEN    CLUSTER");
         self.printer.line(&heading);
         for host in &view.hosts {
@@ -202,11 +202,12 @@ impl<'p> Table<'p> {
 
     /// Prints a host's line, followed by the indented lines with its details.
     fn print_host(&mut self, host: &HostView) {
-        let name = self.pad_or_print_name("", &host.host, self.host_columns);
+        self.print_name_if_too_long("", &host.host, self.host_width);
+        let name = name_cell(&host.host, self.host_width);
         let cells = self.format_host_cells(host);
         self.printer.line(&format!("{name}{cells}"));
         self.print_notices(&host.host);
-        // A failed probe is listed below, with the pollster failures.
+        // Explain why the storage state is unknown, unless its pollster has failed: that is listed further down.
         if let Some(words) = &host.storage.words
             && host.storage.reason != Some(UnknownReason::ProbeFailed)
         {
@@ -217,7 +218,7 @@ impl<'p> Table<'p> {
         for gateway in &host.gateways {
             self.print_gateway(gateway);
         }
-        if host.dead_hypervisor().is_some() {
+        if host.unresponsive_hypervisor().is_some() {
             let words = "libvirt is not responding: instances cannot be polled";
             self.printer.paragraph("  ! ", words, Some(Tone::Bad));
         }
@@ -232,13 +233,16 @@ impl<'p> Table<'p> {
             self.print_instances(instances, impact);
         }
         self.print_successful_external_probes(&host.outside);
-        self.print_paths(&host.paths);
-        // The shared secret is the default, so only other kinds of authentication are shown.
-        if host.quality.as_deref() == Some("host_key") {
-            self.printer.line("  authenticated with a per-host key");
-        }
-        if host.quality.as_deref() == Some("legacy") {
-            self.print_warning("  ! ", &English.text("host-legacy-agent"));
+        self.print_publishers(&host.paths);
+        self.print_authentication(host.quality.as_deref());
+    }
+
+    /// Prints how the host's readings are authenticated, unless that is by the shared secret, which is the default.
+    fn print_authentication(&mut self, method: Option<&str>) {
+        match method {
+            Some("host_key") => self.printer.line("  authenticated with a per-host key"),
+            Some("legacy") => self.print_warning("  ! ", &English.text("host-legacy-agent")),
+            _ => {}
         }
     }
 
@@ -259,7 +263,7 @@ impl<'p> Table<'p> {
         self.print_failures(observer.failures.iter());
         self.print_successful_external_probes(&observer.outside);
         if !observer.is_host {
-            self.print_paths(&observer.paths);
+            self.print_publishers(&observer.paths);
         }
     }
 
@@ -283,13 +287,13 @@ impl<'p> Table<'p> {
         let storage = self.printer.paint(&format!("{word:<9}"), Some(tone));
         // Negative ages occur only if the database's clock went backwards; show them as zero.
         let format_age = |seconds: Option<f64>| seconds.map(|seconds| age(seconds.max(0.0)));
-        let held = format_age(host.storage.verdict_seconds).unwrap_or_else(|| "-".to_owned());
+        let duration = format_age(host.storage.verdict_seconds).unwrap_or_else(|| "-".to_owned());
         let last_seen = format_age(host.heard_seconds)
             .map_or_else(|| "-".to_owned(), |age| format!("{age} ago"));
         let tone = host.is_silent().then_some(Tone::Doubtful);
         let last_seen = self.printer.paint(&format!("{last_seen:<11}"), tone);
         let cluster = self.truncate_cluster(host.cluster.as_deref().unwrap_or("-"));
-        format!("  {storage}  {held:<7}  {last_seen}  {cluster}")
+        format!("  {storage}  {duration:<7}  {last_seen}  {cluster}")
     }
 
     /// Adds a paragraph in the warning colour.
@@ -305,7 +309,8 @@ impl<'p> Table<'p> {
 
     /// Prints a gateway's line: its address, packet loss, round-trip time and status.
     fn print_gateway(&mut self, gateway: &GatewayView) {
-        let address = self.pad_or_print_name("  ", &gateway.address, self.address_columns);
+        self.print_name_if_too_long("  ", &gateway.address, self.address_width);
+        let address = name_cell(&gateway.address, self.address_width);
         // The figures of a stale poll are hidden, so that they are not taken for current ones.
         let figure = |value: Option<f64>, format: fn(f64) -> String| match value {
             Some(value) if !gateway.stale => format(value),
@@ -327,7 +332,7 @@ impl<'p> Table<'p> {
         if let Some(address) = &gateway.probed {
             words += &format!(", at {address}");
         }
-        let prefix = format!("{address}  {loss:>5}  {rtt:>8}  ");
+        let prefix = format!("  {address}  {loss:>5}  {rtt:>8}  ");
         self.printer.paragraph(&prefix, &words, tone);
     }
 
@@ -426,10 +431,10 @@ impl<'p> Table<'p> {
         self.print_list("  reachable from ", reachable, None);
     }
 
-    fn print_paths(&mut self, paths: &[PathView]) {
+    fn print_publishers(&mut self, paths: &[PathView]) {
         let words = paths.iter().map(|path| {
-            let quiet = if path.fresh { "" } else { "stale " };
-            format!("{} {quiet}{}", path.path, age(path.age_seconds))
+            let stale = if path.fresh { "" } else { "stale " };
+            format!("{} {stale}{}", path.path, age(path.age_seconds))
         });
         let is_doubtful = paths.iter().any(|path| !path.fresh);
         self.print_list("  via ", words, is_doubtful.then_some(Tone::Doubtful));
@@ -449,20 +454,18 @@ impl<'p> Table<'p> {
         }
     }
 
-    /// Pads a name to the width of its column. A name is never truncated, because an operator may act on it. A name
-    /// that is too long is printed on separate lines, and its column is left blank.
-    fn pad_or_print_name(&mut self, indent: &str, name: &str, width: usize) -> String {
-        if columns(name) <= width {
-            return format!("{indent}{}", pad_right(name, width));
+    /// Prints a name on lines of its own if it does not fit into its column. A name is never truncated, because an
+    /// operator may act on it.
+    fn print_name_if_too_long(&mut self, indent: &str, name: &str, width: usize) {
+        if columns(name) > width {
+            self.printer.paragraph(indent, name, None);
         }
-        self.printer.paragraph(indent, name, None);
-        " ".repeat(indent.len() + width)
     }
 
     /// Shortens a cluster name to the rest of the line, with an ellipsis if anything was cut.
     fn truncate_cluster(&self, cluster: &str) -> String {
         // Reserve one column for the ellipsis.
-        let room = self.printer.width - self.host_columns - FIXED_COLUMNS - 1;
+        let room = self.printer.width - self.host_width - FIXED_COLUMNS - 1;
         let mut lines = wrap(cluster, room).into_iter();
         let first_line = lines.next().unwrap_or_default();
         if lines.next().is_some() {
@@ -470,6 +473,15 @@ impl<'p> Table<'p> {
         } else {
             first_line
         }
+    }
+}
+
+/// Pads a name to the width of its column. The cell is blank if the name does not fit, and was printed above it.
+fn name_cell(name: &str, width: usize) -> String {
+    if columns(name) <= width {
+        pad_right(name, width)
+    } else {
+        " ".repeat(width)
     }
 }
 
