@@ -85,11 +85,13 @@ pub(super) fn run(
     }
     let guest_problems = GuestProblems::on_host(state, name);
     let (memory, case) = prepare_case(context, state, name, incident.as_mut(), &output.report);
+    // An incident is inherited while a request of the previous leader for it may still be running.
     let is_inherited = incident
         .as_ref()
         .is_some_and(|incident| context.is_inherited(state, incident));
 
-    // `HostInstances` borrows these copies, because the turn may change the originals.
+    // `HostInstances` is a view of the last survey of the host's instances, and of the test of the decider's
+    // permissions (`preflight`). It borrows these copies, because the turn may change the originals.
     let preflight = memory.reads.preflight();
     let hosting = case.host.hosting.clone();
     let survey = memory.reads.survey().cloned();
@@ -132,15 +134,16 @@ pub(super) fn run(
         ..
     } = turn;
     let events = outbox.into_events();
+
+    // A host that is entered in `host_memories` or in `unfinished` gets a turn in the next step.
     let host_exists = incident.is_some() || context.facts.hosts.contains_key(name);
-    if host_exists {
-        // A host that is entered in either collection gets a turn in the next step.
-        if is_memory_needed {
-            state.host_memories.insert(name.to_owned(), memory);
-        } else if case.record.has_work() {
-            state.unfinished.push(name.to_owned());
-        }
+    if host_exists && is_memory_needed {
+        state.host_memories.insert(name.to_owned(), memory);
+    } else if host_exists && case.record.has_work() {
+        state.unfinished.push(name.to_owned());
     }
+
+    // Store what has changed, and have the report commit it.
     let incident_id = incident.as_ref().map(|incident| incident.id);
     store_host_record(state, &mut output.report, &case);
     if let Some(incident) = incident {
@@ -179,7 +182,7 @@ fn take_turn(
     commands: &[&Command],
     output: &mut Output,
 ) {
-    // Take in the evidence.
+    // Take in the evidence. The case has a summary of the incident, which is renewed below after it may have changed.
     turn.copy_incident_to_case(incident.as_ref());
     observing::note_verdict(turn, incident.as_ref());
     duplicates::track(turn, incident.as_ref(), guest_problems.duplicates);
@@ -255,11 +258,13 @@ fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes:
     }
     // After a reboot, libvirt may report the guests of the old boot as crashed. Those are restarted as guests that the
     // reboot has stopped, so crashes are ignored until the reboot has been handled.
-    if turn.has_new_boot() {
+    if turn.has_unhandled_reboot() {
         return;
     }
     let is_in_maintenance = turn.case.host.is_in_maintenance();
     let is_evaluated = turn.finding.verdict != Verdict::NotEvaluated;
+    // A crash is recorded even on a troubled host, but its restart waits until the host is healthy. A host in
+    // maintenance takes both steps, since the start itself then decides whether the maintenance delays it.
     if is_evaluated || is_in_maintenance {
         crashes::record_new(turn, incident, new_crashes);
     }
@@ -322,6 +327,7 @@ fn has_unfinished_work(turn: &Turn<'_>) -> bool {
     let memory = &turn.memory;
     let record = &turn.case.record;
     let has_stored_work = record.has_work() || record.is_abandoned;
+    // The agent has just missed a heartbeat, or has yet to list its guests after a reboot.
     let awaits_agent = turn.case.host.is_late() || memory.observed.booted_at().is_some();
     let is_checking_for_command = memory.explain_checks.are_running()
         || memory.drill_checks.are_running()
@@ -336,6 +342,7 @@ fn is_time_critical(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
     };
     match incident.phase {
         Phase::Failed => {
+            // The grace period is the wait between a failure and its fence. Only its last second is critical.
             let grace_period = grace::grace(&turn.case, turn.finding.verdict);
             grace_period.is_some_and(|period| period.remaining_seconds == 1)
         }
@@ -442,7 +449,8 @@ fn answer_explain(
         .explain_checks
         .started_at()
         .unwrap_or(turn.timer.now);
-    // The wait ends here, unless a command resumes it below.
+    // The timer is stopped first, and is started again with its old time if a command still has to wait. So it does
+    // not keep running once no command is left.
     turn.memory.explain_checks.stop();
 
     for command in commands.iter().filter(|command| is_explain(command)) {
@@ -476,7 +484,11 @@ fn explanation(turn: &Turn<'_>, incident: Option<&Incident>) -> Response {
 /// If the turn has changed the host's record, writes it to the state and has the report commit it.
 fn store_host_record(state: &mut State, report: &mut Report, case: &Case) {
     let stored_record = state.stored.hosts.get(&case.name);
-    if *stored_record.unwrap_or(&HostRecord::default()) == case.record {
+    let is_unchanged = match stored_record {
+        Some(record) => *record == case.record,
+        None => case.record == HostRecord::default(),
+    };
+    if is_unchanged {
         return;
     }
     if case.record.is_fenced_or_abandoned() {
@@ -513,6 +525,7 @@ fn store_incident(
     if has_changed {
         report.writes.push(write.clone());
     }
+    // This inserts an open incident, and removes a closed one.
     state.stored.apply(write);
 }
 

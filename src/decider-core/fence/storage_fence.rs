@@ -35,6 +35,18 @@ const DAEMON_WAIT: Duration = seconds(30);
 /// How often the entries of a host that is also off are read, and added again if they are missing.
 const WHILE_OFF_INTERVAL: Duration = seconds(60);
 
+/// How often the blocklist is read while an instance is ready to be evacuated. Each request needs a fresh reading.
+const EVACUATING_INTERVAL: Duration = seconds(2);
+
+/// The shortest pause between two readings of the blocklist while no instance is ready to be evacuated.
+const IDLE_INTERVAL_MIN: Duration = seconds(10);
+
+/// Why the storage level has failed to fence the host.
+///
+/// A function that returns `Result<(), LevelFailure>` takes one step of the fence. `Ok` only means that nothing has
+/// failed so far: the next step continues until the fence is confirmed.
+struct LevelFailure(String);
+
 /// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
     let level = turn.case.devices.storage.as_ref()?;
@@ -86,7 +98,6 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
     let attempt = add_action
         .as_ref()
         .and_then(|action| turn.memory.attempts.get(action));
-    // `Ok` means that the fence is confirmed or still in progress, and `Err` that this level has failed.
     let result = match attempt.cloned() {
         None => send_blocklist(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
@@ -98,15 +109,20 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
                 let waited = turn.timer.observed_for(finished.at);
                 read_back(turn, incident, last_request_id, waited)
             }
-            Err(failure) => Err(failure.message),
+            Err(failure) => Err(LevelFailure(failure.message)),
         },
     };
-    let Err(why) = result else {
-        return;
-    };
-    if let Some(action) = &add_action {
-        turn.memory.attempts.forget(action);
+    if let Err(LevelFailure(why)) = result {
+        // Forgetting the request lets the next round begin with a new inspection.
+        if let Some(action) = &add_action {
+            turn.memory.attempts.forget(action);
+        }
+        give_up_level(turn, incident, level, &why);
     }
+}
+
+/// Journals the failure, and marks the storage level as failed for this round.
+fn give_up_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel, why: &str) {
     let message = format!("{} did not fence the host: {why}", level.id);
     // A drill is simply aborted if no blocklist request has been sent. Once one has, the host's guests may have lost
     // their disks, so the drill has to go on like a real failover.
@@ -131,19 +147,24 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
     if !is_known_off || !turn.timer.is_due(last_attempt, WHILE_OFF_INTERVAL) {
         return;
     }
+
+    // While no entry is known to be missing, only keep reading the blocklist.
     if let Some(blocklist) = &incident.blocklist
-        && unblocked_address(turn, blocklist).is_none()
+        && missing_address(turn, blocklist).is_none()
     {
         turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(WHILE_OFF_INTERVAL));
         return;
     }
+
     let result = send_blocklist(turn, incident, &level);
     let add_action = incident.blocklist.as_ref().map(Blocklist::add_action);
-    if result.is_err() || add_action.is_some_and(|action| turn.is_pending(&action)) {
+    let is_request_sent = add_action.is_some_and(|action| turn.is_pending(&action));
+    // A step that only waits for the inspection is no attempt, so the next step goes on without a pause.
+    if is_request_sent || result.is_err() {
         turn.memory.round.on_extra_blocklist_tried(turn.timer.now);
     }
     // The attempt is repeated every minute, so only a failure of the first is journalled.
-    if let Err(why) = result
+    if let Err(LevelFailure(why)) = result
         && last_attempt.is_none()
     {
         let message = format!("{} did not blocklist the host: {why}", level.id);
@@ -151,13 +172,12 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
     }
 }
 
-/// Adds the host's addresses to the blocklist, once a fresh inspection of the cluster allows it. `Ok` may also mean
-/// that it is still waiting.
+/// Adds the host's addresses to the blocklist, once a fresh inspection of the cluster allows it.
 fn send_blocklist(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     level: &StorageLevel,
-) -> Result<(), String> {
+) -> Result<(), LevelFailure> {
     if !turn.may_act() {
         return Ok(());
     }
@@ -165,35 +185,45 @@ fn send_blocklist(
     // Each inspection is used once, so that another attempt reads the cluster again.
     let inspection = turn.memory.reads.take_ceph();
     let Some(read) = inspection.filter(|read| timer.age(read.at) <= POWER_AGE_MAX) else {
-        if turn.memory.round.is_waiting_for_ceph() {
-            turn.note_wait("Ceph has not marked the host's monitor or OSD as down");
-        }
-        let cluster = level.cluster.clone();
-        turn.send_read(Action::InspectCeph { cluster }, Pace::URGENT);
+        request_inspection(turn, level);
         return Ok(());
     };
-    let cluster = read.result.map_err(|failure| failure.message)?;
+    let cluster = read
+        .result
+        .map_err(|failure| LevelFailure(failure.message))?;
     let case = &mut turn.case;
     case.record
         .note_cluster(&case.name, &case.host, level, turn.facts, &cluster);
     if let Some(why) = reason_to_refuse(turn, incident, level, &cluster) {
-        return Err(why);
+        return Err(LevelFailure(why));
     }
     // If the host runs a monitor or an OSD, Ceph must first mark that daemon as down. The daemon may return while the
     // host is blocklisted, so restoring a missing entry does not wait for that.
     let clients = level.clients(&turn.case.host, &turn.case.record);
-    if incident.blocklist.is_none()
-        && let Some(address) = clients.intersection(&cluster.daemons).next()
-    {
-        turn.note_wait("Ceph has not marked the host's monitor or OSD as down");
-        let since = turn.memory.round.get_or_start_ceph_wait(timer.now);
-        return if timer.age(since) < DAEMON_WAIT {
-            Ok(())
-        } else {
-            Err(format!("Ceph's monitor or OSD at {address} is still up"))
-        };
+    let is_first_request = incident.blocklist.is_none();
+    if is_first_request && let Some(address) = clients.intersection(&cluster.daemons).next() {
+        return await_daemon_down(turn, *address);
     }
     add_entries(turn, incident, level, cluster, clients);
+    Ok(())
+}
+
+fn request_inspection(turn: &mut Turn<'_>, level: &StorageLevel) {
+    if turn.memory.round.is_waiting_for_ceph() {
+        turn.note_wait("Ceph has not marked the host's monitor or OSD as down");
+    }
+    let cluster = level.cluster.clone();
+    turn.send_read(Action::InspectCeph { cluster }, Pace::URGENT);
+}
+
+/// Notes that the fence waits for Ceph to mark the daemon at `address` as down. Fails after `DAEMON_WAIT`.
+fn await_daemon_down(turn: &mut Turn<'_>, address: IpAddr) -> Result<(), LevelFailure> {
+    turn.note_wait("Ceph has not marked the host's monitor or OSD as down");
+    let since = turn.memory.round.get_or_start_ceph_wait(turn.timer.now);
+    if turn.timer.age(since) >= DAEMON_WAIT {
+        let why = format!("Ceph's monitor or OSD at {address} is still up");
+        return Err(LevelFailure(why));
+    }
     Ok(())
 }
 
@@ -276,7 +306,7 @@ fn read_back(
     incident: &mut Incident,
     last_request_id: u64,
     waited: Duration,
-) -> Result<(), String> {
+) -> Result<(), LevelFailure> {
     let Some(level) = turn.case.devices.storage.clone() else {
         return Ok(());
     };
@@ -284,22 +314,27 @@ fn read_back(
         return Ok(());
     };
     turn.memory.reads.discard_blocklist_up_to(last_request_id);
-    let obstacle = match turn.memory.reads.blocked().map(|read| &read.result) {
-        Some(Err(failure)) => failure.message.clone(),
-        Some(Ok(blocked)) => match blocklist.addresses.difference(blocked).next() {
-            Some(address) => format!("{address} is not in the blocklist"),
-            None => {
-                fencing::confirm(turn, incident, FencedBy::Storage(level.id));
-                return Ok(());
-            }
-        },
-        None => "the blocklist cannot be read".to_owned(),
+    let Some(why) = reason_not_to_confirm(turn, blocklist) else {
+        fencing::confirm(turn, incident, FencedBy::Storage(level.id));
+        return Ok(());
     };
     if waited >= CONFIRM_TIMEOUT {
-        return Err(obstacle);
+        return Err(LevelFailure(why));
     }
     turn.poll_blocklist(&blocklist.cluster, Pace::URGENT);
     Ok(())
+}
+
+/// Returns None if the latest reading of Ceph's blocklist has all of the host's addresses.
+fn reason_not_to_confirm(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<String> {
+    match turn.memory.reads.blocked().map(|read| &read.result) {
+        None => Some("the blocklist cannot be read".to_owned()),
+        Some(Err(failure)) => Some(failure.message.clone()),
+        Some(Ok(blocked)) => {
+            let missing = blocklist.addresses.difference(blocked).next();
+            missing.map(|address| format!("{address} is not in the blocklist"))
+        }
+    }
 }
 
 /// Fences the host again if one of its addresses is missing from the blocklist. Returns whether it does.
@@ -307,7 +342,7 @@ pub(crate) fn fence_again_if_entry_missing(turn: &mut Turn<'_>, incident: &mut I
     let Some(blocklist) = &incident.blocklist else {
         return false;
     };
-    let Some(address) = unblocked_address(turn, blocklist) else {
+    let Some(address) = missing_address(turn, blocklist) else {
         return false;
     };
     let why = format!(
@@ -329,19 +364,18 @@ pub(crate) fn watch_entries(turn: &mut Turn<'_>, incident: &Incident) {
     if turn.fresh_blocklist().is_some() {
         turn.memory.observed.on_seen_fenced(turn.timer.now);
     }
-    // Each evacuation request needs a fresh reading, so poll faster while an instance is ready for one.
     let has_instance_ready_to_evacuate =
         incident.any_instance(|instance| instance.is_planned_without_hold());
     let interval = if has_instance_ready_to_evacuate {
-        seconds(2)
+        EVACUATING_INTERVAL
     } else {
-        backoff(turn.timer.age(incident.changed_at())).max(seconds(10))
+        backoff(turn.timer.age(incident.changed_at())).max(IDLE_INTERVAL_MIN)
     };
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 
     let is_running = turn.case.host.responds();
-    if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_any_round_failed()
-    {
+    let has_power_off_failed = turn.memory.round.has_any_round_failed();
+    if incident.phase == Phase::Evacuated && is_running && has_power_off_failed {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.raise_need(NeedCode::FenceFailed, message);
     }
@@ -353,20 +387,22 @@ pub(crate) fn decide_power_off(turn: &mut Turn<'_>, incident: &Incident) -> bool
     if incident.blocklist.is_none() {
         return false;
     }
-    // An `off` that has been sent is followed to its end, whatever has changed since.
-    if !turn.is_powering_off() {
-        if !needs_power_off(turn, incident) {
-            return false;
-        }
-        if turn.case.host.responds()
-            && let Some(message) = reason_to_keep_role(turn, incident)
-        {
-            turn.raise_need_with_cause(NeedCode::Approval, Some(Cause::RoleDown), message);
-            return false;
-        }
-    }
     // A decider never powers off the host on which it runs.
-    !turn.case.is_own_host()
+    let is_another_host = !turn.case.is_own_host();
+    if turn.is_powering_off() {
+        // An `off` that has been sent is followed to its end, whatever has changed since.
+        return is_another_host;
+    }
+    if !needs_power_off(turn, incident) {
+        return false;
+    }
+    if turn.case.host.responds()
+        && let Some(message) = missing_approval(turn, incident)
+    {
+        turn.raise_need_with_cause(NeedCode::Approval, Some(Cause::RoleDown), message);
+        return false;
+    }
+    is_another_host
 }
 
 /// Whether a blocklisted host is running, or instances wait for its power-off.
@@ -393,9 +429,9 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     is_unreadable && incident.any_instance(|instance| instance.is_planned_without_hold())
 }
 
-/// Returns why a blocklisted host must stay on until an operator approves: it may be keeping Ceph or the control
-/// plane available. Its disks are safe meanwhile.
-fn reason_to_keep_role(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+/// Returns the request for an operator's approval, if the power-off needs one and has none. It needs one while another
+/// node with the same role is down, since this host may then be what keeps Ceph or the control plane available.
+fn missing_approval(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
     let (role, other) = turn.case.peers.role_down.as_ref()?;
     let is_approved = incident.approval.as_ref().is_some_and(|approval| {
         // An approval from before the fence was not given for this power-off.
@@ -413,9 +449,9 @@ fn reason_to_keep_role(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
     ))
 }
 
-/// Returns an address of the host that is missing from the blocklist, because the address is new or someone removed its
-/// entry.
-fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
+/// Returns an address of the host that is known to be missing from the blocklist: either it is new, or a fresh reading
+/// shows that someone has removed its entry.
+fn missing_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
     if let Some(level) = &turn.case.devices.storage {
         let clients = level.clients(&turn.case.host, &turn.case.record);
         if let Some(new) = clients.difference(&blocklist.addresses).next() {
@@ -432,7 +468,7 @@ pub(crate) fn is_still_blocklisted(turn: &Turn<'_>, incident: &Incident) -> bool
     incident.blocklist.as_ref().is_some_and(|blocklist| {
         is_evidence_recent
             && turn.fresh_blocklist().is_some()
-            && unblocked_address(turn, blocklist).is_none()
+            && missing_address(turn, blocklist).is_none()
     })
 }
 

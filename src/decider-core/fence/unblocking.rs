@@ -7,15 +7,24 @@
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{EventKind, Guest, Incident, InstanceState, name_list};
+use crate::{Blocklist, EventKind, Guest, Incident, InstanceState, name_list};
 
 /// What is journalled once the entries are removed. The host has booted while it was blocklisted, and cephadm's units
 /// give up after five failed starts, so an operator may have to restart them.
 const REMOVAL_NOTE: &str = "Ceph serves the host again; if it has gateways or CephFS mounts, check `ceph orch ps`, run \
     `ceph orch daemon restart` for each failed daemon, and mount again";
 
-/// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
-/// the removal and an operator could fix it, returns a message for the operator.
+/// Whether a host may write to Ceph again.
+enum Readiness {
+    Ready,
+    /// The host is not up, or not enough is known yet. A later step looks again.
+    NotYet,
+    /// The text tells an operator what to do.
+    NeedsOperator(String),
+}
+
+/// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. It is called in every
+/// step, and returns a message if an operator should act.
 ///
 /// Old copies of evacuated guests are reported only if `has_had_time_to_clean_up`. `is_safe_to_return` means that a
 /// fresh survey shows no reason to keep the host off, such as an open evacuation, and that no harmful request can be
@@ -26,38 +35,12 @@ pub(crate) fn remove_entries(
     has_had_time_to_clean_up: bool,
     is_safe_to_return: bool,
 ) -> Option<String> {
-    // First apply the result of a removal that an earlier step has requested.
-    let blocklist = incident.blocklist.as_mut()?;
-    let removal = blocklist.remove_action();
-    if let Some(ended) = turn.finished_attempt(&removal) {
-        if ended.result.is_ok() {
-            incident.blocklist = None;
-            turn.journal(EventKind::Device, REMOVAL_NOTE);
-            return None;
-        }
-        blocklist.has_removal_failed = true;
-    }
-
-    // The entries are still there. Wait until it is safe to remove them.
+    apply_removal_result(turn, incident);
     let blocklist = incident.blocklist.as_ref()?;
-    let host = &turn.case.host;
-    if !host.is_alive() {
-        return None;
-    }
-    let has_new_boot_id = host.boot_id.is_some() && host.boot_id != blocklist.boot_id;
-    if !has_new_boot_id {
-        return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
-    }
-    let host_instances = turn.host_instances()?;
-    let leftovers = find_leftovers(turn, incident, host_instances)?;
-    if !leftovers.is_empty() {
-        if !has_had_time_to_clean_up {
-            return None;
-        }
-        let names = name_list(&leftovers);
-        return Some(format!(
-            "the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute, or undefine them in its libvirt"
-        ));
+    match readiness(turn, incident, blocklist, has_had_time_to_clean_up) {
+        Readiness::Ready => {}
+        Readiness::NotYet => return None,
+        Readiness::NeedsOperator(message) => return Some(message),
     }
 
     let entries = blocklist.describe();
@@ -67,7 +50,7 @@ pub(crate) fn remove_entries(
     let is_fence_lifted = incident.fence.is_none();
     if is_fence_lifted && is_safe_to_return && !is_adding_entries {
         let what = format!("removing {entries} from the blocklist");
-        turn.send_effect_with_retries(removal, &what);
+        turn.send_effect_with_retries(blocklist.remove_action(), &what);
     }
     if blocklist.has_removal_failed {
         return Some(format!(
@@ -77,27 +60,71 @@ pub(crate) fn remove_entries(
     None
 }
 
-/// Returns the IDs of the instances that have left, but still have a domain on the host; None while that is not known.
-fn find_leftovers<'a>(
+/// If a removal that an earlier step requested has ended, records its success or failure in the incident.
+fn apply_removal_result(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let Some(blocklist) = &mut incident.blocklist else {
+        return;
+    };
+    let removal = blocklist.remove_action();
+    let Some(ended) = turn.finished_attempt(&removal) else {
+        return;
+    };
+    if ended.result.is_ok() {
+        incident.blocklist = None;
+        turn.journal(EventKind::Device, REMOVAL_NOTE);
+    } else {
+        blocklist.has_removal_failed = true;
+    }
+}
+
+/// Checks that the host is up, has rebooted since it was blocklisted, and has no domain of an instance that has left.
+fn readiness(
     turn: &Turn<'_>,
     incident: &Incident,
-    host_instances: HostInstances<'a>,
-) -> Option<Vec<&'a str>> {
-    let mut leftovers = Vec::new();
-    for guest in host_instances.own_guests() {
-        let id = &guest.instance;
-        // If the survey says nothing about the instance, it may have been evacuated or deleted. The next survey looks
-        // it up by its ID.
-        let is_covered_by_survey =
-            host_instances.server(id).is_some() || turn.memory.reads.looked_up_ids().contains(id);
-        if !is_covered_by_survey {
-            return None;
-        }
-        if is_leftover(guest, incident, host_instances) {
-            leftovers.push(id.as_str());
-        }
+    blocklist: &Blocklist,
+    has_had_time_to_clean_up: bool,
+) -> Readiness {
+    let host = &turn.case.host;
+    if !host.is_alive() {
+        return Readiness::NotYet;
     }
-    Some(leftovers)
+    let has_new_boot_id = host.boot_id.is_some() && host.boot_id != blocklist.boot_id;
+    if !has_new_boot_id {
+        let message = "the host has not rebooted since it was blocklisted; reboot it";
+        return Readiness::NeedsOperator(message.to_owned());
+    }
+    let Some(host_instances) = turn.host_instances() else {
+        return Readiness::NotYet;
+    };
+    if !has_surveyed_all_guests(turn, host_instances) {
+        return Readiness::NotYet;
+    }
+
+    let leftovers: Vec<&str> = host_instances
+        .own_guests()
+        .filter(|guest| is_leftover(guest, incident, host_instances))
+        .map(|guest| guest.instance.as_str())
+        .collect();
+    if leftovers.is_empty() {
+        return Readiness::Ready;
+    }
+    if !has_had_time_to_clean_up {
+        // nova-compute removes the domains of evacuated instances when it starts.
+        return Readiness::NotYet;
+    }
+    let names = name_list(&leftovers);
+    Readiness::NeedsOperator(format!(
+        "the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute, or undefine them in its libvirt"
+    ))
+}
+
+/// Whether the survey has listed the instance of each guest on the host, or has asked Nova for it by its ID. An
+/// instance that is merely absent from the listing may have been evacuated or deleted; the next survey looks it up.
+fn has_surveyed_all_guests(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> bool {
+    host_instances.own_guests().all(|guest| {
+        let id = &guest.instance;
+        host_instances.server(id).is_some() || turn.memory.reads.looked_up_ids().contains(id)
+    })
 }
 
 /// Whether a libvirt domain remains on the host although its instance has moved away. A stopped domain can count too,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Host, Incident, Instance, InstanceState as State, Timer, seconds};
+use crate::{Incident, Instance, InstanceState as State, Timer, seconds};
 
 /// What one target adds to the budget. It is Nova's default for `max_concurrent_builds`, which evacuations bypass.
 const PER_TARGET: usize = 10;
@@ -35,7 +35,7 @@ const REFUSAL_TIME: Duration = seconds(3);
 /// An evacuation older than this frees its slot, since Nova may have lost it.
 pub(crate) const SLOT_TIME_MAX: Duration = seconds(120);
 
-/// Returns how many more evacuations the incident may request now. Each evacuation in progress takes one "slot".
+/// Returns how many more evacuations the incident may request now.
 ///
 /// If `parallel_evacuations` is set, that is the only limit. Otherwise the tightest of three applies: the evacuations
 /// in progress, the requests that Nova has not answered, and the evacuations that could land on one target.
@@ -44,50 +44,67 @@ pub(crate) fn free_slots(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> usize {
-    let own_load = Load::count(&[incident], turn.timer);
+    let own = Load::count(&[incident], turn.timer);
     let fixed_limit = turn.case.policy.parallel_evacuations as usize;
     if fixed_limit > 0 {
-        return fixed_limit.saturating_sub(own_load.in_progress);
+        return fixed_limit.saturating_sub(own.in_progress);
     }
 
-    let is_in_cell = |host: &Host| host.hosting.cell == turn.case.host.hosting.cell;
-    let incidents: Vec<&Incident> = turn
-        .other_incidents
-        .values()
-        .filter(|other| {
-            other.is_evacuating() && turn.facts.hosts.get(&other.host).is_none_or(is_in_cell)
-        })
-        .chain([incident])
-        .collect();
-    let cell_load = Load::count(&incidents, turn.timer);
-    let budget = if cell_load.troubled >= REDUCED_BUDGET {
+    let incidents = incidents_in_cell(turn, incident);
+    let cell = Load::count(&incidents, turn.timer);
+    let budget = if cell.slow_or_unsuccessful >= REDUCED_BUDGET {
         REDUCED_BUDGET
     } else {
         healthy_targets(turn, host_instances).max(1) * PER_TARGET
     };
+    // At worst, the scheduler sends every evacuation that has no target yet to the target that is busiest already.
+    let busiest_target_load = cell.by_target.values().copied().max().unwrap_or(0);
+    let unscheduled_max = ONE_TARGET_MAX.saturating_sub(busiest_target_load);
 
     // The failed hosts of a cell share each limit equally, while they have instances waiting.
     let waiting_incidents = incidents
         .iter()
         .filter(|incident| incident.any_instance(Instance::is_planned_without_hold));
-    let sharing_hosts = waiting_incidents.count().max(1);
-    // Returns the slots left under one limit: the rest of this host's share, but no more than the cell has left. For
-    // example, if two hosts share a limit of 20, and this one uses 4 and the other 13, then 3 are left.
-    let slots_left = |limit: usize, used: fn(&Load) -> usize| {
-        let share = limit
-            .div_ceil(sharing_hosts)
-            .saturating_sub(used(&own_load));
-        share.min(limit.saturating_sub(used(&cell_load)))
-    };
-    // At worst, the scheduler sends every evacuation that has no target yet to the target that is busiest already.
-    let busiest_target_load = cell_load.by_target.values().copied().max().unwrap_or(0);
-    let unscheduled_max = ONE_TARGET_MAX.saturating_sub(busiest_target_load);
-    slots_left(budget, |load| load.in_progress + load.refused)
-        .min(slots_left(UNANSWERED_MAX, |load| load.unanswered))
-        .min(slots_left(unscheduled_max, |load| load.unscheduled))
+    let hosts = waiting_incidents.count().max(1);
+
+    let left_in_budget = slots_left(budget, hosts, own.slots_taken(), cell.slots_taken());
+    let left_in_api = slots_left(UNANSWERED_MAX, hosts, own.unanswered, cell.unanswered);
+    let left_on_one_target = slots_left(unscheduled_max, hosts, own.unscheduled, cell.unscheduled);
+    left_in_budget.min(left_in_api).min(left_on_one_target)
 }
 
-/// Counts the targets that add to the budget. One without an agent is taken to be healthy.
+/// Returns `incident`, and the other incidents that evacuate a host of the same cell or a host that is not known.
+fn incidents_in_cell<'a>(turn: &'a Turn<'_>, incident: &'a Incident) -> Vec<&'a Incident> {
+    let own_cell = &turn.case.host.hosting.cell;
+    let mut incidents = Vec::new();
+    for other in turn.other_incidents.values() {
+        if !other.is_evacuating() {
+            continue;
+        }
+        let host = turn.facts.hosts.get(&other.host);
+        if host.is_none_or(|host| host.hosting.cell == *own_cell) {
+            incidents.push(other);
+        }
+    }
+    incidents.push(incident);
+    incidents
+}
+
+/// Returns what one host may still use of a shared limit: the rest of its share, but no more than the cell has left.
+/// For example, if two hosts share a limit of 20, and this one uses 4 and the other 13, then 3 are left.
+fn slots_left(
+    limit: usize,
+    sharing_hosts: usize,
+    used_by_host: usize,
+    used_by_cell: usize,
+) -> usize {
+    let left_of_share = limit.div_ceil(sharing_hosts).saturating_sub(used_by_host);
+    let left_in_cell = limit.saturating_sub(used_by_cell);
+    left_of_share.min(left_in_cell)
+}
+
+/// Counts the healthy targets, up to the number that gives `BUDGET_MAX`. One without an agent is taken to be healthy.
+/// One with an `excuse` does not count: it is in maintenance, or has announced a reboot or power-off.
 fn healthy_targets(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> usize {
     let hosts = host_instances
         .candidates()
@@ -110,7 +127,7 @@ struct Load {
     /// The refused requests that still keep their slot.
     refused: usize,
     /// The evacuations that are slow, or were refused or have failed within `SLOW_AFTER`.
-    troubled: usize,
+    slow_or_unsuccessful: usize,
     /// The number of evacuations in progress to each target.
     by_target: BTreeMap<String, usize>,
 }
@@ -123,40 +140,50 @@ impl Load {
             .iter()
             .flat_map(|incident| incident.instances.values())
         {
-            load.add(instance, timer);
+            if instance.is_in_flight() {
+                load.add_in_flight(instance, timer);
+            } else {
+                load.add_if_unsuccessful(instance, timer);
+            }
         }
         load
     }
 
-    /// Adds one instance to each count that applies to it.
-    fn add(&mut self, instance: &Instance, timer: Timer) {
-        let is_within = |period| timer.is_within(instance.since, period);
-        if instance.is_in_flight() {
-            if !is_within(SLOW_AFTER) {
-                self.troubled += 1;
-            }
-            if is_within(SLOT_TIME_MAX) {
-                self.in_progress += 1;
-                if instance.state == State::Requested {
-                    self.unanswered += 1;
-                }
-                match &instance.target {
-                    Some(target) => *self.by_target.entry(target.clone()).or_default() += 1,
-                    None => self.unscheduled += 1,
-                }
-            }
+    fn slots_taken(&self) -> usize {
+        self.in_progress + self.refused
+    }
+
+    /// Counts an instance that is `requested` or `moving`.
+    fn add_in_flight(&mut self, instance: &Instance, timer: Timer) {
+        if !timer.is_within(instance.since, SLOW_AFTER) {
+            self.slow_or_unsuccessful += 1;
+        }
+        if !timer.is_within(instance.since, SLOT_TIME_MAX) {
             return;
         }
+        self.in_progress += 1;
+        if instance.state == State::Requested {
+            self.unanswered += 1;
+        }
+        match &instance.target {
+            Some(target) => *self.by_target.entry(target.clone()).or_default() += 1,
+            None => self.unscheduled += 1,
+        }
+    }
+
+    /// Counts an instance if its evacuation has recently been refused or has failed.
+    fn add_if_unsuccessful(&mut self, instance: &Instance, timer: Timer) {
         // After each of its first few refusals, an instance goes back to `planned` instead of `refused`. It still
         // counts as refused here.
         let awaits_quick_retry =
             instance.state == State::Planned && !instance.refusal_pause().is_zero();
         let is_refused = instance.state == State::Refused || awaits_quick_retry;
-        if is_refused && is_within(REFUSAL_TIME) {
+        if is_refused && timer.is_within(instance.since, REFUSAL_TIME) {
             self.refused += 1;
         }
-        if (is_refused || instance.state == State::Failed) && is_within(SLOW_AFTER) {
-            self.troubled += 1;
+        let is_unsuccessful = is_refused || instance.state == State::Failed;
+        if is_unsuccessful && timer.is_within(instance.since, SLOW_AFTER) {
+            self.slow_or_unsuccessful += 1;
         }
     }
 }

@@ -75,10 +75,14 @@ pub(crate) fn prepare_evacuation(
     if server.volumes.is_empty() {
         return Preparation::Done;
     }
-    let Some(connections) = poll_current_connections(turn, server) else {
+
+    let reading = poll_reading(turn, server);
+    let Some(Reading { connections, .. }) = reading.filter(|reading| reading.is_current) else {
         return Preparation::InProgress;
     };
     let attachments = connections.attachments.items();
+    // The clean-up completes an attachment that is `attaching`. The evacuation cannot go on before that, so in this
+    // case the clean-up is repeated until it works.
     let is_attaching = attachments.iter().any(Attachment::is_attaching);
     // The check above can miss an unfinished move, because the survey lists only the migrations from and to this host.
     // An attachment that an older move between two other hosts has left behind shows only in Cinder.
@@ -90,6 +94,7 @@ pub(crate) fn prepare_evacuation(
             return Preparation::InProgress;
         }
     }
+
     let cinder_accepts = connections.volume_statuses.is_ok() && connections.busy_volume().is_none();
     if is_attaching || !cinder_accepts {
         turn.note_wait("Cinder has not shown that it accepts an instance's volumes");
@@ -133,19 +138,20 @@ pub(crate) fn prepare_start(
     };
     let needs_approval = !is_approved && are_volumes_in_doubt(turn, server, host_instances);
     match check_and_rebind(turn, server, &reading, host_instances) {
-        Check::Unchecked(why) if needs_approval => {
-            let incident = turn.case.incident.as_ref();
-            let approval = incident.map_or(String::new(), |incident| {
-                format!(", then run `compute-ha approve {}`", incident.id)
-            });
-            Check::Disconnected(format!(
-                "its evacuation has failed, and {why}; check that they belong to its host{approval}"
-            ))
-        }
+        Check::Unchecked(why) if needs_approval => Check::Disconnected(describe_doubt(turn, &why)),
         // An old reading can delay a start, but only a current one allows it.
         Check::Connected | Check::Unchecked(_) if !reading.is_current => Check::Pending,
         verdict => verdict,
     }
+}
+
+/// Asks an operator to check the ports or volumes that the decider cannot see, and to approve the start.
+fn describe_doubt(turn: &Turn<'_>, why: &str) -> String {
+    let approval = match &turn.case.incident {
+        Some(incident) => format!(", then run `compute-ha approve {}`", incident.id),
+        None => String::new(),
+    };
+    format!("its evacuation has failed, and {why}; check that they belong to its host{approval}")
 }
 
 /// Whether the instance's volumes would let it start on its fenced host, if that host were switched on again. They
@@ -156,6 +162,7 @@ pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
         return false;
     };
     let Some(server) = host_instances.server(id) else {
+        // Nova lists no such instance, and so no volumes that could prevent a start.
         return true;
     };
     if server.volumes.is_empty() || !host_instances.has_touched_another_host(server) {
@@ -185,26 +192,33 @@ pub(crate) fn check_running_guest(
     let host = server.host.as_deref().unwrap_or_default();
     let good_reading = latest_connections(turn, &server.id)
         .filter(|connections| connections.fault(host).is_none());
-    let Some(connections) = good_reading.cloned() else {
-        return match poll_reading(turn, server) {
-            Some(reading) => check_and_rebind(turn, server, &reading, host_instances),
-            None => Check::Pending,
-        };
-    };
-    // An interrupted evacuation can leave a reserved attachment that Nova does not use. The guest runs regardless, but
-    // the volume would not become `available` when its owner detaches it later. So try once to remove it.
-    let mut attachments = connections.attachments.items().iter();
+    if let Some(connections) = good_reading.cloned() {
+        return remove_unused_attachments(turn, server, &connections);
+    }
+    match poll_reading(turn, server) {
+        Some(reading) => check_and_rebind(turn, server, &reading, host_instances),
+        None => Check::Pending,
+    }
+}
+
+/// Finishes the check of a running guest whose reading shows no fault.
+///
+/// An interrupted evacuation can leave a reserved attachment that Nova does not use. The guest runs regardless, but the
+/// volume would not become `available` when its owner detaches it later. So this tries once to remove it.
+fn remove_unused_attachments(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    connections: &Connections,
+) -> Check {
+    let attachments = connections.attachments.items();
+    let has_unused_attachments = attachments.iter().any(|volume| volume.has_unused_siblings);
     let clean_up = clean_up_while_running(server);
-    if attachments.any(|volume| volume.has_unused_siblings)
-        && turn.finished_attempt(&clean_up).is_none()
-    {
+    if has_unused_attachments && turn.finished_attempt(&clean_up).is_none() {
         let what = format!("removing the unused attachments of {}", server.label());
         turn.send_effect(clean_up, what);
         return Check::Pending;
     }
-    connections
-        .unchecked()
-        .map_or(Check::Connected, Check::Unchecked)
+    connections.connected_unless_hidden()
 }
 
 /// Keeps reading the volumes that decide whether a waiting instance can leave its fenced host, or could run there.
@@ -266,6 +280,7 @@ fn check_and_rebind(
     let has_no_task_or_migration =
         server.task_state.is_none() && host_instances.open_migrations(server).next().is_none();
     let mut ports = connections.ports.items().iter();
+    // A passthrough port also needs the profile of its device on the new host, so it is left to an operator.
     let can_rebind = ports.any(|port| !port.is_bound_to(host) && !port.is_passthrough);
     if can_rebind {
         let action = bind_ports_action(server);
@@ -282,9 +297,7 @@ fn check_and_rebind(
     }
     match connections.fault(host) {
         Some(fault) => Check::Disconnected(fault),
-        None => connections
-            .unchecked()
-            .map_or(Check::Connected, Check::Unchecked),
+        None => connections.connected_unless_hidden(),
     }
 }
 
@@ -307,12 +320,6 @@ fn latest_connections<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connection
     turn.memory.reads.connections(id)?.result.as_ref().ok()
 }
 
-/// Like [`poll_reading`], but returns only a current reading.
-fn poll_current_connections(turn: &mut Turn<'_>, server: &Server) -> Option<Connections> {
-    let reading = poll_reading(turn, server)?;
-    reading.is_current.then_some(reading.connections)
-}
-
 /// Returns the latest reading. Asks for another if that is not current, once no repair is running.
 fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     let finished = turn.memory.reads.connections(&server.id);
@@ -321,14 +328,7 @@ fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
     let is_repairing = repairs.iter().any(|repair| turn.is_pending(repair));
     let shows_all_repairs = repairs
         .iter()
-        .all(|repair| match turn.memory.attempts.get(repair) {
-            None => true,
-            Some(Attempt::Pending) => false,
-            // Only a read that was sent after the repair had ended shows its result.
-            Some(Attempt::Ended {
-                last_request_id, ..
-            }) => finished.is_some_and(|read| read.id > *last_request_id),
-        });
+        .all(|repair| reading_shows_repair(turn, server, repair));
     let is_current = is_recent && shows_all_repairs;
     if !is_current && !is_repairing {
         queue_query(turn, server);
@@ -338,6 +338,21 @@ fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
         connections,
         is_current,
     })
+}
+
+/// Whether the instance's latest reading would show the result of `repair`. That is so if the repair was never sent, or
+/// if the read was sent after the repair had ended.
+fn reading_shows_repair(turn: &Turn<'_>, server: &Server, repair: &Action) -> bool {
+    match turn.memory.attempts.get(repair) {
+        None => true,
+        Some(Attempt::Pending) => false,
+        Some(Attempt::Ended {
+            last_request_id, ..
+        }) => {
+            let read = turn.memory.reads.connections(&server.id);
+            read.is_some_and(|read| read.id > *last_request_id)
+        }
+    }
 }
 
 /// Adds the instance to the read that [`Turn::send_connection_queries`] sends at the end of the turn.
@@ -443,15 +458,15 @@ impl Connections {
         }
     }
 
-    /// Describes what the decider cannot see.
-    fn unchecked(&self) -> Option<String> {
+    /// The result for a reading without a fault: `Connected`, or `Unchecked` if the decider cannot see all of it.
+    fn connected_unless_hidden(&self) -> Check {
         let (what, cause) = match (&self.ports, &self.attachments) {
             (Lookup::Hidden(cause), Lookup::Hidden(_)) => ("ports and volumes", cause),
             (Lookup::Hidden(cause), _) => ("ports", cause),
             (_, Lookup::Hidden(cause)) => ("volumes", cause),
-            _ => return None,
+            _ => return Check::Connected,
         };
-        Some(format!("its {what} were not checked: {cause}"))
+        Check::Unchecked(format!("its {what} were not checked: {cause}"))
     }
 }
 

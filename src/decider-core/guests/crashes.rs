@@ -7,6 +7,8 @@
 //! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
 //! that the agents see in libvirt (`Guest`).
 
+use std::time::Duration;
+
 use ha_model::UtcTime;
 
 use super::progress::Progress;
@@ -16,17 +18,16 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff};
 
-/// Enters the new crashes in the host's ledger. A crash is skipped while an incident has the goal `start` for its
-/// guest. It then stays unhandled and is offered again, because that incident may end without having started the guest.
+/// Enters the new crashes in the host's ledger.
 pub(crate) fn record_new(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
-    let incidents = || turn.other_incidents.values().chain(incident);
-    let has_start_goal_in_incident =
-        |id: &str| incidents().any(|incident| incident.goal(id) == Some(Goal::Start));
-    for crash in crashes
-        .iter()
-        .filter(|crash| !has_start_goal_in_incident(&crash.instance))
-    {
+    for crash in crashes {
         let id = &crash.instance;
+        let mut incidents = turn.other_incidents.values().chain(incident);
+        if incidents.any(|incident| is_to_start(incident, id)) {
+            // The incident may end without having started the guest. So the crash is not marked as handled, and is
+            // passed in again in the next step.
+            continue;
+        }
         let record = &mut turn.case.record;
         record.note_crash(id, crash.at, turn.timer);
         record
@@ -39,52 +40,66 @@ pub(crate) fn record_new(turn: &mut Turn<'_>, incident: Option<&Incident>, crash
     }
 }
 
+/// Whether the incident has to start this guest.
+fn is_to_start(incident: &Incident, id: &str) -> bool {
+    incident.goal(id) == Some(Goal::Start)
+}
+
 /// Advances the restarts of a host that is healthy or in maintenance.
 pub(crate) fn advance_restarts(turn: &mut Turn<'_>, incident: Option<&Incident>) {
-    let timer = turn.timer;
-    // If the host's own incident has to start one of these guests too, it takes that restart over, so the entry is
-    // dropped here. An incident of another host instead waits until the restart here has ended.
-    turn.case
-        .record
-        .ledger
-        .retain(|id, _| incident.and_then(|incident| incident.goal(id)) != Some(Goal::Start));
+    // If the host's own incident has to start one of these guests too, it takes that restart over.
+    if let Some(incident) = incident {
+        let entries = &mut turn.case.record.ledger;
+        entries.retain(|id, _| !is_to_start(incident, id));
+    }
     if turn.case.record.ledger.is_empty() {
         return;
     }
 
     // Survey the host, less often the longer nothing has changed.
-    let entries = turn.case.record.ledger.values();
-    let change_times = entries.map(|entry| entry.started_at.unwrap_or(entry.since));
-    let unchanged_for = change_times
-        .map(|at| timer.age(at))
-        .min()
-        .unwrap_or_default();
-    ledger::poll_survey(turn, incident, Pace::Urgent(backoff(unchanged_for)));
+    let interval = backoff(time_since_last_change(turn));
+    ledger::poll_survey(turn, incident, Pace::Urgent(interval));
 
     // The ledger is taken out, because each restart needs the whole turn. Unfinished entries are put back.
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
-        let survey = survey_since(turn, &id, entry.since);
-        let server = survey.and_then(|host_instances| host_instances.server(&id));
-        let progress = match (survey, server) {
-            (None, _) => Progress::Waiting("Nova has not listed it"),
-            (Some(_), None) => Progress::Declined("Nova does not have it".to_owned()),
-            (Some(host_instances), Some(server)) => {
-                reconciler::reconcile(turn, None, server, host_instances, &mut entry)
-            }
-        };
-
-        let is_finished = matches!(progress, Progress::Reached | Progress::Declined(_));
-        let is_newly_overdue = !entry.is_reported && is_overdue(turn, &entry, &progress);
-        if is_finished || is_newly_overdue {
-            let label = server.map_or(id.clone(), Server::label);
-            let outcome = describe_outcome(progress, &entry);
-            turn.journal(EventKind::Crash, format!("{label} crashed and {outcome}"));
-            entry.is_reported = true;
-        }
+        let is_finished = advance_restart(turn, &id, &mut entry);
         if !is_finished {
             turn.case.record.ledger.insert(id, entry);
         }
     }
+}
+
+/// The time since a guest was last entered in the ledger, or last started.
+fn time_since_last_change(turn: &Turn<'_>) -> Duration {
+    let entries = turn.case.record.ledger.values();
+    let ages = entries.map(|entry| turn.timer.age(entry.started_at.unwrap_or(entry.since)));
+    ages.min().unwrap_or_default()
+}
+
+/// Takes one step towards restarting a guest, and journals the outcome or a long delay. Returns whether the guest runs
+/// again or will not be restarted.
+fn advance_restart(turn: &mut Turn<'_>, id: &String, entry: &mut Entry) -> bool {
+    let survey = survey_since(turn, id, entry.since);
+    let server = survey.and_then(|host_instances| host_instances.server(id));
+    let progress = match (survey, server) {
+        (None, _) => Progress::Waiting("Nova has not listed it"),
+        (Some(_), None) => Progress::Declined("Nova does not have it".to_owned()),
+        (Some(host_instances), Some(server)) => {
+            // The restart is not part of any incident, even if the host has one.
+            let incident = None;
+            reconciler::reconcile(turn, incident, server, host_instances, entry)
+        }
+    };
+
+    let is_finished = matches!(progress, Progress::Reached | Progress::Declined(_));
+    let is_newly_overdue = !entry.is_reported && is_overdue(turn, entry, &progress);
+    if is_finished || is_newly_overdue {
+        let label = server.map_or(id.clone(), Server::label);
+        let outcome = describe_outcome(progress, entry);
+        turn.journal(EventKind::Crash, format!("{label} crashed and {outcome}"));
+        entry.is_reported = true;
+    }
+    is_finished
 }
 
 /// Whether the guest has waited for too long. The time limit starts again when the host becomes healthy.

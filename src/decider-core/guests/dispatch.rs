@@ -36,32 +36,6 @@ const GROUP_WAIT_MAX: Duration = seconds(100);
 const REPEATS_MAX: usize = 2;
 const REPEAT_PERIOD: Duration = seconds(3600);
 
-impl FleetRecord {
-    /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
-    /// `incident` itself do not count.
-    pub(crate) fn was_evacuated_too_often(
-        &self,
-        instance: &str,
-        incident: Option<u64>,
-        now: UtcTime,
-    ) -> bool {
-        let requests = self.evacuations.get(instance).into_iter().flatten();
-        let recent = requests
-            .filter(|(id, at)| Some(**id) != incident && between(**at, now) < REPEAT_PERIOD);
-        recent.count() >= REPEATS_MAX
-    }
-
-    /// Remembers that `incident` has evacuated the instance, and forgets the evacuations older than `REPEAT_PERIOD`.
-    fn record_evacuation(&mut self, instance: &str, incident: u64, timer: Timer) {
-        self.evacuations.retain(|_, requests| {
-            requests.retain(|_, at| timer.is_within(*at, REPEAT_PERIOD));
-            !requests.is_empty()
-        });
-        let requests = self.evacuations.entry(instance.to_owned()).or_default();
-        requests.insert(incident, timer.now);
-    }
-}
-
 /// Requests the evacuation of the planned instances, in the order of their rank.
 pub(crate) fn request_evacuations(
     turn: &mut Turn<'_>,
@@ -80,7 +54,7 @@ pub(crate) fn request_evacuations(
         return;
     }
     let mut free_slots = budget::free_slots(turn, incident, host_instances);
-    for (_, id) in planned {
+    for (_rank, id) in planned {
         let Some(server) = host_instances.server(&id) else {
             continue;
         };
@@ -116,7 +90,7 @@ fn try_evacuation(
     let repeat = lost::allowed_repeat(turn, server, instance, host_instances);
     let hold = match &repeat {
         Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
-        _ => find_hold(turn, incident, server, instance, host_instances),
+        _ => poll_for_hold(turn, incident, server, instance, host_instances),
     };
     instance.set_hold(turn, &server.id, hold);
     if instance.hold.is_some() {
@@ -211,6 +185,7 @@ fn evacuate(
         return;
     }
     connections::forget(turn, server);
+    // A drill's evacuation does not count towards `REPEATS_MAX`.
     if incident.drill.is_none() {
         turn.fleet.record_evacuation(id, incident.id, turn.timer);
     }
@@ -225,8 +200,8 @@ fn evacuate(
     }
 }
 
-/// Returns the first condition that blocks the instance's evacuation. Unlike a delay, it is stored with the instance.
-fn find_hold(
+/// Returns the first condition that blocks the instance's evacuation. Polls Placement if that depends on free room.
+fn poll_for_hold(
     turn: &mut Turn<'_>,
     incident: &Incident,
     server: &Server,
@@ -257,22 +232,10 @@ fn find_hold(
         return Some((Hold::NoTarget, "no other host is healthy".to_owned()));
     }
 
-    // An instance that should not run, such as one that its owner has stopped, must not take room from one that should.
-    // So it goes last, and only if Placement shows room.
     let should_run = incident.goal(id) == Some(Goal::Start);
-    if !should_run {
-        if waiting_in_cluster(turn, incident).any(Instance::is_short_of_room) {
-            let why = "instances that should run need the room";
-            return Some((Hold::Busy, why.to_owned()));
-        }
-        // An evacuation that finds no host would put a stopped instance in error, so ask Placement first. Its figures
-        // are of use only once the other instances have claimed their room.
-        if !are_others_being_placed(turn, incident) {
-            let room = placement::poll_for_room(turn, server, host_instances);
-            if room == Room::Lacking {
-                return Some((Hold::Busy, "no other host has room for it".to_owned()));
-            }
-        }
+    if !should_run && let Some(why) = poll_for_lack_of_room(turn, incident, server, host_instances)
+    {
+        return Some((Hold::Busy, why.to_owned()));
     }
 
     // An instance that keeps being evacuated may be what makes its hosts fail, and would take the next host down too.
@@ -286,6 +249,29 @@ fn find_hold(
         return Some((Hold::Repeated, why.to_owned()));
     }
     None
+}
+
+/// Returns why there is no room for an instance that should not run, such as one that its owner has stopped. It must
+/// not take room from one that should run. So it goes last, and only if Placement shows room.
+fn poll_for_lack_of_room(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<&'static str> {
+    if waiting_in_cluster(turn, incident).any(Instance::is_still_seeking_room) {
+        return Some("instances that should run need the room");
+    }
+    // Placement's figures are of use only once the other instances have claimed their room. Until then, `find_delay`
+    // keeps this one waiting.
+    if are_others_being_placed(turn, incident) {
+        return None;
+    }
+    // An evacuation that finds no host would put a stopped instance in error, so ask Placement first.
+    match placement::poll_for_room(turn, server, host_instances) {
+        Room::Lacking => Some("no other host has room for it"),
+        Room::Possible | Room::Unknown => None,
+    }
 }
 
 /// Returns the first temporary condition that delays the instance's evacuation.
@@ -310,27 +296,39 @@ fn find_delay(
     let entry = incident.ledger.get(id);
     let should_run = entry.is_some_and(|entry| entry.goal == Goal::Start);
 
+    // The guest must be unable to write on its old host, and the request must be unable to damage the instance.
     if !is_fence_recently_confirmed {
-        Some("the fence has not been confirmed again")
-    } else if !turn.are_rights_recent() || !host_instances.is_checked(server) {
-        Some("the decider's rights have not been tested")
-    } else if entry.is_some_and(|entry| entry.is_stop_unexplained(server)) {
-        Some("Nova has not shown who has stopped an instance")
-    } else if timer.age(instance.since) < instance.refusal_pause() {
-        Some("a refused request is repeated after a pause")
-    } else if !have_nfs_locks_expired && host_instances.has_nfs_disk(id) {
-        Some("the host's NFS locks have not expired")
-    } else if awaits_higher_priority_evacuation(turn, incident, server, host_instances) {
-        Some("an instance with a higher priority is not running yet")
-    } else if !should_run && are_others_being_placed(turn, incident) {
-        Some("instances that should run are placed first")
-    } else if !should_run && turn.memory.reads.room().is_none() {
-        Some("Placement has not answered")
-    } else if is_group_moving(turn, incident, instance) {
-        Some("another member of a server group is moving")
-    } else {
-        None
+        return Some("the fence has not been confirmed again");
     }
+    if !turn.are_rights_recent() || !host_instances.is_checked(server) {
+        return Some("the decider's rights have not been tested");
+    }
+
+    // The instance itself must be ready.
+    if entry.is_some_and(|entry| entry.is_stop_unexplained(server)) {
+        return Some("Nova has not shown who has stopped an instance");
+    }
+    if timer.age(instance.since) < instance.refusal_pause() {
+        return Some("a refused request is repeated after a pause");
+    }
+    if !have_nfs_locks_expired && host_instances.has_nfs_disk(id) {
+        return Some("the host's NFS locks have not expired");
+    }
+
+    // Other instances may have to go first.
+    if awaits_higher_priority_evacuation(turn, incident, server, host_instances) {
+        return Some("an instance with a higher priority is not running yet");
+    }
+    if !should_run && are_others_being_placed(turn, incident) {
+        return Some("instances that should run are placed first");
+    }
+    if !should_run && turn.memory.reads.room().is_none() {
+        return Some("Placement has not answered");
+    }
+    if is_group_moving(turn, incident, instance) {
+        return Some("another member of a server group is moving");
+    }
+    None
 }
 
 /// Whether this instance has to wait for one with a higher priority, as an application server waits for its database.
@@ -397,6 +395,32 @@ fn are_others_being_placed(turn: &Turn<'_>, incident: &Incident) -> bool {
     waiting_in_cluster(turn, incident).any(|instance| instance.is_about_to_be_placed(turn.timer))
 }
 
+impl FleetRecord {
+    /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
+    /// `incident` itself do not count.
+    pub(crate) fn was_evacuated_too_often(
+        &self,
+        instance: &str,
+        incident: Option<u64>,
+        now: UtcTime,
+    ) -> bool {
+        let requests = self.evacuations.get(instance).into_iter().flatten();
+        let recent = requests
+            .filter(|(id, at)| Some(**id) != incident && between(**at, now) < REPEAT_PERIOD);
+        recent.count() >= REPEATS_MAX
+    }
+
+    /// Remembers that `incident` has evacuated the instance, and forgets the evacuations older than `REPEAT_PERIOD`.
+    fn record_evacuation(&mut self, instance: &str, incident: u64, timer: Timer) {
+        self.evacuations.retain(|_, requests| {
+            requests.retain(|_, at| timer.is_within(*at, REPEAT_PERIOD));
+            !requests.is_empty()
+        });
+        let requests = self.evacuations.entry(instance.to_owned()).or_default();
+        requests.insert(incident, timer.now);
+    }
+}
+
 impl Instance {
     /// Records that the evacuation was requested, and forgets the progress of earlier requests.
     fn note_request(
@@ -413,6 +437,7 @@ impl Instance {
         self.server_error_at = None;
         self.progressed_at = None;
         self.is_repeat = self.has_lost_request();
+        // Only a migration record with a higher ID than this can result from the new request.
         self.migration_floor = host_instances.last_evacuation_of(id);
         // Nova records the progress in the instance's oldest `accepted` migration, which need not be the new one.
         self.reused_migration = host_instances
@@ -423,8 +448,9 @@ impl Instance {
     }
 
     /// Whether the instance has no room now, or has found none before and is still being tried.
-    fn is_short_of_room(&self) -> bool {
-        self.lacks_room() || (self.errors > 0 && !self.is_settled())
+    fn is_still_seeking_room(&self) -> bool {
+        let has_scheduler_found_no_host = self.errors > 0;
+        self.lacks_room() || (has_scheduler_found_no_host && !self.is_settled())
     }
 
     /// Whether the scheduler is about to claim room for the instance.

@@ -1,14 +1,18 @@
 //! Journals each guest that runs on two hosts, and finds the copies for which their host must be fenced.
 //!
-//! A report stays current for three polls, so one lost message makes a guest that has migrated look like a duplicate.
-//! A copy therefore counts only once both hosts have listed it again, or if it has appeared after its own evacuation.
+//! Such a guest is a *duplicate*. Two copies would write to the same disks, so a host is fenced (powered off) if it
+//! runs a copy of an instance that Nova has on another host. That copy is *misplaced*.
 //!
-//! Such a guest is a *duplicate*, and a `Sighting` is what the decider remembers about it between steps. Its `Standing`
-//! says whether Nova has the instance on this host, has it elsewhere, or leaves a doubt. Only a copy that Nova has
-//! elsewhere is *misplaced*, and gets its host fenced. A *survey* is one reading of Nova's records and the agents'
-//! lists.
+//! The danger is a false alarm. Each host's agent lists its guests periodically, and a list stays valid for three
+//! polls. If a guest migrates from `n1` to `n2` and the next list of `n1` is lost, both seem to run it. So a host is
+//! fenced only once both agents have listed the guest again, or if its copy has started after an evacuation.
+//!
+//! A `Sighting` is what the decider remembers about a duplicate between steps. A *survey* (`HostInstances`) is one
+//! reading of Nova's records and the agents' lists.
 
 use std::time::Duration;
+
+use ha_model::UtcTime;
 
 use crate::ledger;
 use crate::memory::duplicates::{Sighting, Standing};
@@ -78,7 +82,8 @@ fn poll_survey_for_duplicates(turn: &mut Turn<'_>, incident: Option<&Incident>) 
 fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     let timer = turn.timer;
     let Some(host_instances) = survey_since_sighting(turn, id, sighting) else {
-        if sighting.standing.is_none() && timer.age(sighting.since) >= NOVA_WAIT {
+        let is_unassessed = sighting.standing.is_none();
+        if is_unassessed && timer.age(sighting.since) >= NOVA_WAIT {
             journal_duplicate(turn, sighting, id, "Nova has not shown which copy is right");
         }
         return;
@@ -88,21 +93,13 @@ fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
         return;
     };
     let Some(copies) = Copies::find(server, host_instances) else {
+        // The survey does not show two running copies, so an earlier assessment no longer holds.
         sighting.standing = None;
         return;
     };
     let standing = copies.standing(turn, host_instances);
-    // Both agents have to list the guest again after this standing was first found. That time starts again if the
-    // standing changes, or if the clock was set back.
-    let since = match &sighting.standing {
-        Some((earlier, since)) if *earlier == standing && *since <= timer.now => *since,
-        _ => timer.now,
-    };
-    let was_listed_again = |guest: &Guest| {
-        let listed_at = host_instances.polled_at.get(&guest.host);
-        listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
-    };
-    let is_confirmed = was_listed_again(copies.own) && was_listed_again(copies.other);
+    let since = standing_since(sighting, &standing, timer.now);
+    let is_confirmed = copies.were_both_listed_after(since, host_instances);
     // During and just after a migration, both hosts report the guest. If that could be the explanation, nobody is
     // notified until the duplicate is confirmed.
     let is_reportable = is_confirmed || !copies.may_be_migrating();
@@ -121,6 +118,15 @@ fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
         Standing::AtHome | Standing::Misplaced(_) | Standing::InDoubt(_) => {}
     }
     sighting.standing = Some((standing, since));
+}
+
+/// Returns since when Nova's records have given this `standing`. That is now if they gave another before, or if the
+/// clock was set back.
+fn standing_since(sighting: &Sighting, standing: &Standing, now: UtcTime) -> UtcTime {
+    match &sighting.standing {
+        Some((earlier, since)) if earlier == standing && *since <= now => *since,
+        _ => now,
+    }
 }
 
 /// Returns the latest survey if it has read the instance by its ID, and was requested after the duplicate was found.
@@ -150,6 +156,7 @@ fn journal_duplicate(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, 
 }
 
 impl<'a> Copies<'a> {
+    /// Returns None unless the survey shows the guest as running both on this host and on another.
     fn find(server: &'a Server, host_instances: HostInstances<'a>) -> Option<Self> {
         let own = host_instances
             .own_guest(&server.id)
@@ -171,6 +178,14 @@ impl<'a> Copies<'a> {
             other,
             server,
             migration: migrations.max_by_key(|migration| migration.id),
+        })
+    }
+
+    /// Whether both agents have made a new list of their guests since `time`.
+    fn were_both_listed_after(&self, time: UtcTime, host_instances: HostInstances<'_>) -> bool {
+        [self.own, self.other].iter().all(|guest| {
+            let listed_at = host_instances.polled_at.get(&guest.host);
+            listed_at.is_some_and(|at| between(time, *at) >= LIST_DELAY)
         })
     }
 
@@ -217,12 +232,16 @@ impl<'a> Copies<'a> {
 
     /// Whether a live or cold migration could explain the reports.
     fn may_be_migrating(&self) -> bool {
+        let Some(migration) = self.migration else {
+            return false;
+        };
+        if migration.is_evacuation() {
+            return false;
+        }
+        // After a successful migration, the source's last report may still show the guest, although it has left.
         let own_copy_is_older = self.own.since <= self.other.since;
-        self.migration.is_some_and(|migration| {
-            // After a successful migration, the source's last report may still show the guest, although it has left.
-            let may_be_outdated = migration.has_succeeded() && own_copy_is_older;
-            !migration.is_evacuation() && (migration.is_open() || may_be_outdated)
-        })
+        let may_report_be_outdated = migration.has_succeeded() && own_copy_is_older;
+        migration.is_open() || may_report_be_outdated
     }
 
     /// Whether the instance's latest move was an evacuation, and this host's copy started later than the other. An

@@ -36,8 +36,14 @@ const REVIEW_INTERVAL: Duration = seconds(15);
 /// How often the host is surveyed after that. An owner may start an instance that has stayed there.
 const IDLE_INTERVAL: Duration = seconds(60);
 
+/// The shortest pause between two readings of the fence device while the evacuation is busy.
+const BUSY_POWER_INTERVAL_MIN: Duration = seconds(2);
+/// The shortest pause between two readings of the fence device once the evacuation is idle.
+const IDLE_POWER_INTERVAL_MIN: Duration = seconds(10);
+
 /// Takes one step of the evacuation: follows Nova's records, sends the next requests, and schedules the next reads.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // Bring the incident up to date, and start the guests that have moved.
     apply_answers(turn, incident);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
@@ -55,23 +61,29 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         );
         return;
     }
-    if let Some(host_instances) = host_instances {
-        // Nova evacuates only a host whose service is down.
-        if turn.services.is_forced_down(&turn.case.name) {
-            lost::reset_stuck_evacuations(turn, incident, host_instances);
-            dispatch::request_evacuations(turn, incident, host_instances);
+
+    // Request more evacuations, and see whether all are done. Nova evacuates only a host whose service is down.
+    if let Some(host_instances) = host_instances
+        && turn.services.is_forced_down(&turn.case.name)
+    {
+        lost::reset_stuck_evacuations(turn, incident, host_instances);
+        dispatch::request_evacuations(turn, incident, host_instances);
+    }
+    if incident.phase == Phase::Evacuating {
+        let is_complete = match host_instances {
+            Some(host_instances) => track_completion(turn, incident, host_instances),
+            None => false,
+        };
+        if is_complete {
+            turn.enter_phase(incident, Phase::Evacuated, &summarize_evacuation(incident));
+            return;
         }
-        if incident.phase == Phase::Evacuating {
-            let is_complete = track_completion(turn, incident, host_instances);
-            if is_complete {
-                turn.enter_phase(incident, Phase::Evacuated, &summarize_evacuation(incident));
-                return;
-            }
+        if turn.memory.reads.survey().is_none() {
+            turn.note_wait("Nova has not listed the host's instances");
         }
     }
-    if incident.phase == Phase::Evacuating && turn.memory.reads.survey().is_none() {
-        turn.note_wait("Nova has not listed the host's instances");
-    }
+
+    // Request the readings for the next step, and notify an operator of what is stuck.
     let activity = Activity::of(turn, incident);
     poll_nova(turn, incident, &activity);
     reconfirm_or_repeat_fence(turn, incident, &activity);
@@ -129,6 +141,7 @@ impl Activity {
                 survey.map_or(Duration::ZERO, |survey| between(survey.sent_at, survey.at));
             survey_duration.clamp(seconds(1), seconds(3))
         } else if has_instance_to_request {
+            // A request needs a fresh survey, so use the shortest pause of the backoff.
             backoff(Duration::ZERO)
         } else {
             backoff(unchanged_for)
@@ -166,9 +179,9 @@ fn reconfirm_or_repeat_fence(turn: &mut Turn<'_>, incident: &mut Incident, activ
         return;
     };
     let pace = if activity.is_idle {
-        Pace::Routine(activity.interval.max(seconds(10)))
+        Pace::Routine(activity.interval.max(IDLE_POWER_INTERVAL_MIN))
     } else {
-        Pace::Urgent(activity.interval.max(seconds(2)))
+        Pace::Urgent(activity.interval.max(BUSY_POWER_INTERVAL_MIN))
     };
     turn.poll_power(&level, pace);
     let has_waited_too_long =
@@ -214,17 +227,19 @@ fn plan_instances(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: 
     // If the host failed during a drain, the incident still lists the drain's cold migrations. Drop them, so that the
     // instances that are still on the host are planned for an evacuation below.
     incident.instances.retain(|_, instance| !instance.is_cold);
-    let floor = *incident
+    // Migration records with an ID up to the `migration_floor` are ignored, since they are from before the fence.
+    let incident_floor = *incident
         .migration_floor
         .get_or_insert(host_instances.last_evacuation());
     for server in host_instances.residents() {
-        // The incident ignores migration records with an ID up to the floor, as belonging to the past. If an evacuation
-        // from before the fence is still unresolved, put the instance's floor just below it, so that it is followed.
-        let unresolved = host_instances.unresolved_evacuation(server);
-        let floor = unresolved.map_or(floor, |migration| floor.min(migration.id.saturating_sub(1)));
-        incident.add_instance(server, floor, now);
+        let instance_floor = match host_instances.unresolved_evacuation(server) {
+            // Lower the floor to just below that evacuation, so that it is followed however old it is.
+            Some(migration) => incident_floor.min(migration.id.saturating_sub(1)),
+            None => incident_floor,
+        };
+        incident.add_instance(server, instance_floor, now);
     }
-    add_guests_unknown_to_nova(turn, incident, host_instances, floor);
+    add_guests_unknown_to_nova(turn, incident, host_instances, incident_floor);
 }
 
 /// Adds each active guest that Nova does not know as `ineligible`, so that an operator learns of it.
@@ -272,38 +287,28 @@ fn update_instances(
         .collect();
 
     for (id, instance) in &mut incident.instances {
-        let server = host_instances.server(id);
-        let change = match server {
-            Some(_) if staying.contains(id) => {
-                let why = "it is in error and was not running, and an evacuation would start it";
-                Some(Change::with_detail(State::OptedOut, why.to_owned()))
-            }
-            Some(server) => {
-                if instance.hold == Some(Hold::Unlisted) {
-                    instance.hold = None;
-                }
-                instance.update_from_survey(turn, server, host_instances)
-            }
-            None if is_deleted(&turn.memory.reads, id, instance) => {
-                Some(Change::to(State::Deleted))
-            }
-            None => None,
+        let change = if staying.contains(id) {
+            let why = "it is in error and was not running, and an evacuation would start it";
+            Some(Change::with_detail(State::OptedOut, why.to_owned()))
+        } else {
+            follow_survey(turn, id, instance, host_instances)
         };
         instances::apply_change(turn, id, instance, change);
 
-        if has_server_error_left_nothing(&turn.memory.reads, instance) {
+        if has_request_failed_without_effect(&turn.memory.reads, instance) {
             let change = instance
                 .count_refusal("Nova answered with an error, and has not begun it".to_owned());
             instances::apply_change(turn, id, instance, Some(change));
         }
 
+        let Some(server) = host_instances.server(id) else {
+            continue;
+        };
+        // A reserve is a spare host that the incident has enabled to make room.
         let has_untried_reserve = incident
             .reserves
             .iter()
             .any(|reserve| reserve.is_untried_by(instance));
-        let Some(server) = server else {
-            continue;
-        };
         let has_new_room = has_new_target || has_untried_reserve;
         let is_retry_due = instance.poll_for_retry(turn, server, host_instances, has_new_room);
         if is_retry_due {
@@ -311,6 +316,23 @@ fn update_instances(
             instances::apply_change(turn, id, instance, change);
         }
     }
+}
+
+/// Updates one instance from the survey, whether or not that lists it, and returns the resulting change of its state.
+fn follow_survey(
+    turn: &Turn<'_>,
+    id: &String,
+    instance: &mut Instance,
+    host_instances: HostInstances<'_>,
+) -> Option<Change> {
+    let Some(server) = host_instances.server(id) else {
+        return is_deleted(&turn.memory.reads, id, instance).then(|| Change::to(State::Deleted));
+    };
+    // Nova lists the instance after all, so it is no longer held for being unlisted.
+    if instance.hold == Some(Hold::Unlisted) {
+        instance.hold = None;
+    }
+    instance.update_from_survey(turn, server, host_instances)
 }
 
 /// Whether an instance that is missing from the survey has just been deleted. A listing can be incomplete, so the
@@ -323,7 +345,7 @@ fn is_deleted(reads: &Reads, id: &String, instance: &Instance) -> bool {
 
 /// Whether Nova has answered the request with 500, and a later survey shows neither a task nor a migration. Nova
 /// creates the migration before it hands an evacuation on, so without a migration the evacuation cannot begin later.
-fn has_server_error_left_nothing(reads: &Reads, instance: &Instance) -> bool {
+fn has_request_failed_without_effect(reads: &Reads, instance: &Instance) -> bool {
     let Some(error_at) = instance.server_error_at else {
         return false;
     };
@@ -395,11 +417,11 @@ fn summarize_evacuation(incident: &Incident) -> String {
     if incident.drill.is_some() {
         return text;
     }
-    let state = if incident.is_storage_fenced() {
+    let host_state = if incident.is_storage_fenced() {
         "blocklisted"
     } else {
         "off"
     };
     let id = incident.id;
-    format!("{text}; the host is {state}, and `compute-ha recover {id}` returns it")
+    format!("{text}; the host is {host_state}, and `compute-ha recover {id}` returns it")
 }

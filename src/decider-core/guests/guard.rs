@@ -16,7 +16,7 @@ use crate::turn::Turn;
 use crate::{Excuse, Guest, GuestState, Incident, Migration, Server, between};
 
 /// A migration ID below all real ones, for an instance of which no evacuation was abandoned.
-const NONE_GIVEN_UP: u64 = 0;
+const NONE_ABANDONED: u64 = 0;
 
 /// Returns why a guest of this instance may run or may be about to start somewhere, if that cannot be ruled out.
 /// `down_since` is a time by which the guest was down on the turn's host, or cut off from its storage.
@@ -28,8 +28,8 @@ pub(crate) fn objection(
     down_since: UtcTime,
 ) -> Option<String> {
     let instance = incident.and_then(|incident| incident.instances.get(&server.id));
-    // The evacuations with a migration ID up to this were abandoned by the decider.
-    let given_up = instance.map_or(NONE_GIVEN_UP, |instance| instance.given_up);
+    // The decider abandons an evacuation when it plans a retry. This is the migration ID of the last such evacuation.
+    let last_abandoned = instance.map_or(NONE_ABANDONED, |instance| instance.given_up);
     let is_blocklisted = incident.is_some_and(Incident::is_storage_fenced);
 
     // 1. Another host last reported the guest as active.
@@ -37,33 +37,45 @@ pub(crate) fn objection(
         return Some(describe_copy(copy));
     }
 
-    // 2. The instance has an open migration, or is rebuilding or being deleted.
+    // 2. The instance has an open migration, or is rebuilding or being deleted. Nova never closes a migration whose
+    // source has died. Such a record is ignored once neither its source nor its destination can start the guest.
     let is_cut_short = |migration: &Migration| {
-        // Nova never closes a migration whose source has died, so such a record must not block the instance forever.
-        // But a source that is only blocklisted in Ceph may be alive, and may still complete it. The record is then
-        // ignored only for a live migration that is already `running`: the destination has an incoming guest from that
-        // point on, so a list without that guest shows that it was dropped.
-        let is_running_from_silent_host =
-            migration.is_live() && migration.status == "running" && !turn.case.host.responds();
-        let source_cannot_complete_it = !is_blocklisted || is_running_from_silent_host;
-        source_cannot_complete_it && host_instances.is_cut_short(migration, server, down_since)
+        is_source_ruled_out(turn, migration, is_blocklisted)
+            && host_instances.is_cut_short(migration, server, down_since)
     };
-    if let Some(why) = unfinished_work(server, host_instances, given_up, is_cut_short) {
+    if let Some(why) = unfinished_work(server, host_instances, last_abandoned, is_cut_short) {
         return Some(why);
     }
 
     // 3. A live migration or an evacuation has failed, and its destination may have a copy.
-    for (migration, destination) in host_instances.possible_stray_moves(server, given_up) {
-        let is_ruled_out = host_instances.is_destination_clear(migration, down_since)
+    for (migration, destination) in host_instances.possible_stray_moves(server, last_abandoned) {
+        if host_instances.is_destination_clear(migration, down_since)
             || cannot_run_guests(turn, destination, host_instances)
-            || (!has_agent(turn, destination) && is_rolled_back(server, migration, host_instances));
-        if !is_ruled_out {
-            return Some(format!(
-                "{destination}, to which its migration failed, has not listed its guests"
-            ));
+        {
+            continue;
         }
+        // A destination without an agent never lists its guests, so the evidence has to come from the source.
+        if !has_agent(turn, destination) && has_stayed_on_source(server, migration, host_instances)
+        {
+            continue;
+        }
+        return Some(format!(
+            "{destination}, to which its migration failed, has not listed its guests"
+        ));
     }
     None
+}
+
+/// Whether the turn's host, on which the guest is down or cut off from its storage, can no longer complete an open
+/// migration.
+fn is_source_ruled_out(turn: &Turn<'_>, migration: &Migration, is_blocklisted: bool) -> bool {
+    if !is_blocklisted {
+        return true;
+    }
+    // A host that is only blocklisted in Ceph may be alive, and may still complete a migration. The exception is a live
+    // migration that is already `running`: the destination has an incoming guest from that point on, so a list without
+    // that guest shows that it was dropped.
+    migration.is_live() && migration.status == "running" && !turn.case.host.responds()
 }
 
 /// Returns a report of the guest as active on a host other than the one on which Nova has the instance.
@@ -73,10 +85,11 @@ fn active_copy<'a>(
     host_instances: HostInstances<'a>,
     is_blocklisted: bool,
 ) -> Option<&'a Guest> {
-    let at_home = host_instances.guest_on_nova_host(server);
+    // `copies` are the active guests on all hosts but the turn's. One of those hosts may be the instance's own by now.
+    let rightful_guest = host_instances.guest_on_nova_host(server);
     if let Some(copy) = host_instances
         .copies(&server.id)
-        .find(|copy| Some(*copy) != at_home)
+        .find(|copy| Some(*copy) != rightful_guest)
     {
         return Some(copy);
     }
@@ -92,9 +105,9 @@ fn active_copy<'a>(
         .filter(|guest| guest.is_current && guest.is_active())
 }
 
-/// Whether Nova and the source agree that the guest has stayed on the source after a failed migration. This is the only
-/// evidence available if the destination has no agent, and so never lists its guests.
-fn is_rolled_back(
+/// Whether Nova and the source agree that the guest has stayed on the source after a failed migration: it runs there
+/// now, or it ran there after the migration had ended and is not in error.
+fn has_stayed_on_source(
     server: &Server,
     migration: &Migration,
     host_instances: HostInstances<'_>,
@@ -124,8 +137,9 @@ pub(crate) fn objection_after_fence(
     objection(turn, Some(incident), server, host_instances, since)
 }
 
-/// Returns what forbids moving an instance whose host is running. `ended_at` is a time by which its earlier live
-/// migrations are taken to have ended. With None, an open live migration blocks the move like any other.
+/// Makes the first two checks of [`objection`] for an instance whose host is running, and which is to be moved.
+/// `ended_at` is a time by which its earlier live migrations are taken to have ended. With None, an open live migration
+/// blocks the move like any other.
 pub(crate) fn blocker(
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -138,7 +152,7 @@ pub(crate) fn blocker(
         migration.is_live()
             && ended_at.is_some_and(|at| host_instances.is_cut_short(migration, server, at))
     };
-    unfinished_work(server, host_instances, NONE_GIVEN_UP, is_cut_short)
+    unfinished_work(server, host_instances, NONE_ABANDONED, is_cut_short)
 }
 
 fn describe_copy(copy: &Guest) -> String {
@@ -152,19 +166,20 @@ fn describe_copy(copy: &Guest) -> String {
 
 /// Describes an operation of Nova that may still start or change the guest: an open migration, a rebuild or a deletion.
 ///
-/// Two kinds of open migration are ignored: evacuations with an ID up to `given_up`, which the decider has abandoned,
-/// and those for which `is_cut_short` says that they can no longer start a guest.
+/// Two kinds of open migration are ignored: evacuations with an ID up to `last_abandoned`, and those for which
+/// `is_cut_short` says that they can no longer start a guest.
 fn unfinished_work(
     server: &Server,
     host_instances: HostInstances<'_>,
-    given_up: u64,
+    last_abandoned: u64,
     is_cut_short: impl Fn(&Migration) -> bool,
 ) -> Option<String> {
-    let is_given_up = |migration: &Migration| migration.is_evacuation() && migration.id <= given_up;
+    let is_abandoned =
+        |migration: &Migration| migration.is_evacuation() && migration.id <= last_abandoned;
 
     let open_migrations = || host_instances.open_migrations(server);
     if let Some(migration) =
-        open_migrations().find(|migration| !is_given_up(migration) && !is_cut_short(migration))
+        open_migrations().find(|migration| !is_abandoned(migration) && !is_cut_short(migration))
     {
         return Some(format!(
             "migration {} is {}",
@@ -173,16 +188,15 @@ fn unfinished_work(
     }
     // An abandoned evacuation that is still open may have left the task at `rebuilding`, which Nova never clears. The
     // task then does not show that Nova is at work.
-    let is_rebuilding = server.is_rebuilding() && !open_migrations().any(is_given_up);
+    let is_rebuilding = server.is_rebuilding() && !open_migrations().any(is_abandoned);
     if is_rebuilding || server.is_deleting() {
         return Some(format!("its task state is {}", server.task()));
     }
     None
 }
 
-/// Whether the destination of a failed migration certainly runs no guest at all. That is so in three cases: neither
-/// Nova nor an agent knows it; it has announced a power-off without guests and does not respond; or its service is
-/// forced down, and it either has no agent or was fenced and is silent.
+/// Whether the destination of a failed migration certainly runs no guest at all, because it was removed, has powered
+/// itself off, or has been taken out of service.
 fn cannot_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstances<'_>) -> bool {
     let mut services = turn.services.by_host.iter();
     let Some((name, history)) =
@@ -192,14 +206,18 @@ fn cannot_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInsta
         // agent, assume that it exists.
         return !has_agent(turn, nova_host);
     };
-    let host = turn.facts.hosts.get(name);
-    if host.is_some_and(|host| host.excuse == Some(Excuse::Poweroff) && !host.responds()) {
+    let is_forced_down = history.service.is_forced_down;
+    let Some(host) = turn.facts.hosts.get(name) else {
+        // The host has no agent, so Nova's record is the only evidence.
+        return is_forced_down;
+    };
+    // `Excuse::Poweroff` means that the agent has announced a power-off without guests.
+    if host.excuse == Some(Excuse::Poweroff) && !host.responds() {
         return true;
     }
     let record = host_instances.fences.records.get(name);
     let was_fenced = record.is_some_and(|record| !record.fences.is_empty());
-    let is_gone = host.is_none_or(|host| was_fenced && host.is_silent());
-    history.service.is_forced_down && is_gone
+    is_forced_down && was_fenced && host.is_silent()
 }
 
 fn has_agent(turn: &Turn<'_>, nova_host: &str) -> bool {

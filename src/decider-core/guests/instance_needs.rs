@@ -27,15 +27,10 @@ const DISKS_WAIT_MAX: Duration = seconds(300);
 
 /// Raises one need for each kind of problem among the instances that the incident waits for.
 pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
-    // Most timers start again after a gap in the evidence. That must not delay notifying an operator, so the times here
-    // are plain differences from `now`.
+    // Most timers start again after a gap in the evidence. That must not delay notifying an operator, so the times in
+    // this module are plain differences from `now`.
     let now = turn.timer.now;
-    let is_unchanged_for_too_long = || between(incident.changed_at(), now) >= BLOCKED_MAX;
-    // While the decider may not act, a stall raises no new need, but an existing one stays.
-    let may_report_stall = turn.may_act() || incident.has_need(NeedCode::InstanceBlocked);
-    let is_stalled = may_report_stall
-        && !awaited_instances(incident).any(Instance::is_in_flight)
-        && is_unchanged_for_too_long();
+    let is_stalled = is_stalled(turn, incident);
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
     for instance in awaited_instances(incident) {
         if let Some(code) = need_code(instance, now, is_stalled) {
@@ -45,28 +40,49 @@ pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
 
     let survey = turn.memory.reads.last_survey();
     let has_survey_failed = survey.is_some_and(|survey| survey.result.is_err());
-    if has_survey_failed && incident.phase != Phase::Evacuated && is_unchanged_for_too_long() {
+    if has_survey_failed && incident.phase != Phase::Evacuated && is_long_unchanged(incident, now) {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.raise_need(NeedCode::NovaRefuses, message);
     }
 
-    // If a need with the same code carries over from the last step, raise that one with its old message, and drop the
-    // group from which a new message would be built.
-    for need in lasting_needs(turn, incident) {
+    // A need that is kept from the last step keeps its message too, so no new one is built for its code.
+    for need in needs_kept_during_retry(turn, incident) {
         groups.remove(&need.code);
         turn.raise_built_need(need);
     }
-    for (code, group) in groups {
-        let names: Vec<&str> = group
-            .iter()
-            .map(|instance| instance.name.as_str())
-            .collect();
-        let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
-        if let Some(first) = group.iter().find(|instance| !instance.detail.is_empty()) {
-            message += &format!(" ({}: {})", first.name, first.detail);
-        }
-        turn.raise_need(code, message);
+    for (code, instances) in groups {
+        turn.raise_need(code, describe_need(code, &instances, incident));
     }
+}
+
+/// Whether no evacuation is in progress, and the incident has not changed for `BLOCKED_MAX`.
+fn is_stalled(turn: &Turn<'_>, incident: &Incident) -> bool {
+    // While the decider may not act, nothing is expected to change. Only a stall that was reported before still counts.
+    if !turn.may_act() && !incident.has_need(NeedCode::InstanceBlocked) {
+        return false;
+    }
+    let is_in_progress = awaited_instances(incident).any(Instance::is_in_flight);
+    !is_in_progress && is_long_unchanged(incident, turn.timer.now)
+}
+
+fn is_long_unchanged(incident: &Incident, now: UtcTime) -> bool {
+    between(incident.changed_at(), now) >= BLOCKED_MAX
+}
+
+/// Builds a need's message: the instances' names, the advice, and the first detail that any of them has.
+fn describe_need(code: NeedCode, instances: &[&Instance], incident: &Incident) -> String {
+    let names: Vec<&str> = instances
+        .iter()
+        .map(|instance| instance.name.as_str())
+        .collect();
+    let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
+    if let Some(first) = instances
+        .iter()
+        .find(|instance| !instance.detail.is_empty())
+    {
+        message += &format!(" ({}: {})", first.name, first.detail);
+    }
+    message
 }
 
 fn awaited_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
@@ -78,7 +94,7 @@ fn awaited_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
 /// For example, an instance in `no_capacity` is `planned` and then `requested` during each retry. Those states normally
 /// raise no need, so the need would end and begin again with every attempt. Needs that this step has already raised are
 /// left out.
-fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
+fn needs_kept_during_retry(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
     let retried = || {
         awaited_instances(incident).filter(|instance| is_being_retried(instance, turn.timer.now))
     };
@@ -100,43 +116,58 @@ fn lasting_needs(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
         .collect()
 }
 
-/// Whether a slow retry, or the repeat of a lost request, is under way, and the instance has been in its present state
-/// for less than `BLOCKED_MAX`.
+/// Whether a retry is under way for an instance that has probably raised a need before. That is one with a lost
+/// request, or one that is "retried slowly" because Nova has found no host or its first few retries have failed.
 fn is_being_retried(instance: &Instance, now: UtcTime) -> bool {
+    if between(instance.since, now) >= BLOCKED_MAX {
+        // The retry is stuck itself.
+        return false;
+    }
     let is_under_way = instance.is_in_flight() || instance.is_planned_without_hold();
     let is_repeating_lost_request =
         instance.has_lost_request() && (is_under_way || instance.will_be_retried());
     let is_in_slow_retry = instance.is_retried_slowly() && is_under_way;
-    (is_in_slow_retry || is_repeating_lost_request) && between(instance.since, now) < BLOCKED_MAX
+    is_in_slow_retry || is_repeating_lost_request
 }
 
-/// Returns the need that an instance raises, if any. `is_stalled` says that the incident as a whole has no evacuation
-/// in progress, and has not changed for `BLOCKED_MAX`.
+/// Returns the need that an instance raises, if any. `is_stalled` is about the incident as a whole.
 fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
     let time_in_state = between(instance.since, now);
-    let is_held_for_too_long = time_in_state >= BLOCKED_MAX && instance.hold.is_some();
-    let are_disks_unaccepted = !instance.are_disks_accepted;
-    Some(match instance.state {
-        State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
-        State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
-        State::Planned if is_held_for_too_long || is_stalled => NeedCode::InstanceBlocked,
-        State::Planned if instance.has_lost_request() && !instance.is_retried_slowly() => {
-            NeedCode::InstanceBlocked
+    match instance.state {
+        State::Planned => need_code_while_planned(instance, time_in_state, is_stalled),
+        State::Moving if instance.is_stuck(now) => Some(NeedCode::InstanceBlocked),
+        State::Moved if time_in_state >= DISKS_WAIT_MAX && !instance.are_disks_accepted => {
+            Some(NeedCode::NotRunning)
         }
-        State::Moving if instance.is_stuck(now) => NeedCode::InstanceBlocked,
-        State::Moved if time_in_state >= DISKS_WAIT_MAX && are_disks_unaccepted => {
-            NeedCode::NotRunning
-        }
-        State::NoCapacity => NeedCode::NoCapacity,
-        State::Refused => NeedCode::NovaRefuses,
-        State::Unanswered => NeedCode::EvacuationUnanswered,
+        State::NoCapacity => Some(NeedCode::NoCapacity),
+        State::Refused => Some(NeedCode::NovaRefuses),
+        State::Unanswered => Some(NeedCode::EvacuationUnanswered),
         State::Failed if !instance.will_be_retried() || time_in_state >= RETRY_WAIT_MAX => {
-            NeedCode::EvacuationFailed
+            Some(NeedCode::EvacuationFailed)
         }
-        State::DiskReplaced if are_disks_unaccepted => NeedCode::DiskReplaced,
-        State::Ineligible => NeedCode::InstancesLeft,
-        _ => return None,
-    })
+        State::DiskReplaced if !instance.are_disks_accepted => Some(NeedCode::DiskReplaced),
+        State::Ineligible => Some(NeedCode::InstancesLeft),
+        _ => None,
+    }
+}
+
+/// Returns the need of an instance whose evacuation has yet to be requested, if it has one.
+fn need_code_while_planned(
+    instance: &Instance,
+    time_in_state: Duration,
+    is_stalled: bool,
+) -> Option<NeedCode> {
+    match instance.hold {
+        // The host is only blocklisted in Ceph, and that does not cover all of the instance's disks.
+        Some(Hold::Withheld) => Some(NeedCode::FenceFailed),
+        // The instance has been evacuated so often recently that it may be what makes its hosts fail.
+        Some(Hold::Repeated) => Some(NeedCode::Approval),
+        Some(_) if time_in_state >= BLOCKED_MAX => Some(NeedCode::InstanceBlocked),
+        _ => {
+            let awaits_quick_repeat = instance.has_lost_request() && !instance.is_retried_slowly();
+            (is_stalled || awaits_quick_repeat).then_some(NeedCode::InstanceBlocked)
+        }
+    }
 }
 
 /// Tells the operator what a need means for the instances that have it, and what to do.
@@ -173,6 +204,7 @@ fn advice(code: NeedCode, incident: &Incident) -> String {
         NeedCode::DiskReplaced => format!(
             "evacuated without its disk; save the original, then run `compute-ha recover {id} --accept-disks`"
         ),
+        // Of the codes that `need_code` returns, only `InstancesLeft` remains.
         _ => format!("not evacuated; `compute-ha incidents {id}` shows why and what to do"),
     }
 }

@@ -16,7 +16,11 @@
 //! host, and `failures` of an evacuation that had begun. The first few refusals and failures get *quick retries*. After
 //! those, or after any error, the instance is *retried slowly*.
 //!
-//! The methods here update such counters, but only return the new state as a [`Change`]. The caller passes it to
+//! A request is *lost* if Nova has made no progress with it, but may still carry it out. A *hold* is a condition that
+//! keeps a planned request from being sent. A *survey* (`HostInstances`) is one reading of Nova's records (`Server`,
+//! `Migration`) and of the guests that the agents see in libvirt.
+//!
+//! The methods here update the counters, but only return the new state as a [`Change`]. The caller passes it to
 //! [`apply_change`].
 
 use std::time::Duration;
@@ -75,9 +79,9 @@ impl Incident {
                 return false;
             }
             let should_not_run = matches!(self.goal(id), Some(Goal::Off | Goal::Stop));
-            let may_stay =
+            let may_stay_behind =
                 should_not_run && self.cannot_move_soon(instance) && !instance.has_lost_request();
-            !may_stay
+            !may_stay_behind
         })
     }
 
@@ -211,23 +215,27 @@ impl Instance {
     }
 
     /// Returns whether an automatic retry of the evacuation is due. Polls Placement if that depends on free room.
+    /// `has_new_room` means that a host has become available which the instance has not tried.
     pub(crate) fn poll_for_retry(
         &self,
         turn: &mut Turn<'_>,
         server: &Server,
         host_instances: HostInstances<'_>,
-        has_new_target: bool,
+        has_new_room: bool,
     ) -> bool {
         let id = &server.id;
         let age = turn.timer.age(self.since);
         match self.state {
-            State::NoCapacity if has_new_target => true,
-            State::NoCapacity if self.errors < ERRORS_MAX => {
-                age >= retry_pause(self.errors) || self.has_untried_target(id, host_instances)
-            }
+            State::NoCapacity if has_new_room => true,
             State::NoCapacity => {
-                age >= retry_pause(self.errors)
-                    && placement::poll_for_room(turn, server, host_instances) == Room::Possible
+                let has_paused = age >= retry_pause(self.errors);
+                if self.errors < ERRORS_MAX {
+                    has_paused || self.has_untried_target(id, host_instances)
+                } else {
+                    // So many attempts have found no host that another is made only if Placement shows room.
+                    has_paused
+                        && placement::poll_for_room(turn, server, host_instances) == Room::Possible
+                }
             }
             // Nova never answered the request, so it may still arrive and launch the guest. A repeat is safe only if it
             // goes to the same host, where libvirt runs one domain per instance. So the first request must have named
@@ -251,10 +259,9 @@ impl Instance {
         if let Some(guest) = host_instances.own_guest(id)
             && candidates.some_lack_storage(guest)
         {
-            candidates
-                .with_fit(Fit::Has, guest)
-                .nth(failed_attempts)
-                .is_some()
+            // Each attempt names one of the hosts that have the guest's storage.
+            let hosts_with_storage = candidates.with_fit(Fit::Has, guest).count();
+            failed_attempts < hosts_with_storage
         } else {
             // The storage does not limit the choice here. If the request named a target, it did so to avoid some host.
             failed_attempts < NAMED_ATTEMPTS && self.target.is_some()
@@ -270,8 +277,9 @@ impl Instance {
         if self.state == State::Unanswered {
             self.unanswered_target.clone_from(&self.target);
         }
-        self.given_up = host_instances.last_evacuation_of(id);
-        self.migration_floor = self.given_up;
+        let last_migration_id = host_instances.last_evacuation_of(id);
+        self.given_up = last_migration_id;
+        self.migration_floor = last_migration_id;
         self.awaits_retry = false;
         Some(Change::to(State::Planned))
     }
@@ -282,8 +290,9 @@ impl Instance {
         matches!(self.state, State::Moved | State::DiskReplaced) && !self.are_disks_accepted
     }
 
-    /// Accepts the disks of a moved instance once its new host reports the same storage as the old one did.
-    fn compare_disks(
+    /// Accepts the disks of a moved instance once its new host reports the same storage as the old one did. If the
+    /// storage differs, returns the change to `disk_replaced`.
+    fn accept_or_reject_disks(
         &mut self,
         server: &Server,
         host_instances: HostInstances<'_>,
@@ -301,16 +310,16 @@ impl Instance {
             target: host_instances.targets.ceph_fsid(host),
         };
         match disks::compare(old_guest, new_guest, clusters, host_instances.policy) {
-            Comparison::Kept => self.are_disks_accepted = true,
-            Comparison::Pending => {}
+            Comparison::Pending => None,
+            Comparison::Kept => {
+                self.are_disks_accepted = true;
+                None
+            }
             Comparison::Replaced(how) => {
-                return Some(Change::with_detail(
-                    State::DiskReplaced,
-                    format!("on {host}; {how}"),
-                ));
+                let detail = format!("on {host}; {how}");
+                Some(Change::with_detail(State::DiskReplaced, detail))
             }
         }
-        None
     }
 
     /// Updates the instance from a survey that includes it, and returns the resulting state change.
@@ -327,11 +336,19 @@ impl Instance {
             return Some(Change::to(State::Deleted));
         }
         match self.state {
-            State::DiskReplaced => return None,
-            State::Moved => return self.compare_disks(server, host_instances),
-            _ => {}
+            State::DiskReplaced => None,
+            State::Moved => self.accept_or_reject_disks(server, host_instances),
+            _ => self.follow_evacuation(turn, server, host_instances),
         }
+    }
 
+    /// Derives the state of an instance that was last seen on the fenced host.
+    fn follow_evacuation(
+        &mut self,
+        turn: &Turn<'_>,
+        server: &Server,
+        host_instances: HostInstances<'_>,
+    ) -> Option<Change> {
         if let Some(preflight) = host_instances.preflight
             && let Some(group) = preflight.group(&server.id)
         {
@@ -347,20 +364,20 @@ impl Instance {
             let host = server.host.as_deref().unwrap_or_default();
             return Some(Change::with_detail(State::Moved, format!("on {host}")));
         }
-        let record = newest.map(|migration| self.record_in_use(migration, host_instances));
+        let Some(newest) = newest else {
+            return self.follow_without_migration(turn, server, host_instances);
+        };
+        let migration = self.record_in_use(newest, host_instances);
         // A migration record in `error` means that the scheduler found no host, so nothing has changed. If the decider
         // has no request of its own for the instance, such a record is ignored.
         let has_no_own_request = matches!(
             self.state,
             State::Planned | State::Ineligible | State::OptedOut | State::Refused
         );
-        match record {
-            Some(migration) if migration.status == "error" && has_no_own_request => {
-                self.follow_without_migration(turn, server, host_instances)
-            }
-            Some(migration) => Some(self.follow_migration(migration, server, host_instances)),
-            None => self.follow_without_migration(turn, server, host_instances),
+        if migration.status == "error" && has_no_own_request {
+            return self.follow_without_migration(turn, server, host_instances);
         }
+        Some(self.follow_migration(migration, server, host_instances))
     }
 
     /// Returns the migration record in which Nova writes the progress of the latest request.
@@ -389,8 +406,7 @@ impl Instance {
         if migration.destination.is_some() {
             self.target.clone_from(&migration.destination);
         }
-        let cause = server.evacuation_error.as_ref().or(server.fault.as_ref());
-        let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
+        let cause = cause_suffix(server);
         let Migration { id, status, .. } = migration;
         if status == "error" {
             // Every survey shows the same record, so count it only when the state changes.
@@ -406,16 +422,12 @@ impl Instance {
         let has_ended = status == "failed"
             || has_failed_unclaimed
             || is_open_on_fenced_target(migration, server, host_instances);
-        let detail = if has_ended {
-            match &migration.destination {
-                Some(host) => format!("migration {id} to {host} failed{cause}"),
-                None => format!("migration {id} failed{cause}"),
-            }
-        } else if migration.is_open() && server.is_idle_in_error() {
-            format!("migration {id} is {status}, but the instance is in error{cause}")
-        } else {
+        // The record still looks open, but Nova has given up on the instance or its state was reset.
+        let is_open_but_idle = migration.is_open() && server.is_idle_in_error();
+        if !has_ended && !is_open_but_idle {
             return Change::to(State::Moving);
-        };
+        }
+
         if self.state != State::Failed {
             self.failures += 1;
         }
@@ -423,6 +435,11 @@ impl Instance {
         // have ended or have been given up by the decider, which then has reset the instance.
         let has_copy = host_instances.copies(&server.id).next().is_some();
         self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
+        let detail = match &migration.destination {
+            Some(host) if has_ended => format!("migration {id} to {host} failed{cause}"),
+            None if has_ended => format!("migration {id} failed{cause}"),
+            _ => format!("migration {id} is {status}, but the instance is in error{cause}"),
+        };
         Change::with_detail(State::Failed, detail)
     }
 
@@ -447,6 +464,7 @@ impl Instance {
                     "Nova has created no migration".to_owned(),
                 ))
             }
+            // Nova's answer has not arrived, but the task shows that it has accepted the request.
             State::Requested | State::Unanswered if server.is_rebuilding() => {
                 Some(Change::to(State::Moving))
             }
@@ -494,6 +512,14 @@ impl Instance {
     pub(super) fn last_progress(&self) -> UtcTime {
         self.progressed_at
             .map_or(self.since, |at| at.max(self.since))
+    }
+}
+
+/// Returns ": " and Nova's explanation of a failed evacuation, or an empty string if it gives none.
+fn cause_suffix(server: &Server) -> String {
+    match server.evacuation_error.as_ref().or(server.fault.as_ref()) {
+        Some(cause) => format!(": {cause}"),
+        None => String::new(),
     }
 }
 
@@ -547,13 +573,13 @@ pub(crate) fn apply_change(
     if !is_new_state && !is_new_detail {
         return;
     }
-    let change = match (state, detail.as_str()) {
+    let description = match (state, detail.as_str()) {
         (_, "") => format!("is {state}"),
         (State::OptedOut, _) => format!("is not moved: {detail}"),
         (State::Planned, _) => format!("will be retried after: {detail}"),
         _ => format!("is {state}: {detail}"),
     };
-    let message = format!("{} ({id}) {change}", instance.name);
+    let message = format!("{} ({id}) {description}", instance.name);
     turn.journal(EventKind::Instance, message);
     if is_new_state {
         instance.state = state;

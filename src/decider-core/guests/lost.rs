@@ -1,13 +1,15 @@
 //! Repeats an evacuation that Nova has lost, in a way that cannot launch the guest twice.
 //!
-//! The decider cannot tell a lost request from a slow one, so it assumes that the old request may still run:
+//! The decider cannot tell a lost request from a slow one, so it assumes that the old request may still run. It relies
+//! on one step in Nova: each request sets the instance's task to `rebuilding`, and a target must change that task
+//! before it launches the guest. Only one of several competing requests can make that change.
 //!
-//! - A target launches the guest only after it has changed the instance's task from `rebuilding`, which only one
-//!   request can do. A request sets that task again, so first the instance's state is reset. An old request that no host
-//!   has begun can then only compete with the new one.
-//! - One that a host has begun may be past that point. The new request then names the same host, where libvirt runs one
-//!   domain for each instance.
-//! - A request that loses sets the task again, which would admit a third. So only one request is ever given up.
+//! - The decider first resets the instance's state, which clears the task, and then repeats the request. An old request
+//!   that no host has begun then competes with the new one, and only one of them launches the guest.
+//! - An old request that a host has begun may already have changed the task. The new request then names the same host,
+//!   where libvirt runs only one domain for each instance.
+//! - The loser of the competition sets the task to `rebuilding` again, which would let a third request launch a second
+//!   guest. So only one request is ever given up.
 //!
 //! [`reset_stuck_evacuations`] does the reset, and [`allowed_repeat`] then says where the new request may go.
 //! `docs/development/evacuations.md` derives these rules from Nova's source.
@@ -21,7 +23,7 @@ use super::instances::{Change, LOST_AFTER};
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Case, Incident, Instance, InstanceState as State, Server};
+use crate::{Action, Case, Guest, Incident, Instance, InstanceState as State, Server};
 
 /// Where the next request may send an instance.
 pub(crate) enum Repeat {
@@ -56,19 +58,14 @@ pub(crate) fn reset_stuck_evacuations(
         } else if instance.state == State::Planned && instance.was_reset && server.is_rebuilding() {
             // The task is `rebuilding` again after the reset, which blocks the retry. Either a request that lost the
             // race for the launch has set it while failing, or the old request is still at work.
-            if may_reset_again(server, is_overdue, host_instances) {
+            let open_rebuilds = server.open_rebuilds.as_ref();
+            let have_rebuilds_ended = open_rebuilds.is_some_and(|open| open.is_empty());
+            let has_active_copy = active_copy(server, host_instances).is_some();
+            if (have_rebuilds_ended || is_overdue) && !has_active_copy {
                 reset_state(turn, server, instance);
             }
         }
     }
-}
-
-/// Whether no host is rebuilding the instance or the wait for that is overdue, and no target has created a domain.
-fn may_reset_again(server: &Server, is_overdue: bool, host_instances: HostInstances<'_>) -> bool {
-    let open_rebuilds = server.open_rebuilds.as_ref();
-    let has_no_open_rebuild = open_rebuilds.is_some_and(|open| open.is_empty());
-    let has_domain = leftover_domain(server, host_instances, None).is_some();
-    (has_no_open_rebuild || is_overdue) && !has_domain
 }
 
 /// Returns where the next evacuation request may send an instance, given that an earlier request may still be running.
@@ -78,21 +75,41 @@ pub(crate) fn allowed_repeat(
     instance: &Instance,
     host_instances: HostInstances<'_>,
 ) -> Repeat {
-    // Find the hosts on which the old request may still launch the guest.
-    let mut busy_hosts: BTreeSet<&String> = instance.unanswered_target.iter().collect();
-    if instance.was_reset {
-        // `open_rebuilds` names the hosts that have begun a rebuild and not ended it. While the task is still
-        // `rebuilding`, another host could go on to launch the guest just after that reading. So the list is conclusive
-        // only once the reset has cleared the task.
-        let Some(rebuilds) = &server.open_rebuilds else {
-            return Repeat::NotYet;
-        };
-        if server.is_rebuilding() {
-            return Repeat::NotYet;
-        }
+    // `open_rebuilds` names the hosts that have begun a rebuild and not ended it. While the task is still `rebuilding`,
+    // another host could go on to launch the guest just after that reading. So the list is conclusive only once the
+    // reset has cleared the task.
+    let are_rebuilds_known = server.open_rebuilds.is_some() && !server.is_rebuilding();
+    if instance.was_reset && !are_rebuilds_known {
+        return Repeat::NotYet;
+    }
+
+    // libvirt runs one domain per instance on a host, so a repeat is safe if it goes to the only host that may still
+    // launch the guest. With two such hosts, no target is safe.
+    let mut hosts = hosts_that_may_launch(turn, server, instance, host_instances).into_iter();
+    match (hosts.next(), hosts.next()) {
+        (None, _) => Repeat::Anywhere,
+        (Some(host), None) => repeat_to_same_host(host, server, host_instances),
+        (Some(first), Some(second)) => Repeat::Blocked(format!(
+            "{first} and {second} may both still be rebuilding it"
+        )),
+    }
+}
+
+/// Returns the hosts on which an earlier request may still launch the guest, or may just have launched it.
+fn hosts_that_may_launch<'a>(
+    turn: &Turn<'_>,
+    server: &'a Server,
+    instance: &'a Instance,
+    host_instances: HostInstances<'a>,
+) -> BTreeSet<&'a String> {
+    let mut hosts: BTreeSet<&String> = instance.unanswered_target.iter().collect();
+    if instance.was_reset
+        && let Some(rebuilds) = &server.open_rebuilds
+    {
         for (host, began_at) in rebuilds {
+            // A fence since the rebuild began has ended it.
             if !host_instances.was_fenced_since(host, *began_at) {
-                busy_hosts.insert(host);
+                hosts.insert(host);
             }
         }
         // A target whose agent is silent counts too. The old request may have ended there just now, and have left a
@@ -102,35 +119,26 @@ pub(crate) fn allowed_repeat(
             .filter(|migration| migration.is_evacuation() && !migration.is_unclaimed())
             .filter_map(|migration| migration.destination.as_ref())
             .filter(|host| is_silent(turn, host));
-        busy_hosts.extend(silent_targets);
+        hosts.extend(silent_targets);
     }
-    busy_hosts.retain(|host| !host_instances.is_fenced_off(host));
-
-    // libvirt runs one domain per instance on a host, so a repeat is safe if it goes to the only host that may still
-    // launch the guest. With two such hosts, no target is safe.
-    let mut hosts = busy_hosts.into_iter();
-    match (hosts.next(), hosts.next()) {
-        (None, _) => Repeat::Anywhere,
-        (Some(first), Some(second)) => Repeat::Blocked(format!(
-            "{first} and {second} may both still be rebuilding it"
-        )),
-        (Some(host), None) => repeat_to_busy_host(host, server, host_instances),
-    }
+    hosts.retain(|host| !host_instances.is_fenced_off(host));
+    hosts
 }
 
 /// Limits the repeat to the one host that may still launch the guest, unless that host cannot take it.
-fn repeat_to_busy_host(
-    host: &String,
-    server: &Server,
-    host_instances: HostInstances<'_>,
-) -> Repeat {
-    if let Some(why) = leftover_domain(server, host_instances, Some(host)) {
-        return Repeat::Blocked(why);
+fn repeat_to_same_host(host: &str, server: &Server, host_instances: HostInstances<'_>) -> Repeat {
+    // Nova refuses to rebuild an instance beside its domain, so even a stopped one on that host blocks the repeat.
+    let domain_on_host = host_instances
+        .guests
+        .iter()
+        .find(|guest| guest.instance == server.id && is_same_host(host, &guest.host));
+    if let Some(domain) = active_copy(server, host_instances).or(domain_on_host) {
+        return Repeat::Blocked(describe_leftover_domain(domain));
     }
     let mut targets = host_instances.candidates().all();
     let is_up_and_enabled = targets.any(|target| target.host.eq_ignore_ascii_case(host));
     if is_up_and_enabled {
-        Repeat::OnlyTo(host.clone())
+        Repeat::OnlyTo(host.to_owned())
     } else {
         Repeat::Blocked(format!(
             "{host} may still be rebuilding it, and is not up and enabled"
@@ -158,28 +166,35 @@ fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
 /// Two things count as progress: that the target has begun this evacuation, and that it has finished any other. A
 /// target that is working through a backlog is slow, but has not lost the request, so its instances must not be reset.
 fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let now = turn.timer.now;
-    let incidents = turn.other_incidents.values().chain([&*incident]);
-    let instances = incidents.flat_map(|incident| incident.instances.values());
-    let has_just_moved = |instance: &&Instance| {
-        instance.state == State::Moved && turn.timer.is_within(instance.since, LOST_AFTER)
-    };
-    let arrivals: Vec<(String, UtcTime)> = instances
-        .filter(has_just_moved)
-        .filter_map(|instance| Some((instance.destination.clone()?, instance.since)))
-        .collect();
+    let arrivals = recent_arrivals(turn, incident);
     for (id, instance) in &mut incident.instances {
-        if instance.state != State::Moving || !is_claimed(id, host_instances) {
+        if instance.state != State::Moving || !has_target_begun(id, host_instances) {
             continue;
         }
-        let at_its_target = arrivals
-            .iter()
-            .filter(|(host, _)| Some(host) == instance.target.as_ref());
-        let latest_arrival = at_its_target.map(|(_, at)| *at).max();
         // If `progressed_at` is not set yet, this is the first survey in which the target has begun the evacuation.
-        let progressed_at = instance.progressed_at.unwrap_or(now);
-        instance.progressed_at = latest_arrival.max(Some(progressed_at));
+        let mut progressed_at = instance.progressed_at.unwrap_or(turn.timer.now);
+        for (host, arrived_at) in &arrivals {
+            if instance.target.as_ref() == Some(host) {
+                progressed_at = progressed_at.max(*arrived_at);
+            }
+        }
+        instance.progressed_at = Some(progressed_at);
     }
+}
+
+/// Returns the target and the time of each evacuation, of any incident, that has succeeded within `LOST_AFTER`.
+fn recent_arrivals(turn: &Turn<'_>, incident: &Incident) -> Vec<(String, UtcTime)> {
+    let incidents = turn.other_incidents.values().chain([incident]);
+    let mut arrivals = Vec::new();
+    for instance in incidents.flat_map(|incident| incident.instances.values()) {
+        if instance.state == State::Moved
+            && turn.timer.is_within(instance.since, LOST_AFTER)
+            && let Some(host) = &instance.destination
+        {
+            arrivals.push((host.clone(), instance.since));
+        }
+    }
+    arrivals
 }
 
 /// Returns why an overdue evacuation must not be reset yet. Either it may only be slow, and the reset would make it
@@ -194,6 +209,7 @@ fn reason_to_wait(
     let mut open = host_instances
         .evacuations_of(id)
         .filter(|migration| migration.is_open());
+    // An open evacuation is normally `accepted` (unclaimed) or `pre-migrating` (claimed by a target).
     let in_unknown_status =
         open.find(|migration| !migration.is_unclaimed() && !migration.is_claimed());
     let is_rebuilt_from_image = disks::obstacle(server, host_instances.own_guest(id)).is_some();
@@ -202,11 +218,11 @@ fn reason_to_wait(
             "migration {} is {}",
             migration.id, migration.status
         ))
-    } else if let Some(why) = leftover_domain(server, host_instances, None) {
-        Some(why)
+    } else if let Some(copy) = active_copy(server, host_instances) {
+        Some(describe_leftover_domain(copy))
     } else if instance.is_repeat {
         Some("two requests may be waiting in Nova, and a third needs an approval".to_owned())
-    } else if is_rebuilt_from_image && is_claimed(id, host_instances) {
+    } else if is_rebuilt_from_image && has_target_begun(id, host_instances) {
         Some("its target may still be downloading its image".to_owned())
     } else if case.nova.targets == 0 {
         Some("no other host is up and enabled".to_owned())
@@ -215,27 +231,22 @@ fn reason_to_wait(
     }
 }
 
-/// Describes a domain that a target has created, and that Nova will not remove: an active one on any host, or any on
-/// `target`. Nova refuses to rebuild an instance beside its domain.
-fn leftover_domain(
-    server: &Server,
-    host_instances: HostInstances<'_>,
-    target: Option<&String>,
-) -> Option<String> {
-    let id = &server.id;
-    let mut guests = host_instances.guests.iter();
-    let on_target = guests.find(|guest| {
-        guest.instance == *id && target.is_some_and(|host| is_same_host(host, &guest.host))
-    });
-    let guest = host_instances.copies(id).next().or(on_target)?;
-    Some(format!(
+/// Returns an active domain of the instance on any other host.
+fn active_copy<'a>(server: &'a Server, host_instances: HostInstances<'a>) -> Option<&'a Guest> {
+    host_instances.copies(&server.id).next()
+}
+
+/// Tells an operator how to remove a domain that a target has created, and that Nova will not remove.
+fn describe_leftover_domain(guest: &Guest) -> String {
+    let id = &guest.instance;
+    format!(
         "{} has a {} domain of it; unless nova-compute there is still working on it, delete its Open vSwitch ports and run `virsh destroy {id}; virsh undefine --nvram {id}` there",
         guest.host, guest.state
-    ))
+    )
 }
 
 /// Whether a target has begun an evacuation of the instance, and has not ended it.
-fn is_claimed(id: &str, host_instances: HostInstances<'_>) -> bool {
+fn has_target_begun(id: &str, host_instances: HostInstances<'_>) -> bool {
     host_instances
         .evacuations_of(id)
         .any(|migration| migration.is_claimed())

@@ -2,16 +2,18 @@
 //!
 //! Normally Nova's scheduler chooses. But it may pick a host that died seconds ago, or one that has lost the instance's
 //! storage, because their services still count as up. In such cases the decider names a target in its request.
+//!
+//! A *target* is a host that Nova has as up and enabled. It is *unfit* if it cannot run the instance in spite of that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha_model::{HostNames, Resolved};
+use ha_model::{HostNames, Resolved, UtcTime};
 
 use crate::memory::targets::{Fit, Target};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Incident, Instance, Resources, Server, Storage, seconds};
+use crate::{Action, Host, Incident, Instance, Resources, Server, Storage, seconds};
 
 /// How long Nova may still schedule to a dead host: its default `service_down_time`, and the age of a listing.
 const DOWN_WITHIN: Duration = seconds(90);
@@ -43,33 +45,59 @@ pub(crate) enum Room {
 
 /// Returns for how long a target has been unable to run the instance, or None if nothing shows that it is unable.
 ///
-/// A target is unfit if it has lost storage that the instance uses, or if it has just fallen silent. A silent host is
-/// not unfit if it answers pings and its Nova service has reported since, or if Nova still has it as up after
-/// `DOWN_WITHIN`. It then only lacks its agent.
-fn unfit_for(
+/// A target is unfit if it has lost storage that the instance uses, or if it has just fallen silent.
+fn time_unfit(
     turn: &Turn<'_>,
     target: &Target,
     id: &str,
     host_instances: HostInstances<'_>,
 ) -> Option<Duration> {
+    // Nothing is known against a target without an agent.
     let host = turn.facts.hosts.get(&target.agent)?;
     if let Storage::Lost { since, .. } = host.storage {
-        let mut disks = host_instances.own_guest(id)?.disks.iter().flatten();
-        let has_lost_instance_disk = host.ping_veto().is_none()
-            && !host.may_have_filtered_pings()
-            && disks.any(|disk| host.lost_disks().contains(disk));
-        return has_lost_instance_disk.then(|| turn.timer.age(since));
+        return has_lost_disk_of(host, id, host_instances).then(|| turn.timer.age(since));
     }
-    let since = host.silent_since()?;
-    let age = turn.timer.age(since);
-    let report = turn.services.by_host.get(&target.agent)?.report;
-    let only_lacks_agent =
-        host.answers_pings() && report.is_some_and(|report| report.after.sent_at > since);
-    if only_lacks_agent || age >= DOWN_WITHIN {
-        None
-    } else {
-        Some(age)
+    if let Some(since) = host.silent_since()
+        && may_have_just_died(turn, target, host, since)
+    {
+        return Some(turn.timer.age(since));
     }
+    None
+}
+
+/// Whether a host that reports a loss of storage has really lost one of the instance's disks.
+fn has_lost_disk_of(host: &Host, id: &str, host_instances: HostInstances<'_>) -> bool {
+    // If only pings fail, while a probe of the storage still succeeds for example, they may merely be filtered.
+    let is_loss_in_doubt = host.ping_veto().is_some() || host.may_have_filtered_pings();
+    if is_loss_in_doubt {
+        return false;
+    }
+    let Some(guest) = host_instances.own_guest(id) else {
+        return false;
+    };
+    let mut disks = guest.disks.iter().flatten();
+    disks.any(|disk| host.lost_disks().contains(disk))
+}
+
+/// Whether a target whose agent is silent may be dead, and does not merely lack its agent.
+fn may_have_just_died(
+    turn: &Turn<'_>,
+    target: &Target,
+    host: &Host,
+    silent_since: UtcTime,
+) -> bool {
+    if turn.timer.age(silent_since) >= DOWN_WITHIN {
+        // Nova would no longer have a dead host as up.
+        return false;
+    }
+    let Some(history) = turn.services.by_host.get(&target.agent) else {
+        return false;
+    };
+    let has_service_reported_since = history
+        .report
+        .is_some_and(|report| report.after.sent_at > silent_since);
+    let is_seen_running = host.answers_pings() && has_service_reported_since;
+    !is_seen_running
 }
 
 /// Whether some other host is up, enabled and able to run the instance.
@@ -77,7 +105,7 @@ pub(crate) fn has_target(turn: &Turn<'_>, id: &str, host_instances: HostInstance
     host_instances
         .candidates()
         .all()
-        .any(|target| unfit_for(turn, target, id, host_instances).is_none())
+        .any(|target| time_unfit(turn, target, id, host_instances).is_none())
 }
 
 /// Asks Placement for the hosts' free resources if a reading is due, and evaluates the latest one.
@@ -99,7 +127,7 @@ pub(crate) fn poll_for_room(
     let targets = host_instances
         .candidates()
         .all()
-        .filter(|target| unfit_for(turn, target, &server.id, host_instances).is_none());
+        .filter(|target| time_unfit(turn, target, &server.id, host_instances).is_none());
     let may_have_room = free_resources(free, targets).any(|free| may_fit(server, free));
     if may_have_room {
         Room::Possible
@@ -155,24 +183,30 @@ pub(crate) fn choose_destination(
     host_instances: HostInstances<'_>,
 ) -> Destination {
     let id = &server.id;
-    let BadTargets {
-        mut avoided,
-        unfit,
-        has_long_unfit_target,
-    } = find_bad_targets(turn, id, host_instances);
+    let bad = find_bad_targets(turn, id, host_instances);
 
-    // Naming a target has a risk: if that host is full, the evacuation fails, and a stopped instance ends up in error.
-    // So the scheduler chooses for a stopped instance, and also after Nova has refused a request or found no room. The
-    // exception is a target that stays unfit, since the scheduler might choose it again and again.
     let is_naming_harmless =
         instance.errors == 0 && instance.refusals == 0 && server.vm_state != "stopped";
-    if !is_naming_harmless && !has_long_unfit_target {
-        avoided.clear();
-    }
-    let excluded: &[&String] = if has_long_unfit_target { &unfit } else { &[] };
+    let unwanted = if bad.has_long_unfit_target {
+        // The scheduler might choose that target again and again, so a host has to be named.
+        Unwanted {
+            avoided: &bad.avoided,
+            excluded: &bad.unfit,
+        }
+    } else if is_naming_harmless {
+        Unwanted {
+            avoided: &bad.avoided,
+            excluded: &[],
+        }
+    } else {
+        // Naming a target has a risk: if that host is full, the evacuation fails, and a stopped instance ends up in
+        // error. So the scheduler chooses for a stopped instance, and after Nova has refused a request or found no
+        // room.
+        Unwanted::default()
+    };
 
-    let Some(host) = choose_target(turn, incident, id, &avoided, excluded, host_instances) else {
-        let will_nova_drop_unfit_soon = !unfit.is_empty() && !has_long_unfit_target;
+    let Some(host) = choose_target(turn, incident, id, unwanted, host_instances) else {
+        let will_nova_drop_unfit_soon = !bad.unfit.is_empty() && !bad.has_long_unfit_target;
         return if will_nova_drop_unfit_soon {
             Destination::NotYet
         } else {
@@ -192,7 +226,7 @@ pub(crate) fn choose_destination(
 struct BadTargets<'a> {
     /// Those that are unfit, are expected to go down, or have failed to take the instance before.
     avoided: Vec<&'a String>,
-    /// Those that cannot run the instance; see [`unfit_for`].
+    /// Those that cannot run the instance; see [`time_unfit`].
     unfit: Vec<&'a String>,
     /// Whether one has been unfit for `DOWN_WITHIN`. Nova would have dropped a dead host by then, so this one has only
     /// lost its storage, and Nova will keep offering it.
@@ -207,10 +241,12 @@ fn find_bad_targets<'a>(
     let failed_targets = host_instances.failed_destinations(id);
     let mut bad = BadTargets::default();
     for target in host_instances.candidates().all() {
-        let unfit_for = unfit_for(turn, target, id, host_instances);
+        let unfit_for = time_unfit(turn, target, id, host_instances);
         let host = turn.facts.hosts.get(&target.agent);
-        let is_excused = host.is_some_and(|host| host.excuse.is_some());
-        if unfit_for.is_some() || is_excused || failed_targets.contains(&&target.host) {
+        // A host has an `excuse` if it is in maintenance, or has announced a reboot or power-off.
+        let is_going_down = host.is_some_and(|host| host.excuse.is_some());
+        let has_failed_before = failed_targets.contains(&&target.host);
+        if unfit_for.is_some() || is_going_down || has_failed_before {
             bad.avoided.push(&target.host);
         }
         if let Some(age) = unfit_for {
@@ -228,23 +264,30 @@ pub(crate) fn choose_target_by_storage(
     id: &str,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    choose_target(turn, incident, id, &[], &[], host_instances)
+    choose_target(turn, incident, id, Unwanted::default(), host_instances)
+}
+
+/// The hosts from which [`choose_target`] should keep an instance.
+#[derive(Clone, Copy, Default)]
+struct Unwanted<'a> {
+    /// To keep the instance from these, another host is named if a healthy one exists in the same zone.
+    avoided: &'a [&'a String],
+    /// To keep the instance from these, the best host is named in any case.
+    excluded: &'a [&'a String],
 }
 
 /// Returns the host to name in the request, or None to let the scheduler choose. The scheduler still validates a named
 /// host.
 ///
-/// A host has to be named if only some targets have the guest's storage, or if any is `excluded`. The hosts in
-/// `avoided` are merely undesirable: to keep the instance from them, a host is named only if it is healthy and in the
-/// same zone.
+/// A host also has to be named if only some targets have the guest's storage.
 fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,
     id: &str,
-    avoided: &[&String],
-    excluded: &[&String],
+    unwanted: Unwanted<'_>,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
+    let Unwanted { avoided, excluded } = unwanted;
     let guest = host_instances.own_guest(id)?;
     let candidates = host_instances.candidates();
     let only_some_have_storage = candidates.some_lack_storage(guest);
@@ -283,7 +326,7 @@ fn choose_target(
     } else {
         candidates.all().min_by_key(|target| drawbacks(target))?
     };
-    if must_name || drawbacks(best).allows_replacement() {
+    if must_name || drawbacks(best).is_good_alternative() {
         Some(best.host.clone())
     } else {
         None
@@ -307,7 +350,7 @@ struct Drawbacks {
 
 impl Drawbacks {
     /// Whether the target is good enough to be named only to avoid another host.
-    fn allows_replacement(&self) -> bool {
+    fn is_good_alternative(&self) -> bool {
         !self.is_unhealthy && !self.is_in_other_zone && !self.is_avoided
     }
 }

@@ -39,7 +39,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     };
 
-    // Starts have the same order as evacuations.
+    // Starts have the same order as evacuations. The loop works on copies of the entries and writes them back, because
+    // `reconcile` reads the whole incident.
     let ranks = ranks(host_instances.servers.iter(), host_instances.policy);
     let mut entries: Vec<_> = incident.ledger.clone().into_iter().collect();
     entries.sort_by_key(|(id, _)| ranks.get(id.as_str()).copied());
@@ -55,17 +56,15 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             continue;
         };
         let is_here = host_instances.is_here(server);
-        let instance = incident.instances.get(&id);
-        let is_being_evacuated = incident.is_evacuating()
-            && instance
-                .is_some_and(|instance| !instance.is_settled() && instance.state != State::Moved);
         let awaits_its_host = is_here && incident.phase != Phase::Releasing;
-        if is_being_evacuated || awaits_its_host {
+        if awaits_its_host || is_being_evacuated(incident, &id) {
             continue;
         }
+        // A guest here has waited since its host's return at the earliest, and one elsewhere since its move.
         let waiting_since = if is_here {
             entry.since.max(incident.phase_since)
         } else {
+            let instance = incident.instances.get(&id);
             instance.map_or(entry.since, |instance| instance.since)
         };
         let progress = reconcile(turn, Some(incident), server, host_instances, &mut entry);
@@ -78,6 +77,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         incident.ledger.insert(id, entry);
     }
     overdue.raise_needs(turn, incident.id);
+}
+
+/// Whether the incident is still working on moving the instance, so that it is too early to start its guest.
+fn is_being_evacuated(incident: &Incident, id: &str) -> bool {
+    let Some(instance) = incident.instances.get(id) else {
+        return false;
+    };
+    incident.is_evacuating() && !instance.is_settled() && instance.state != State::Moved
 }
 
 /// Raises the previous step's needs about guests again. A need ends unless it is raised in every step, and without a
@@ -120,6 +127,7 @@ pub(super) fn reconcile(
     // still carrying that out and the guest is active, the order does not count yet.
     let is_order_in_progress = server.task_state.is_some() && guest.is_some_and(Guest::is_active);
     let is_ended_by_owner = server.is_unwanted() && !is_order_in_progress;
+    // A guest that was evacuated without its original disk is not started either.
     let is_disk_replaced = instance.is_some_and(|instance| instance.state == State::DiskReplaced);
     if is_ended_by_owner || is_disk_replaced {
         entry.set(Goal::Off, timer.now);
@@ -234,7 +242,7 @@ fn confirm_running(
     host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
-    let progress = track_run(server, guest, entry, turn.timer);
+    let progress = track_running_period(server, guest, entry, turn.timer);
     // This check also repairs a port that is bound to another host. It comes before the early return, so that the guest
     // gets its network at once instead of after its first 30 s.
     let check = connections::check_running_guest(turn, server, host_instances);
@@ -263,10 +271,16 @@ fn confirm_running(
 
 /// Returns `Reached` if an active guest has run for long enough without I/O errors. Notes its start and its I/O errors
 /// in the entry.
-fn track_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> Progress {
+fn track_running_period(
+    server: &Server,
+    guest: &Guest,
+    entry: &mut Entry,
+    timer: Timer,
+) -> Progress {
     if guest.state == GuestState::IoError {
         entry.io_error_at = Some(guest.since);
     }
+    // A guest that is paused on purpose, according to Nova, is as it should be.
     let is_working = guest.state == GuestState::Running || server.vm_state == "paused";
     // A guest that has had I/O errors counts as working only after it was restarted. The errors may have ended only
     // because the guest stopped trying to write.
@@ -297,18 +311,23 @@ fn was_shut_down_before_takeover(
     let Some(host_returned_at) = starting::reachable_since(turn, &guest.host) else {
         return false;
     };
-    let moved_at = incident
-        .instances
-        .get(&guest.instance)
-        .map(|instance| instance.since);
-    let started_at = entry.started_at.max(moved_at).unwrap_or(host_returned_at);
-    let last_disturbance = started_at.max(host_returned_at).max(incident.opened_at);
-    let has_run_undisturbed = guest
+    // `since` is when the guest entered its present state, and `memory.since()` when this decider took over.
+    let has_stopped_before_takeover = guest.since < turn.memory.since();
+    let is_reported_as_not_running = incident.has_need(NeedCode::NotRunning);
+    if !has_stopped_before_takeover || guest.has_crashed || is_reported_as_not_running {
+        return false;
+    }
+
+    // The guest must have run for long enough after the last event that could have made its start fail.
+    let instance = incident.instances.get(&guest.instance);
+    let moved_at = instance.map(|instance| instance.since);
+    let mut last_disturbance = host_returned_at.max(incident.opened_at);
+    if let Some(started_or_moved_at) = entry.started_at.max(moved_at) {
+        last_disturbance = last_disturbance.max(started_or_moved_at);
+    }
+    guest
         .ran_until
-        .is_some_and(|until| between(last_disturbance, until) > SETTLED_AFTER);
-    let was_shut_down = has_run_undisturbed && !guest.has_crashed;
-    let stopped_before_takeover = guest.since < turn.memory.since();
-    was_shut_down && stopped_before_takeover && !incident.has_need(NeedCode::NotRunning)
+        .is_some_and(|until| between(last_disturbance, until) > SETTLED_AFTER)
 }
 
 /// Stops a guest that should not run, and that its evacuation has started.
@@ -362,8 +381,7 @@ fn leave_stopped(
 ) -> Progress {
     // An approval only guards a start, and nothing is started here.
     let is_approved = true;
-    let check = connections::prepare_start(turn, server, host_instances, is_approved);
-    match check {
+    match connections::prepare_start(turn, server, host_instances, is_approved) {
         Check::Pending => return Progress::AWAITS_CONNECTIONS,
         Check::Disconnected(why) if server.vm_state == "error" => {
             return Progress::Disconnected(why);
@@ -396,42 +414,34 @@ impl Instance {
         let host = server.host.as_deref()?;
         let guest = host_instances.current_guest_at_home(server);
 
-        // `running_at` is the start of the first good run. It is forgotten if that run ends before the goal is reached.
         if let Some(guest) = guest {
-            let runs_well = guest.state == GuestState::Running && !entry.has_had_io_errors(guest);
-            if runs_well && matches!(entry.goal, Goal::Start | Goal::Done) {
-                self.running_at.get_or_insert(guest.since);
-            } else if entry.goal == Goal::Start {
-                self.running_at = None;
-            }
+            self.update_running_at(entry, guest);
         }
 
-        match (entry.goal, self.state) {
-            (Goal::Done, State::Moved) => Some(Change::with_detail(
-                State::Recovered,
-                format!("running on {host}"),
-            )),
-            (Goal::Off, State::Moved) => Some(Change::with_detail(
-                State::Recovered,
-                format!("stopped on {host}"),
-            )),
-            (Goal::Start, state) => {
-                let guest = guest?;
-                if guest.state == GuestState::IoError {
-                    Some(Change::with_detail(
-                        State::Moved,
-                        format!("on {host}, with I/O errors"),
-                    ))
-                } else if state == State::Recovered && entry.is_crash {
-                    Some(Change::with_detail(
-                        State::Moved,
-                        format!("on {host}, where it has crashed"),
-                    ))
-                } else {
-                    None
-                }
+        let (state, detail) = match (self.state, entry.goal, guest) {
+            (State::Moved, Goal::Done, _) => (State::Recovered, format!("running on {host}")),
+            (State::Moved, Goal::Off, _) => (State::Recovered, format!("stopped on {host}")),
+            (_, Goal::Start, Some(guest)) if guest.state == GuestState::IoError => {
+                (State::Moved, format!("on {host}, with I/O errors"))
             }
-            _ => None,
+            (State::Recovered, Goal::Start, Some(_)) if entry.is_crash => {
+                (State::Moved, format!("on {host}, where it has crashed"))
+            }
+            _ => return None,
+        };
+        Some(Change::with_detail(state, detail))
+    }
+
+    /// Notes when the guest's first run without I/O errors began, which is the end of its downtime. That time is
+    /// forgotten if the run ends before the goal is reached.
+    fn update_running_at(&mut self, entry: &Entry, guest: &Guest) {
+        let runs_well = guest.state == GuestState::Running && !entry.has_had_io_errors(guest);
+        match entry.goal {
+            Goal::Start | Goal::Done if runs_well => {
+                self.running_at.get_or_insert(guest.since);
+            }
+            Goal::Start => self.running_at = None,
+            _ => {}
         }
     }
 }

@@ -20,12 +20,24 @@ const SCHEDULER_LAG: Duration = seconds(5);
 /// How long Nova may take to enable a reserved host before the next one is tried.
 const ENABLE_TIMEOUT: Duration = seconds(60);
 
+/// The longest pause between two listings of Nova's services while a reserved host is being enabled or disabled.
+const LISTING_INTERVAL_MAX: Duration = seconds(9);
+
 impl Reserve {
     /// Whether this reserved host is enabled, and the instance has had no chance to land on it. That is so if the
     /// instance entered its present state before the host was enabled, or less than `SCHEDULER_LAG` afterwards.
     pub(crate) fn is_untried_by(&self, instance: &Instance) -> bool {
-        let is_too_late_for_instance = |at| between(at, instance.since) < SCHEDULER_LAG;
-        !self.is_released && self.enabled_at.is_some_and(is_too_late_for_instance)
+        let Some(enabled_at) = self.enabled_at else {
+            return false;
+        };
+        // This is zero if the host was enabled only after the instance's last attempt.
+        let enabled_before_attempt = between(enabled_at, instance.since);
+        !self.is_released && enabled_before_attempt < SCHEDULER_LAG
+    }
+
+    /// Whether the incident still waits for Nova to list the host as enabled.
+    fn is_being_enabled(&self) -> bool {
+        !self.is_released && self.enabled_at.is_none()
     }
 }
 
@@ -49,6 +61,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.is_inherited || incident.closed.is_some() || !turn.may_act() {
         return;
     }
+    // The list is taken out, because each reserve is updated while the whole incident is read.
     let mut reserves = std::mem::take(&mut incident.reserves);
     for reserve in reserves.iter_mut().filter(|reserve| !reserve.is_released) {
         advance_reserve(turn, incident, reserve);
@@ -56,10 +69,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     // Enable one host at a time: the next only when the instances have tried the previous one.
     let needs_room =
         incident.phase == Phase::Evacuating && incident.any_instance(Instance::lacks_room);
-    let may_still_help = |reserve: &Reserve| {
-        let is_being_enabled = !reserve.is_released && reserve.enabled_at.is_none();
-        is_being_enabled || has_yet_to_try(incident, reserve)
-    };
+    let may_still_help =
+        |reserve: &Reserve| reserve.is_being_enabled() || has_yet_to_try(incident, reserve);
     if needs_room
         && !reserves.iter().any(may_still_help)
         && let Some(next) = enable_next(turn, &reserves)
@@ -87,9 +98,10 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
             && !turn.other_incidents.contains_key(*name)
     })?;
     turn.poll_services(Pace::URGENT);
-    // `fresh_service` is None unless Nova's list of services is recent. An older one may show a host as reserved that
-    // no longer is.
-    turn.fresh_service()?;
+    if !is_listing_fresh(turn) {
+        // An older listing may show a host as reserved that no longer is.
+        return None;
+    }
     let reserve = Reserve {
         host: name.clone(),
         reason: service.disabled_reason.clone()?,
@@ -99,6 +111,11 @@ fn enable_next(turn: &mut Turn<'_>, tried: &[Reserve]) -> Option<Reserve> {
     };
     let is_sent = enable_reserve(turn, &reserve, service);
     is_sent.then_some(reserve)
+}
+
+/// Whether Nova's list of services is recent, shows all of the decider's changes, and includes the failed host.
+fn is_listing_fresh(turn: &Turn<'_>) -> bool {
+    turn.fresh_service().is_some()
 }
 
 /// Asks Nova to enable the reserved host's service. Returns whether the request was sent in this step.
@@ -117,39 +134,61 @@ fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reser
         reserve.is_released = turn.services.listing.is_some();
         return;
     };
-    let incidents = || turn.other_incidents.values().chain([incident]);
-    let instances = || incidents().flat_map(|incident| incident.instances.values());
-    let has_received_instance =
-        instances().any(|instance| instance.destination.as_ref() == Some(&service.host));
-    let is_needed = instances().any(Instance::is_being_placed) || has_yet_to_try(incident, reserve);
+    let has_received_instance = all_instances(turn, incident)
+        .any(|instance| instance.destination.as_ref() == Some(&service.host));
     // A host that has failed is left to its own incident.
-    reserve.is_released = has_received_instance || !service.is_up;
-    let stays_enabled =
-        reserve.enabled_at.is_some() && is_needed && incident.phase == Phase::Evacuating;
-    if reserve.is_released || stays_enabled {
+    if has_received_instance || !service.is_up {
+        reserve.is_released = true;
         return;
     }
-    let age = turn.timer.age(reserve.requested_at);
-    turn.poll_services(Pace::Urgent(backoff(age).min(seconds(9))));
-    if turn.fresh_service().is_none() {
+    let was_seen_enabled = reserve.enabled_at.is_some();
+    if was_seen_enabled && is_still_needed(turn, incident, reserve) {
         return;
     }
 
-    let was_seen_enabled = reserve.enabled_at.is_some();
-    if service.is_enabled {
-        if was_seen_enabled {
-            reserve_again(turn, reserve, service);
-        } else {
-            reserve.enabled_at = Some(turn.timer.now);
-        }
+    // The host has yet to be enabled, or is no longer needed. Both take a fresh listing.
+    let age = turn.timer.age(reserve.requested_at);
+    turn.poll_services(Pace::Urgent(backoff(age).min(LISTING_INTERVAL_MAX)));
+    if !is_listing_fresh(turn) {
         return;
     }
+    if !was_seen_enabled {
+        await_enabled(turn, reserve, service);
+    } else if service.is_enabled {
+        reserve_again(turn, reserve, service);
+    } else {
+        // It is reserved again, or someone else has disabled it.
+        reserve.is_released = true;
+    }
+}
+
+/// The instances of all open incidents. Any of them may land on a host that this incident has enabled.
+fn all_instances<'a>(
+    turn: &'a Turn<'_>,
+    incident: &'a Incident,
+) -> impl Iterator<Item = &'a Instance> {
+    let incidents = turn.other_incidents.values().chain([incident]);
+    incidents.flat_map(|incident| incident.instances.values())
+}
+
+/// Whether the incident is still evacuating, and some instance may yet land on the reserved host.
+fn is_still_needed(turn: &Turn<'_>, incident: &Incident, reserve: &Reserve) -> bool {
+    if incident.phase != Phase::Evacuating {
+        return false;
+    }
+    all_instances(turn, incident).any(Instance::is_being_placed)
+        || has_yet_to_try(incident, reserve)
+}
+
+/// Repeats the request until Nova lists the host as enabled, for up to `ENABLE_TIMEOUT`.
+fn await_enabled(turn: &mut Turn<'_>, reserve: &mut Reserve, service: &Service) {
     let is_in_time = turn.timer.observed_for(reserve.requested_at) < ENABLE_TIMEOUT;
-    let is_being_enabled = !was_seen_enabled && service.is_reserved() && is_in_time;
-    if is_being_enabled {
+    if service.is_enabled {
+        reserve.enabled_at = Some(turn.timer.now);
+    } else if service.is_reserved() && is_in_time {
         enable_reserve(turn, reserve, service);
     } else {
-        // It is reserved again, someone else has disabled it, or Nova has not enabled it in time.
+        // It is no longer a reserved host, or Nova has not enabled it in time.
         reserve.is_released = true;
     }
 }

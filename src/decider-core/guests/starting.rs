@@ -125,6 +125,13 @@ impl<'a> DownGuest<'a> {
         }
     }
 
+    /// Whether the guest was started, and has since stopped or vanished from its host's report without a crash.
+    fn has_run_and_stopped_without_crash(&self, entry: &Entry) -> bool {
+        let has_vanished = self.report.is_none() && entry.started_at.is_some();
+        let has_stopped = self.died_at.is_some() || has_vanished;
+        has_stopped && !self.has_crashed
+    }
+
     /// Whether the guest may only look stopped, because a launch is redefining its domain.
     fn may_be_launching(&self, entry: &Entry, timer: Timer) -> bool {
         let is_recent = |at| timer.observed_for(at) < LAUNCH_TIME;
@@ -141,6 +148,9 @@ fn host_objection(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> Option<Progress> {
+    const NOT_UP: Progress =
+        Progress::Waiting("the host's storage or its Nova service is not up yet");
+
     let nova_host = server.host.as_deref().unwrap_or_default();
     let mut services = turn.services.by_host.iter();
     let home_service =
@@ -148,6 +158,7 @@ fn host_objection(
 
     let is_here = host_instances.is_here(server);
     if !is_here {
+        // If the new host has failed too, or the guest has crashed there, the start is left to that host's turn.
         let is_started_by_new_host = home_service
             .is_some_and(|(agent, _)| is_in_ledger_of(agent, &server.id, host_instances));
         if is_started_by_new_host {
@@ -158,29 +169,28 @@ fn host_objection(
         }
     }
 
-    let is_host_ready = home_service.is_some_and(|(agent, history)| {
-        let is_service_up =
-            history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
-        let reaches_storage = turn.facts.hosts.get(agent).is_some_and(Host::is_healthy);
-        is_service_up && reaches_storage
-    });
-    if is_host_ready {
+    let Some((agent, history)) = home_service else {
+        return Some(NOT_UP);
+    };
+    let is_service_up =
+        history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
+    let reaches_storage = turn.facts.hosts.get(agent).is_some_and(Host::is_healthy);
+    if is_service_up && reaches_storage {
         None
     } else {
-        Some(Progress::Waiting(
-            "the host's storage or its Nova service is not up yet",
-        ))
+        Some(NOT_UP)
     }
 }
 
 /// Whether the incident of the host `agent`, or that host's own ledger of crashes, has to get the guest running.
 fn is_in_ledger_of(agent: &str, id: &str, host_instances: HostInstances<'_>) -> bool {
-    let fences = host_instances.fences;
-    let in_incident = fences
+    // `fences` has the stored incidents and records of the other hosts.
+    let other_hosts = host_instances.fences;
+    let in_incident = other_hosts
         .incidents
         .get(agent)
         .and_then(|incident| incident.ledger.get(id));
-    let in_crashes = fences
+    let in_crashes = other_hosts
         .records
         .get(agent)
         .and_then(|record| record.ledger.get(id));
@@ -215,10 +225,12 @@ fn move_objection(
 /// decider has forced down as down, whatever it reports.
 fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bool {
     let case = &turn.case;
+    // `report.after` is the last listing of the services that did not show the report yet. Request IDs only grow.
+    let last_id_before_phase = turn.memory.reads.last_request_before_phase();
     let has_reported = case
         .nova
         .report()
-        .is_some_and(|report| report.after.id > turn.memory.reads.last_request_before_phase());
+        .is_some_and(|report| report.after.id > last_id_before_phase);
     let is_stale = case
         .time_without_nova_report()
         .is_some_and(|silent_for| silent_for >= case.stale_period());
@@ -235,13 +247,10 @@ fn objection_unless_approved(
 ) -> Option<Progress> {
     let is_here = host_instances.is_here(server);
 
-    // An evacuated guest has run on its new host, has stopped there without a crash, and is now in error. That is also
-    // what a failed migration from the new host looks like, in which case the guest may run on a third host. The guard
-    // cannot rule that out: it accepts any list of guests from after this incident's fence, and such a list may be
-    // older than that migration.
-    let has_vanished = guest.report.is_none() && entry.started_at.is_some();
-    let has_stopped_without_crash = !guest.has_crashed && (guest.died_at.is_some() || has_vanished);
-    if server.vm_state == "error" && !is_here && has_stopped_without_crash {
+    // If an evacuated guest has stopped and is in error, a migration from its new host may have failed, and have left
+    // it running on a third host. The guard cannot rule that out: it accepts any list of guests from after this
+    // incident's fence, and such a list may be older than that migration.
+    if !is_here && server.vm_state == "error" && guest.has_run_and_stopped_without_crash(entry) {
         let why = "it has stopped on its new host and is in error; a failed migration may have left it running elsewhere";
         return Some(Progress::Stuck(why.to_owned()));
     }
@@ -333,7 +342,8 @@ fn choose_action(
     if state == "stopped" {
         return Ok(Action::Start { instance });
     }
-    if state == "error" || (state == "active" && guest.has_crashed) {
+    let has_crashed_unnoticed = state == "active" && guest.has_crashed;
+    if state == "error" || has_crashed_unnoticed {
         check_reboot_rights(turn, server, host_instances)?;
         return Ok(Action::Reboot { instance });
     }
@@ -360,10 +370,11 @@ fn is_power_sync_overdue(turn: &Turn<'_>, guest: &DownGuest<'_>) -> bool {
     let Some(report) = guest.report else {
         return false;
     };
-    let since = report.since.max(guest.since);
+    let down_since = report.since.max(guest.since);
     let service_report = turn.case.nova.report();
-    let has_reported_since = service_report.is_some_and(|report| report.after.sent_at >= since);
-    turn.timer.observed_for(since) >= POWER_SYNC_WAIT && has_reported_since
+    let has_service_run_since =
+        service_report.is_some_and(|report| report.after.sent_at >= down_since);
+    has_service_run_since && turn.timer.observed_for(down_since) >= POWER_SYNC_WAIT
 }
 
 /// Returns `Ok` if a recent test has proven the decider's rights to the instance's volumes, and requests a new test if
@@ -415,6 +426,8 @@ fn send_start(
     let last_failure = turn
         .finished_attempt(&action)
         .and_then(|ended| ended.result.clone().err());
+    // The request is no mere repeat if it is the first, if the guest has run and died since the last one, or if an
+    // operator has just approved it.
     let is_new_start = entry.started_at.is_none() || guest.died_at.is_some() || entry.is_approved;
     let is_reboot = matches!(action, Action::Reboot { .. });
     let verb = if guest.has_crashed {
@@ -426,17 +439,9 @@ fn send_start(
     };
     let what = format!("{verb} {}", server.label());
 
-    // Repeating a hard reboot would interrupt a guest that the first one has started, and that the agent has not
-    // reported yet. So wait for `REBOOT_RETRY` after the last start, and also after the host has resumed reporting
-    // reachable storage.
-    let reporting_since = guest
-        .report
-        .and_then(|report| reachable_since(turn, &report.host));
-    let earlier_reboot_may_have_worked =
-        is_reboot && !timer.is_due(entry.started_at.max(reporting_since), REBOOT_RETRY);
     let is_sent = if is_new_start {
         turn.send_effect(action, what)
-    } else if earlier_reboot_may_have_worked {
+    } else if is_reboot && may_earlier_reboot_have_worked(turn, entry, guest) {
         false
     } else {
         turn.send_effect_with_retries(action, &what)
@@ -456,4 +461,15 @@ fn send_start(
         }
         _ => Progress::AWAITS_RUNNING_PERIOD,
     }
+}
+
+/// Whether an earlier hard reboot may have started the guest, and the agent has not reported that yet. Repeating it
+/// would interrupt the guest. The agent gets `REBOOT_RETRY` from the last start, and also from when its host resumed
+/// reporting reachable storage.
+fn may_earlier_reboot_have_worked(turn: &Turn<'_>, entry: &Entry, guest: &DownGuest<'_>) -> bool {
+    let reporting_since = guest
+        .report
+        .and_then(|report| reachable_since(turn, &report.host));
+    let waiting_since = entry.started_at.max(reporting_since);
+    waiting_since.is_some_and(|since| turn.timer.age(since) < REBOOT_RETRY)
 }

@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use crate::turn::Turn;
 use crate::{
     Facts, Guest, GuestList, GuestState, Host, Mode, Policy, Report, Stored, seconds, seek,
@@ -61,18 +63,20 @@ impl<'a> BootChanges<'a> {
 
             let is_new_host = stored_boot_id.is_none();
             if is_new_host {
+                // A host beyond the limit is still new in a later step, and is stored then.
                 if changes.to_store.len() < FIRST_BOOT_IDS_MAX {
                     changes.to_store.push((name, host));
                 }
                 continue;
             }
-            let is_left_to_operator = record.is_some_and(|record| record.is_abandoned)
-                || policy.mode_of(&host.cluster) == Mode::Observe
-                || !facts.decider.has_nova;
-            if is_left_to_operator {
-                changes.to_store.push((name, host));
-            } else {
+            // An operator who abandons a host's incident takes that host over.
+            let is_abandoned = record.is_some_and(|record| record.is_abandoned);
+            let is_only_observed = policy.mode_of(&host.cluster) == Mode::Observe;
+            let may_start_guests = !is_abandoned && !is_only_observed && facts.decider.has_nova;
+            if may_start_guests {
                 changes.rebooted.push(name.clone());
+            } else {
+                changes.to_store.push((name, host));
             }
         }
         changes
@@ -103,7 +107,7 @@ fn reports_new_boot_id(host: &Host, stored_boot_id: Option<&String>) -> bool {
 
 impl Turn<'_> {
     /// Whether the host has rebooted and the guests stopped by that reboot are not known yet.
-    pub(crate) fn has_new_boot(&self) -> bool {
+    pub(crate) fn has_unhandled_reboot(&self) -> bool {
         self.has_rebooted(self.case.record.boot_id.as_ref())
     }
 
@@ -129,12 +133,13 @@ pub(crate) struct Reboot {
 /// Returns None if the host has not rebooted, if its guest list has been requested but has not arrived, or if no guest
 /// was running.
 pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
-    let is_up_after_reboot = turn.has_new_boot() && turn.case.host.is_alive();
+    let is_up_after_reboot = turn.has_unhandled_reboot() && turn.case.host.is_alive();
     if !is_up_after_reboot {
         turn.memory.observed.forget_new_boot();
         return None;
     }
 
+    // `on_new_boot` returns the time of its first call for this boot.
     let noticed_at = turn.memory.observed.on_new_boot(turn.timer.now);
     let has_waited_enough = turn.timer.age(noticed_at) >= LIST_WAIT;
     let list = match turn.guests_since(noticed_at) {
@@ -151,15 +156,9 @@ pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
         .map(|guest| guest.instance.clone())
         .collect();
 
-    // The agent dates each guest's state from when it first reported it. After a boot, all stopped guests therefore
-    // seem to have just stopped. That time is stored, so that it is not mistaken for a real stop later.
-    let inactive = list.guests.iter().filter(|guest| !guest.is_active());
-    turn.case.record.relisted_at = inactive.map(|guest| guest.since).max();
-
-    // Storing the new ID marks the reboot as handled.
+    turn.case.record.relisted_at = stopped_guests_listed_at(list);
     let ended_boot = turn.case.record.boot_id.take();
-    turn.case.record.boot_id = turn.case.host.boot_id.clone();
-    turn.memory.observed.forget_new_boot();
+    mark_boot_as_handled(turn);
 
     if stopped.is_empty() {
         return None;
@@ -168,6 +167,21 @@ pub(crate) fn poll_for_reboot(turn: &mut Turn<'_>) -> Option<Reboot> {
         ended_boot,
         stopped,
     })
+}
+
+/// When the agent first listed the guests that are stopped after the boot.
+///
+/// The agent dates each guest's state from when it first reported it. After a boot, all stopped guests therefore seem
+/// to have just stopped. That time is stored, so that it is not mistaken for a real stop later.
+fn stopped_guests_listed_at(list: &GuestList) -> Option<UtcTime> {
+    let inactive = list.guests.iter().filter(|guest| !guest.is_active());
+    inactive.map(|guest| guest.since).max()
+}
+
+/// Stores the new boot ID, so that the same reboot is not found again.
+fn mark_boot_as_handled(turn: &mut Turn<'_>) {
+    turn.case.record.boot_id = turn.case.host.boot_id.clone();
+    turn.memory.observed.forget_new_boot();
 }
 
 /// Whether the guest ran before the reboot, and is not known to have run since.

@@ -32,8 +32,10 @@ impl Turn<'_> {
         let Some((Verdict::AgentDown, since)) = self.memory.observed.verdict_since() else {
             return false;
         };
-        let is_back = self.memory.observed.may_have_rebooted() && self.case.host.answers_pings();
-        is_back && self.timer.has_passed(since, UNFENCED_MAX) && self.is_worth_escalating()
+        let is_back_from_reboot =
+            self.memory.observed.may_have_rebooted() && self.case.host.answers_pings();
+        let is_agent_overdue = self.timer.has_passed(since, UNFENCED_MAX);
+        is_back_from_reboot && is_agent_overdue && self.is_worth_escalating()
     }
 
     /// Whether the host has long been unreachable or hung, but the evidence is insufficient for a verdict.
@@ -42,27 +44,32 @@ impl Turn<'_> {
         if self.finding.verdict != Verdict::Unknown || !case.host.is_silent() {
             return false;
         }
-        // A service counts as stale only while other compute services report. If none does, a hung host never gets the
-        // verdict `hung`, so it counts as missing after twice the usual `hung_after`.
-        let hung_wait = 2 * case.policy.hung_after;
-        let may_be_hung = case
-            .time_without_nova_report()
-            .is_some_and(|silent_for| silent_for >= hung_wait)
-            && self.is_overdue_for_escalation(hung_wait);
         let is_long_unreachable =
             !case.host.answers_pings() && self.is_overdue_for_escalation(UNFENCED_MAX);
-        may_be_hung || is_long_unreachable
+        is_long_unreachable || self.may_be_hung()
     }
 
-    /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
+    /// Whether the host has been down, and its Nova service silent, for twice `hung_after`.
+    ///
+    /// The verdict `hung` needs other compute services to keep reporting, since the fault could otherwise lie with
+    /// Nova. If none does, a hung host never gets that verdict, and is caught here instead.
+    fn may_be_hung(&self) -> bool {
+        let period = 2 * self.case.policy.hung_after;
+        let service_silent_for = self.case.time_without_nova_report();
+        let is_service_silent = service_silent_for.is_some_and(|silent_for| silent_for >= period);
+        is_service_silent && self.is_overdue_for_escalation(period)
+    }
+
+    /// Whether the host has been down for `period`, and an operator would want to know.
     pub(crate) fn is_overdue_for_escalation(&self, period: Duration) -> bool {
         let since = self.memory.observed.down_since();
         since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
     }
 
-    /// Whether the host may have instances, and is not in `observe` mode.
+    /// Whether an operator should be notified of this host's trouble. An empty host has no guests to recover.
     fn is_worth_escalating(&self) -> bool {
-        !self.memory.observed.has_no_instances() && self.case.mode() != Mode::Observe
+        let may_have_instances = !self.memory.observed.has_no_instances();
+        may_have_instances && self.case.mode() != Mode::Observe
     }
 
     pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
@@ -108,33 +115,45 @@ impl Turn<'_> {
     /// the incident lets the decider recognise its own earlier changes in Nova.
     pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
         incident.boot_id.clone_from(&self.case.host.boot_id);
-        // Only a drain's running cold migrations are kept, because they still have to be confirmed.
-        incident
-            .instances
-            .retain(|_, instance| instance.is_cold && instance.is_in_flight());
-        // A guest that is still owed a start keeps that goal, but its earlier starts no longer count.
-        incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
-        for entry in incident.ledger.values_mut() {
-            *entry = Entry::new(Goal::Start, entry.since);
-        }
         incident.failed_at = self.failed_at();
-        incident.drill = None;
-        if !incident.resumes_drain() {
-            incident.drain = None;
-        }
-        incident.reserves.retain(|reserve| !reserve.is_released);
-
-        // Forget the rest of the earlier failure, its fence and the host's return.
-        incident.approval = None;
-        incident.fenced_at = None;
-        incident.kdump_at = None;
-        incident.migration_floor = None;
-        incident.tried_return_at = None;
-        incident.returns = 0;
-        incident.is_boot_safe = false;
-        incident.must_stay_off = false;
+        incident.keep_only_unfinished_work();
+        incident.forget_fence_and_return();
+        // The survey of the host's instances, and the impact of a fence that follows from it, must be read again.
         self.memory.reads.discard_survey();
         self.case.impact = None;
         self.enter_phase(incident, Phase::Failed, why);
+    }
+}
+
+impl Incident {
+    /// Drops the progress of the earlier failover or drain, except for what still has to be finished.
+    fn keep_only_unfinished_work(&mut self) {
+        // A drain's running cold migrations still have to be confirmed.
+        self.instances
+            .retain(|_, instance| instance.is_cold && instance.is_in_flight());
+        // A guest that has yet to be started keeps that goal, but its earlier starts no longer count.
+        self.ledger.retain(|_, entry| entry.goal == Goal::Start);
+        for entry in self.ledger.values_mut() {
+            *entry = Entry::new(Goal::Start, entry.since);
+        }
+        // A drain that was interrupted continues later. A drill does not.
+        if !self.resumes_drain() {
+            self.drain = None;
+        }
+        self.drill = None;
+        // A spare host that was enabled to make room may have to be disabled again.
+        self.reserves.retain(|reserve| !reserve.is_released);
+    }
+
+    /// Resets what the incident knows of its earlier fence, and of the host's return from it.
+    fn forget_fence_and_return(&mut self) {
+        self.approval = None;
+        self.fenced_at = None;
+        self.kdump_at = None;
+        self.migration_floor = None;
+        self.tried_return_at = None;
+        self.returns = 0;
+        self.is_boot_safe = false;
+        self.must_stay_off = false;
     }
 }

@@ -10,6 +10,8 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, EventKind, Incident, KdumpWait, POWER_AGE_MAX, Phase, Power, Verdict, backoff, seconds,
@@ -30,8 +32,9 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let verdict = turn.finding.verdict;
     let observed = &mut turn.memory.observed;
     let verdict_since = observed.follow_verdict(verdict, turn.timer.now);
-    let is_down_or_excused =
-        turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some();
+    // Nova accepts evacuations from a host whose service is down. See `watch_untroubled_host` for why that is noted.
+    let is_service_down = turn.services.is_evacuable(&turn.case.name);
+    let is_down_or_excused = is_service_down || turn.case.host.excuse.is_some();
     observed.follow_service(is_down_or_excused, turn.timer);
 
     // A host whose incident an operator has abandoned gets no new one until it has been back in service.
@@ -42,7 +45,8 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     }
 
     let is_conclusive = verdict.is_failure() || verdict == Verdict::Healthy;
-    if is_conclusive || turn.timer.age(verdict_since) >= LOG_AFTER {
+    let has_lasted = turn.timer.age(verdict_since) >= LOG_AFTER;
+    if is_conclusive || has_lasted {
         journal_verdict_if_new(turn, incident);
     }
 }
@@ -74,9 +78,11 @@ pub(crate) fn gather_evidence(
     if !has_incident {
         discard_unused_survey(turn);
         if turn.case.record.is_abandoned {
+            // An operator has taken this host over, so no incident will open for it.
             return None;
         }
     }
+
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
     let is_troubled = is_silent || verdict.is_failure() || has_incident;
@@ -111,7 +117,7 @@ fn watch_untroubled_host(turn: &mut Turn<'_>) {
         turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
     }
     if turn.case.host.is_late() {
-        read_ahead(turn);
+        read_ahead_for_late_host(turn);
     }
 }
 
@@ -122,8 +128,8 @@ fn prepare_for_incident(turn: &mut Turn<'_>, is_silent: bool, pace: Pace) {
     if is_service_down || turn.memory.reads.survey().is_none() {
         turn.poll_survey(pace);
     }
-    let answers_nowhere = is_silent && !turn.case.host.answers_pings();
-    if answers_nowhere && turn.memory.reads.rights().is_none() {
+    let is_unreachable = is_silent && !turn.case.host.answers_pings();
+    if is_unreachable && turn.memory.reads.rights().is_none() {
         turn.poll_rights();
     }
 }
@@ -152,24 +158,29 @@ fn discard_unused_survey(turn: &mut Turn<'_>) {
 }
 
 /// Returns the pace of the reads about a troubled host, which slows down as the trouble lasts.
+///
+/// One piece of evidence for a failure is that the host's Nova service has stopped reporting for some time. The decider
+/// cannot always begin to measure that time when the trouble begins. The slowdown then starts later too, so that reads
+/// are still frequent when the verdict is near.
 fn polling_pace(turn: &Turn<'_>) -> Pace {
     let nova = &turn.case.nova;
-    let mut since = turn.case.failure_began_at().unwrap_or(turn.memory.since());
-    // Nova's service can count as stale only some time after this leader's first listing, or after the reports of all
-    // services have resumed. The slowdown counts from those moments too, so that reads are frequent while a verdict may
-    // be near.
+    let mut slowdown_start = turn.case.failure_began_at().unwrap_or(turn.memory.since());
     if let Some(history) = &nova.history
         && history.report.is_none()
     {
-        since = since.max(history.still_since);
+        // This leader has never seen the service report, so it measures from its first listing.
+        let first_listed_at = history.still_since;
+        slowdown_start = slowdown_start.max(first_listed_at);
     }
     if let Some(resumed_at) = nova.resumed_at {
-        since = since.max(resumed_at);
+        // All services had stopped reporting, so it measures from the end of that outage.
+        slowdown_start = slowdown_start.max(resumed_at);
     }
-    Pace::Routine(backoff(turn.timer.observed_for(since)))
+    Pace::Routine(backoff(turn.timer.observed_for(slowdown_start)))
 }
 
-/// Asks for Nova's service list at `pace`, or sooner while the host has no verdict.
+/// Asks for Nova's service list at `pace`, or sooner while the host has no verdict. Of several calls to
+/// `poll_services`, the fastest pace applies.
 fn poll_service_reports(turn: &mut Turn<'_>, pace: Pace) {
     turn.poll_services(pace);
     if turn.finding.verdict != Verdict::Unknown {
@@ -185,7 +196,7 @@ fn poll_service_reports(turn: &mut Turn<'_>, pace: Pace) {
 }
 
 /// Reads what a verdict will need if the host falls silent.
-fn read_ahead(turn: &mut Turn<'_>) {
+fn read_ahead_for_late_host(turn: &mut Turn<'_>) {
     let level = turn.case.levels().next().cloned();
     if let Some(level) = level {
         turn.poll_power(&level, Pace::Routine(POWER_AGE_MAX));
@@ -199,19 +210,21 @@ fn read_ahead(turn: &mut Turn<'_>) {
     }
 }
 
-/// Whether only a new listing is missing for the host's service to count as stale.
+/// Whether only a new listing is missing for the host's service to count as stale, meaning that it has stopped
+/// reporting.
+///
+/// For example, let that take 30 s. If the last report was seen 31 s ago and the latest listing is 5 s old, only 26 s
+/// without a report are proven. A listing now would prove all 31 s.
 fn would_show_stale_service(turn: &Turn<'_>) -> bool {
     let nova = &turn.case.nova;
     let Some(history) = &nova.history else {
         return false;
     };
-    let period = turn.case.stale_period();
-    let has_period_passed = turn.timer.observed_for(history.still_since) >= period;
-    let is_listing_too_old = turn
-        .case
-        .time_without_nova_report()
-        .is_none_or(|silent_for| silent_for < period);
-    nova.error.is_none() && has_period_passed && is_listing_too_old
+    let stale_after = turn.case.stale_period();
+    let suspected_silence = turn.timer.observed_for(history.still_since);
+    let proven_silence = turn.case.time_without_nova_report();
+    let is_proven = proven_silence.is_some_and(|silence| silence >= stale_after);
+    nova.error.is_none() && suspected_silence >= stale_after && !is_proven
 }
 
 /// Keeps listening for the host's kdump notices, and journals the first one in its incident.
@@ -220,19 +233,26 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         KdumpWait::Over => {}
         KdumpWait::Listening => turn.send_read(Action::AwaitKdump, Pace::URGENT),
         KdumpWait::Dumping(since) => {
-            if let Some(incident) = incident
-                && incident.kdump_at.is_none()
-            {
-                incident.kdump_at = Some(since);
-                let limit = turn.case.policy.kdump_max.as_secs();
-                let message = format!("the host is writing a crash dump; waiting up to {limit} s");
-                turn.journal(EventKind::Kdump, message);
+            if let Some(incident) = incident {
+                journal_first_kdump_notice(turn, incident, since);
             }
-            let last_wait = turn.memory.reads.kdump();
-            let has_paused = last_wait.is_some_and(|wait| turn.timer.age(wait.at) >= KDUMP_PAUSE);
-            if has_paused && turn.timer.observed_for(since) < turn.case.policy.kdump_max {
+            // A host that is still dumping keeps sending notices, so listen for the next one after a pause.
+            let last_read = turn.memory.reads.kdump();
+            let has_paused = last_read.is_some_and(|read| turn.timer.age(read.at) >= KDUMP_PAUSE);
+            let is_in_time = turn.timer.observed_for(since) < turn.case.policy.kdump_max;
+            if has_paused && is_in_time {
                 turn.send_read(Action::AwaitKdump, Pace::URGENT);
             }
         }
     }
+}
+
+fn journal_first_kdump_notice(turn: &mut Turn<'_>, incident: &mut Incident, received_at: UtcTime) {
+    if incident.kdump_at.is_some() {
+        return;
+    }
+    incident.kdump_at = Some(received_at);
+    let limit = turn.case.policy.kdump_max.as_secs();
+    let message = format!("the host is writing a crash dump; waiting up to {limit} s");
+    turn.journal(EventKind::Kdump, message);
 }

@@ -42,9 +42,11 @@ enum ServiceGoal {
 
 /// Sends the requests that bring the host to its wanted state. Returns whether the host is in that state.
 pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    // The power comes first. `power_on` removes each level from `levels_off` once it is on.
     if incident.phase == Phase::Releasing && !incident.levels_off.is_empty() {
         power_on(turn, incident);
-        if !incident.levels_off.is_empty() {
+        let is_fully_on = incident.levels_off.is_empty();
+        if !is_fully_on {
             return false;
         }
     }
@@ -74,20 +76,15 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 
 /// Returns the state that the incident's phase wants for the Nova service. See the table at the top of this file.
 fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
-    let timer = turn.timer;
-    let is_failed = turn.finding.verdict.is_failure();
-    let is_past_startup = timer.observed_for(timer.continuous_since) >= turn.case.policy.startup;
     match incident.phase {
-        Phase::Failed if incident.drill.is_some() && !is_failed => ServiceGoal::Disabled,
-        Phase::Failed if turn.must_be_fenced() && is_past_startup && !turn.is_handing_over() => {
-            ServiceGoal::Disabled
-        }
+        Phase::Failed if is_fence_expected(turn, incident) => ServiceGoal::Disabled,
         Phase::Fenced | Phase::Evacuating => ServiceGoal::ForcedDown,
         // An operator may have deleted the service of a host that is gone for good. The service is therefore kept down
         // only if it still exists, and the fence has been confirmed recently.
         Phase::Evacuated if turn.service().is_some() && turn.is_fence_recent() => {
             ServiceGoal::ForcedDown
         }
+        // A host that goes back to an interrupted drain stays disabled.
         Phase::Releasing if !incident.resumes_drain() => ServiceGoal::Restored,
         Phase::Draining | Phase::Drained if !was_drain_host_enabled(turn, incident) => {
             ServiceGoal::Disabled
@@ -96,25 +93,39 @@ fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
     }
 }
 
-/// Whether someone has enabled the host of a drain, which ends the drain. That includes a drain from a backup.
+/// Whether this decider expects to fence the host, so that no new instance should be placed there.
+fn is_fence_expected(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let is_drill_of_working_host = incident.drill.is_some() && !turn.finding.verdict.is_failure();
+    if is_drill_of_working_host {
+        return true;
+    }
+    // After its start or a gap in its evidence, the decider first watches for `startup`. If the host is its own, it
+    // hands over to another decider instead.
+    let watched_for = turn.timer.observed_for(turn.timer.continuous_since);
+    turn.must_be_fenced() && watched_for >= turn.case.policy.startup && !turn.is_handing_over()
+}
+
+/// Whether someone has enabled the host of a drain, which ends the drain.
 pub(crate) fn was_drain_host_enabled(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let was_disabled = incident
-        .drain
-        .as_ref()
-        .is_some_and(|drain| drain.was_disabled);
-    let is_inherited = incident.phase_since < turn.memory.since();
+    let service = turn.fresh_service();
+    if !service.is_some_and(|service| service.is_enabled) {
+        return false;
+    }
+    // The service is also enabled at the start of a drain, so it must have been disabled in between.
+    let drain = incident.drain.as_ref();
+    let was_seen_disabled = drain.is_some_and(|drain| drain.was_disabled);
+    // A drain that was restored from a backup may have run and ended since, without any record of that.
+    let leader_since = turn.memory.since();
+    let is_from_earlier_leader = incident.phase_since < leader_since;
     let is_outdated =
-        is_inherited && between(incident.changed_at(), turn.memory.since()) >= OUTDATED_AFTER;
-    (was_disabled || is_outdated)
-        && turn
-            .fresh_service()
-            .is_some_and(|service| service.is_enabled)
+        is_from_earlier_leader && between(incident.changed_at(), leader_since) >= OUTDATED_AFTER;
+    was_seen_disabled || is_outdated
 }
 
 /// Starts a maintenance once the host is seen to have no active guest. Returns whether the host is in maintenance
-/// already, or is no longer known. An operator's window is left to expire, and is then continued.
+/// already, or is no longer known. During an operator's maintenance, the decider's own begins when that expires.
 fn start_maintenance(turn: &mut Turn<'_>) -> bool {
-    // The case always shows a drained host as in maintenance, so the real state has to come from the facts.
+    // `turn.case.host` always shows a drained host as in maintenance, so the real state has to come from the facts.
     let host = turn.facts.hosts.get(&turn.case.name);
     if host.is_none_or(|host| host.is_in_maintenance()) {
         return true;
@@ -168,11 +179,12 @@ fn is_seen_empty(turn: &Turn<'_>) -> Option<bool> {
 }
 
 /// Disables the service, so that the scheduler places no instances on the host. A failover does not wait for the
-/// result, because Nova may block while it contacts the dead host.
+/// result, because Nova may block while it contacts the dead host. Returns whether the service is disabled.
 fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(service) = turn.service() else {
         return false;
     };
+    // `is_open` also covers a service that Nova has disabled itself, and will enable when libvirt recovers.
     if !service.is_open() {
         return true;
     }
@@ -218,6 +230,12 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             incident.has_forced_down = true;
         }
     }
+    report_overdue_force_down(turn, incident);
+    false
+}
+
+/// Notifies an operator if the service is still not forced down after `FORCE_DOWN_TIMEOUT`.
+fn report_overdue_force_down(turn: &mut Turn<'_>, incident: &Incident) {
     let is_overdue = turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT;
     let has_asked_nova = turn.services.attempt.is_some();
     if is_overdue && has_asked_nova && turn.may_act() {
@@ -227,13 +245,13 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         };
         turn.raise_need(NeedCode::NovaRefuses, message);
     }
-    false
 }
 
 /// Reverts the decider's changes to the Nova service, one per step and only while the host is healthy. Returns whether
 /// none is left to revert for now.
 fn restore_service(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let Some(service) = turn.fresh_service() else {
+        // Wait for a fresh listing, unless Nova has no such service and the decider has never changed one.
         let has_changed_service = incident.has_disabled || incident.has_forced_down;
         return !has_changed_service && turn.is_unknown_to_nova();
     };
@@ -269,6 +287,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     if is_off_pending {
         return;
     }
+    // The host may run from now on, so the incident must no longer count on its being off.
     incident.is_switched_off = false;
     incident.found_off_at = None;
     let was_fenced = incident.fence.take().is_some();
@@ -280,6 +299,11 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         incident.levels_off.push(level.clone());
     }
+    switch_levels_on(turn, incident);
+}
+
+/// Sends `on` to each level in `levels_off`, last first, and removes those that are on from that list.
+fn switch_levels_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     for level in incident.levels_off.clone().into_iter().rev() {
         let action = Action::PowerOn {
             level: level.clone(),

@@ -33,7 +33,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let verdict = turn.finding.verdict;
     // An operator approved the fence for the failure that they saw. If the host has rebooted since, that failure is
     // over, so the approval is dropped and cannot be used to power off the new boot.
-    if incident.approval.is_some() && turn.has_new_boot() {
+    if incident.approval.is_some() && turn.has_unhandled_reboot() {
         incident.approval = None;
         turn.journal(
             EventKind::Held,
@@ -257,7 +257,7 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.note_wait("Nova has not shown whether someone has evacuated the host's guests");
         return;
     }
-    if turn.has_new_boot() {
+    if turn.has_unhandled_reboot() {
         turn.note_wait("the agent has not listed its guests since the reboot");
         return;
     }

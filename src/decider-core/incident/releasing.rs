@@ -74,7 +74,7 @@ fn wait_for_restoration(
 /// Whether the decider may act, and neither a reboot nor one of its own requests could still give the incident work.
 fn may_finish(turn: &Turn<'_>, incident: &Incident) -> bool {
     let has_pending_request = turn.outbox.requests().has_pending_effect(&incident.host);
-    turn.may_act() && !turn.has_new_boot() && !has_pending_request
+    turn.may_act() && !turn.has_unhandled_reboot() && !has_pending_request
 }
 
 /// Closes the incident, or resumes the drain that the failure has interrupted.
