@@ -1,4 +1,5 @@
-//! The `compute-ha` subcommands, one module each.
+//! The `compute-ha` subcommands, one module each, and the helpers that they share: for loading the configuration,
+//! opening the database, sending test readings and logging an operator's change.
 
 pub mod clusters;
 mod config_files;
@@ -22,15 +23,18 @@ pub mod status;
 mod upstart_job;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use ha_app::sender::{CommandPublishers, Sent};
 use ha_app::{
     ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
-use ha_config::pipeline::Publisher;
+use ha_config::pipeline::{Emitter, Publisher};
 use ha_config::{AllSettings, Loaded, Scope, Settings};
 use ha_db::{Database, StoreError};
+use ha_model::Sample;
 use ha_support::text::printable;
+use ha_transport::publisher::queue::Batch;
 use ha_wire::Signing;
 
 /// Why a command failed: an error of any type, or a message.
@@ -67,13 +71,15 @@ pub(crate) async fn with_database<T, E: Into<Failure>>(
     answer.map_err(|error| DaemonError::failed(what, error))
 }
 
-/// Sends readings to the publisher URLs and prints a summary. Without URLs, sends to the `[collector]` UDP port on this
-/// machine, with `default_options` appended to the URL. `send_readings` does the sending, and returns the summary line
-/// and the statistics. Fails if any reading was not sent, or if a broker did not confirm one.
-fn send(
+/// Runs a command that sends readings to a collector, as `send-sample` and `simulate-fleet` do.
+///
+/// Starts a publisher for each of `urls`, and hands the publishers to `send_readings`. That function returns a summary
+/// line, which is printed, and the delivery statistics. Fails if a reading was not sent, or if a broker did not confirm
+/// one. Without `urls`, the destination is this machine's collector, with `local_url_options` appended to its URL.
+fn run_sender(
     config: &ConfigArgs,
     urls: &[String],
-    default_options: &str,
+    local_url_options: &str,
     send_readings: impl FnOnce(
         &Settings,
         &Signing,
@@ -82,23 +88,35 @@ fn send(
     ) -> Result<(String, Sent), DaemonError>,
 ) -> Result<(), DaemonError> {
     let Loaded { settings, .. } = files::load_settings(config, Scope::Wire)?;
-    let publishers = match urls {
-        [] => parse_publishers(&settings, &[local_udp_url(&settings) + default_options])?,
-        urls => parse_publishers(&settings, urls)?,
+    let destinations = if urls.is_empty() {
+        let local_url = local_udp_url(&settings) + local_url_options;
+        parse_publishers(&settings, &[local_url])?
+    } else {
+        parse_publishers(&settings, urls)?
     };
     if config.check_config {
-        let paths: Vec<_> = publishers.iter().map(Publisher::path).collect();
+        let paths: Vec<_> = destinations.iter().map(Publisher::path).collect();
         return output::print_line!("sends to {}", paths.join(" and "));
     }
+
+    // The runtime sets `stop` when a signal arrives. `send_readings` runs on this thread.
     let runtime = signals::runtime()?;
     let stop = signals::stop_on_signal(&runtime)?;
     let signing = Signing::new(&settings.sample_source, secret::known_secret(&settings)?);
-    let sending = CommandPublishers::start(&publishers, &settings, signing.clone())?;
-    let sent = send_readings(&settings, &signing, sending, &stop);
+    let publishers = CommandPublishers::start(&destinations, &settings, signing.clone())?;
+    let result = send_readings(&settings, &signing, publishers, &stop);
     runtime.shutdown_background();
-    let (summary, outcome) = sent?;
+
+    let (summary, statistics) = result?;
     output::print_line!("{summary}")?;
-    check_all_sent(outcome)
+    check_all_sent(statistics)
+}
+
+/// Turns samples into a batch of readings, which carry the emitter's name and its next sequence numbers.
+fn emit_batch(emitter: &Emitter, interval: Duration, samples: Vec<Sample>) -> Batch {
+    let mut batch = Batch::from([]);
+    emitter.emit(interval, samples, |readings| batch = readings.into());
+    batch
 }
 
 /// Returns the URL of the collector's UDP port on this machine.
@@ -121,22 +139,23 @@ fn parse_publishers(settings: &Settings, urls: &[String]) -> Result<Vec<Publishe
 }
 
 /// Fails if any reading was not sent, or was not confirmed.
-fn check_all_sent(outcome: Sent) -> Result<(), DaemonError> {
-    let failed = outcome.failed();
+fn check_all_sent(statistics: Sent) -> Result<(), DaemonError> {
+    let failed = statistics.failed();
     if failed == 0 {
         return Ok(());
     }
-    let what = format!("sending {failed} of {} readings", outcome.given);
-    let why = outcome
+    let what = format!("sending {failed} of {} readings", statistics.given);
+    let why = statistics
         .last_error
         .unwrap_or("timed out waiting for confirmation".to_owned());
     Err(DaemonError::failed(what, why))
 }
 
-/// Logs an operator's change, if a log destination other than the terminal is configured.
-fn log(settings: &Settings, event: impl FnOnce()) -> Result<(), DaemonError> {
-    let _log = logging::start_for_command(&settings.log)?;
-    event();
+/// Logs an operator's change, if a log destination other than the terminal is configured. Starts the logger, and then
+/// calls `write_entry`, which should invoke a `tracing` macro.
+fn log(settings: &Settings, write_entry: impl FnOnce()) -> Result<(), DaemonError> {
+    let _logger_guard = logging::start_for_command(&settings.log)?;
+    write_entry();
     Ok(())
 }
 

@@ -44,41 +44,42 @@ pub enum Command {
 
 /// Runs a `compute-ha quarantine` subcommand. An unknown message ID gives exit code 1.
 pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
-    super::run(config, async |settings| {
-        let connection = &settings.database.connection;
-        match command {
-            Command::List { format } => {
-                let database = Database::open_read_only(connection);
-                let rows = with_database(OPERATION, database, async |database| {
-                    database.quarantined().await
-                })
-                .await?;
-                print_result(*format, &rows, |options| list_table(&rows, options))
-            }
-            Command::Show { id, format } => {
-                let database = Database::open_read_only(connection);
-                let message = with_database(OPERATION, database, async |database| {
-                    database.quarantined_message(*id).await
-                })
-                .await?;
-                let message = message.ok_or_else(|| not_found(&[*id]))?;
-                print_result(*format, &message, |_| message_text(&message))
-            }
-            Command::Purge { ids, .. } => purge(settings, ids).await,
-        }
+    super::run(config, async |settings| match command {
+        Command::List { format } => list(settings, *format).await,
+        Command::Show { id, format } => show(settings, *id, *format).await,
+        Command::Purge { ids, .. } => purge(settings, ids).await,
     })
+}
+
+async fn list(settings: &Settings, format: Format) -> Result<(), DaemonError> {
+    let database = Database::open_read_only(&settings.database.connection);
+    let rows = with_database(OPERATION, database, async |database| {
+        database.quarantined().await
+    })
+    .await?;
+    print_result(format, &rows, |options| list_table(&rows, options))
+}
+
+async fn show(settings: &Settings, id: i64, format: Format) -> Result<(), DaemonError> {
+    let database = Database::open_read_only(&settings.database.connection);
+    let message = with_database(OPERATION, database, async |database| {
+        database.quarantined_message(id).await
+    })
+    .await?;
+    let message = message.ok_or_else(|| not_found(&[id]))?;
+    print_result(format, &message, |_| message_text(&message))
 }
 
 /// Deletes the messages with these IDs. clap allows an empty list only with `--all`, so it stands for all messages.
 async fn purge(settings: &Settings, ids: &[i64]) -> Result<(), DaemonError> {
-    let wanted = if ids.is_empty() {
+    let only_ids = if ids.is_empty() {
         None
     } else {
         Some(ids.to_vec())
     };
     let database = Database::open(&settings.database.connection);
     let purged = with_database(OPERATION, database, async |database| {
-        database.purge_quarantine(wanted).await
+        database.purge_quarantine(only_ids).await
     })
     .await?;
     if !purged.is_empty() {

@@ -1,6 +1,6 @@
 //! `compute-ha send-sample`: publishes test readings under a name that no real host can have.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ha_app::sender::{CommandPublishers, Sent};
 use ha_app::{ConfigArgs, DaemonError, Stop, output};
@@ -10,9 +10,9 @@ use ha_model::{Metadata, Meter, MeterType, Sample, Volume};
 use ha_support::clock;
 use ha_transport::publisher::queue::Batch;
 
-/// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a reading from a
+/// Prefix of the sender's name. Host names cannot contain `@`, so a test reading is never mistaken for a reading from a
 /// real node.
-const OBSERVER_PREFIX: &str = "send-sample@";
+const SENDER_PREFIX: &str = "send-sample@";
 /// Maximum number of readings per batch. Any remaining readings are sent in later batches, so none is lost.
 const BATCH_MAX: u64 = 64;
 /// Interval between progress updates on a terminal.
@@ -55,88 +55,109 @@ pub struct SendArgs {
 
 /// Sends the readings and prints a summary. Succeeds if all readings were sent and, if a broker is used, confirmed.
 pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
-    // The empty string means that no options are appended to the default publisher URL.
-    super::send(
+    let local_url_options = "";
+    super::run_sender(
         args,
         send.publisher.as_slice(),
-        "",
-        |settings, _, sending, stop| Ok(send_all(send, settings, sending, stop)),
+        local_url_options,
+        |settings, _signing, publishers, stop| Ok(send_all(send, settings, publishers, stop)),
     )
 }
 
-/// Sends at the requested rate until done or interrupted. Returns a summary and the send statistics.
+/// Sends the readings and waits for their delivery. Returns a summary line and the delivery statistics.
 fn send_all(
-    send: &SendArgs,
+    args: &SendArgs,
     settings: &Settings,
-    mut sending: CommandPublishers,
+    mut publishers: CommandPublishers,
     stop: &Stop,
 ) -> (String, Sent) {
-    let observer = format!("{OBSERVER_PREFIX}{}", settings.host);
-    let emitter = Emitter::new(&observer, clock::utc().unix_millis(), Metadata::new());
+    let sender_name = format!("{SENDER_PREFIX}{}", settings.host);
+    // The epoch identifies this run to the collector.
+    let epoch = clock::utc().unix_millis();
+    let emitter = Emitter::new(&sender_name, epoch, Metadata::new());
+
     let started = clock::now();
-    let mut submitted = 0;
-    let mut last_progress = started;
-    while submitted < send.count {
-        let due = readings_due(send.rate, clock::now() - started).clamp(submitted, send.count);
-        let batch_size = (due - submitted).min(BATCH_MAX);
-        if batch_size > 0 {
-            sending.send(&build_batch(send, &observer, &emitter, batch_size), stop);
-            submitted += batch_size;
-        }
-        if clock::now() - last_progress >= PROGRESS_INTERVAL {
-            last_progress = clock::now();
-            output::progress(&format!("{submitted} of {} readings", send.count));
-        }
-        let next = started + next_due(send.rate, submitted);
-        if stop.wait_until(next) {
-            break;
-        }
-    }
-    output::progress("");
-    let path = sending.path().to_owned();
-    let outcome = sending.finish();
-    let took = clock::now() - started;
-    let rate = outcome.sent as f64 / took.as_secs_f64().max(1e-6);
+    let submitted = submit_at_rate(args, started, stop, |batch_size| {
+        let batch = build_batch(args, &sender_name, &emitter, batch_size);
+        publishers.send(&batch, stop);
+    });
+    let path = publishers.path().to_owned();
+    let statistics = publishers.finish();
+    let elapsed = clock::now() - started;
+
+    // The lower bound avoids a division by zero.
+    let rate = statistics.sent as f64 / elapsed.as_secs_f64().max(1e-6);
+    let delivery = if path.starts_with("udp") {
+        "sent (UDP does not confirm delivery)"
+    } else {
+        "confirmed by the broker"
+    };
     let Sent {
         sent,
         messages,
         bytes,
         ..
-    } = outcome;
-    let confirmed = if path.starts_with("udp") {
-        "sent (UDP does not confirm delivery)"
-    } else {
-        "confirmed by the broker"
-    };
+    } = statistics;
     let summary = format!(
-        "{sent} of {submitted} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \
+        "{sent} of {submitted} readings of {} by {sender_name}, epoch {}, to {path}: {delivery}; {messages} \
          messages, {bytes} bytes, {rate:.0} readings per second",
-        send.meter,
+        args.meter,
         emitter.epoch()
     );
-    (summary, outcome)
+    (summary, statistics)
 }
 
-/// Builds `count` readings from the command's arguments, with consecutive sequence numbers.
-fn build_batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batch {
-    let sample = |_| {
-        let meter = Meter {
-            name: send.meter.clone().into(),
-            kind: send.kind,
-            unit: send.unit.clone().into(),
-        };
-        let resource = send.resource.as_deref().unwrap_or(observer);
-        let metadata = send.metadata.iter().cloned();
-        let metadata = metadata.map(|(key, value)| (key, value.into()));
-        let now = clock::utc();
-        Sample::new(meter, send.volume, resource, now, metadata.collect())
+/// Calls `submit_batch` with the size of each batch as it becomes due, until `--count` is reached or the command is
+/// interrupted. Returns the number of readings submitted.
+fn submit_at_rate(
+    args: &SendArgs,
+    started: Instant,
+    stop: &Stop,
+    mut submit_batch: impl FnMut(u64),
+) -> u64 {
+    let mut submitted = 0;
+    let mut last_progress = started;
+    while submitted < args.count {
+        let due = readings_due(args.rate, clock::now() - started).min(args.count);
+        let batch_size = due.saturating_sub(submitted).min(BATCH_MAX);
+        if batch_size > 0 {
+            submit_batch(batch_size);
+            submitted += batch_size;
+        }
+        if clock::now() - last_progress >= PROGRESS_INTERVAL {
+            last_progress = clock::now();
+            output::progress(&format!("{submitted} of {} readings", args.count));
+        }
+        let is_interrupted = stop.wait_until(started + next_due(args.rate, submitted));
+        if is_interrupted {
+            break;
+        }
+    }
+    // An empty text clears the progress line.
+    output::progress("");
+    submitted
+}
+
+/// Builds `count` readings, which are samples with the sender's name and consecutive sequence numbers.
+fn build_batch(args: &SendArgs, sender_name: &str, emitter: &Emitter, count: u64) -> Batch {
+    let interval = Duration::from_secs_f64(1.0 / args.rate);
+    let samples = (0..count).map(|_| build_sample(args, sender_name));
+    super::emit_batch(emitter, interval, samples.collect())
+}
+
+fn build_sample(args: &SendArgs, sender_name: &str) -> Sample {
+    let meter = Meter {
+        name: args.meter.clone().into(),
+        kind: args.kind,
+        unit: args.unit.clone().into(),
     };
-    let mut batch = Batch::from([]);
-    let interval = Duration::from_secs_f64(1.0 / send.rate);
-    emitter.emit(interval, (0..count).map(sample).collect(), |readings| {
-        batch = readings.into();
-    });
-    batch
+    let resource = args.resource.as_deref().unwrap_or(sender_name);
+    let metadata = args
+        .metadata
+        .iter()
+        .map(|(key, value)| (key.clone(), value.clone().into()))
+        .collect();
+    Sample::new(meter, args.volume, resource, clock::utc(), metadata)
 }
 
 /// Returns how many readings are due after `elapsed`. The first is due immediately.
@@ -148,8 +169,9 @@ fn readings_due(rate: f64, elapsed: Duration) -> u64 {
 
 /// Returns when the next reading is due, relative to the start, after `submitted` readings were submitted.
 fn next_due(rate: f64, submitted: u64) -> Duration {
-    // If the time is too large to represent, wait practically forever.
-    Duration::try_from_secs_f64(submitted as f64 / rate).unwrap_or(Duration::MAX / 4)
+    // `Duration::MAX` itself would overflow when it is added to the start time.
+    let practically_never = Duration::MAX / 4;
+    Duration::try_from_secs_f64(submitted as f64 / rate).unwrap_or(practically_never)
 }
 
 fn parse_rate(text: &str) -> Result<f64, String> {

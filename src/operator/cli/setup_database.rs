@@ -43,6 +43,7 @@ pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonEr
         return check_config::load(config, Scope::Operator).map(drop);
     }
     let shared = read_login(config, Account::Shared)?;
+    // The administrator connects to the same server as the configured accounts.
     let admin = MysqlConnection {
         user: args.admin_user.clone(),
         password: read_admin_password(args)?,
@@ -57,16 +58,21 @@ pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonEr
     let outcome = Outcome {
         changes: changes.map_err(failed)?,
     };
-    let prefix = if args.dry_run { "would" } else { "done:" };
     print_result(args.format, &outcome, |_| {
-        match outcome.changes.as_slice() {
-            [] => "unchanged: the database and its accounts are current\n".to_owned(),
-            changes => changes
-                .iter()
-                .map(|change| format!("{prefix} {change}\n"))
-                .collect(),
-        }
+        describe_changes(&outcome.changes, args.dry_run)
     })
+}
+
+/// Returns the text output, with one line per change.
+fn describe_changes(changes: &[String], is_dry_run: bool) -> String {
+    if changes.is_empty() {
+        return "unchanged: the database and its accounts are current\n".to_owned();
+    }
+    let prefix = if is_dry_run { "would" } else { "done:" };
+    changes
+        .iter()
+        .map(|change| format!("{prefix} {change}\n"))
+        .collect()
 }
 
 /// Returns the configured login of an account.

@@ -1,5 +1,6 @@
 //! `compute-ha status`: shows current problems and the state of every host.
 
+use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -47,14 +48,15 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
             let shutdown = ShutdownSignals::here()?;
             return tokio::select! {
                 () = shutdown.wait() => Ok(()),
-                failed = watch(connection, args, seconds) => failed,
+                result = watch(connection, args, seconds) => result,
             };
         }
         let view = fleet(connection).await?;
-        let failover = Failover::read(connection).await;
-        output::write(&render_output(&view, &failover, args)?)?;
+        let journal_status = JournalStatus::read(connection).await;
+        output::write(&render_output(&view, &journal_status, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent);
         if args.problems && is_urgent {
+            // This error sets exit code 3, and prints nothing.
             Err(DaemonError::Unwell)
         } else {
             Ok(())
@@ -68,7 +70,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
         ticks.tick().await;
         // Show a database error, for example during a restart, and retry at the next tick.
         let text = match fleet(connection).await {
-            Ok(view) => render_output(&view, &Failover::read(connection).await, args)?,
+            Ok(view) => render_output(&view, &JournalStatus::read(connection).await, args)?,
             Err(error) => format!("{}\n", Chain(&error)),
         };
         if io::stdout().is_terminal() && args.format == Format::Table {
@@ -89,48 +91,49 @@ pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     .await
 }
 
-/// The part of the status that comes from the deciders' journal.
+/// The part of the status that comes from the journal, the tables of the *deciders*. These are the daemons that fence
+/// and evacuate failed hosts, and only their leader acts.
 #[derive(Default)]
-struct Failover {
+struct JournalStatus {
     /// The open incidents. Those that require operator action come first.
-    open: Vec<Incident>,
+    open_incidents: Vec<Incident>,
     /// The deciders that are paused because their stop file exists. If the leader is among them, it comes first.
-    stopped: Vec<RunningDecider>,
+    paused_deciders: Vec<RunningDecider>,
 }
 
-impl Failover {
+impl JournalStatus {
     /// Reads the open incidents and the paused deciders. The result is empty if the journal cannot be read.
-    async fn read(connection: &Secret) -> Failover {
+    async fn read(connection: &Secret) -> JournalStatus {
         let Ok(journal) = Journal::new(connection) else {
-            return Failover::default();
+            return JournalStatus::default();
         };
-        let mut open = journal.open_incidents().await.unwrap_or_default();
-        let mut stopped = journal.deciders().await.unwrap_or_default();
+        let mut open_incidents = journal.open_incidents().await.unwrap_or_default();
+        let deciders = journal.deciders().await.unwrap_or_default();
         journal.close().await;
-        open.sort_by_key(|incident| incident.needs.is_empty());
-        stopped.retain(|decider| {
-            decider
-                .status
-                .as_ref()
-                .is_some_and(|status| status.is_stopped)
+        open_incidents.sort_by_key(|incident| {
+            let needs_operator = !incident.needs.is_empty();
+            Reverse(needs_operator)
         });
-        Failover { open, stopped }
+        JournalStatus {
+            open_incidents,
+            paused_deciders: deciders.into_iter().filter(is_paused).collect(),
+        }
     }
 
-    fn stopped_hosts(&self) -> Vec<&str> {
-        self.stopped
+    fn paused_hosts(&self) -> Vec<&str> {
+        self.paused_deciders
             .iter()
             .map(|decider| decider.host.as_str())
             .collect()
     }
 
     /// Returns a paragraph that warns about paused deciders, or an empty string if there are none.
-    fn pause_text(&self, options: &TableOptions) -> String {
-        let Some(first) = self.stopped.first() else {
+    fn pause_warning(&self, options: &TableOptions) -> String {
+        let Some(first) = self.paused_deciders.first() else {
             return String::new();
         };
-        let hosts = sanitize(&self.stopped_hosts().join(", "));
-        let words = if first.is_leader {
+        let hosts = sanitize(&self.paused_hosts().join(", "));
+        let warning = if first.is_leader {
             format!("Failover is PAUSED by the stop file on {hosts}.")
         } else {
             format!(
@@ -138,15 +141,20 @@ impl Failover {
             )
         };
         let mut printer = Printer::new(options);
-        printer.paragraph("", &words, Some(Tone::Doubtful));
+        printer.paragraph("", &warning, Some(Tone::Doubtful));
         printer.line("");
         printer.text
     }
 }
 
-/// The JSON output.
+fn is_paused(decider: &RunningDecider) -> bool {
+    let status = decider.status.as_ref();
+    status.is_some_and(|status| status.is_stopped)
+}
+
+/// The JSON output: the fields of `status`, and the hosts of the paused deciders.
 #[derive(Serialize)]
-struct Output<'a, T> {
+struct JsonOutput<'a, T> {
     #[serde(flatten)]
     status: T,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -156,44 +164,60 @@ struct Output<'a, T> {
 /// Formats the status, or only the problems with `--problems`, in the requested format.
 fn render_output(
     fleet: &FleetStatus,
-    failover: &Failover,
+    journal_status: &JournalStatus,
     args: &StatusArgs,
 ) -> Result<String, DaemonError> {
-    let incidents = &summarize(&failover.open, &fleet.problems);
-    let stopped_deciders = failover.stopped_hosts();
     if args.problems {
-        let status = json!({
+        render_only_problems(fleet, journal_status, args.format)
+    } else {
+        render_full_status(fleet, journal_status, args.format)
+    }
+}
+
+fn render_only_problems(
+    fleet: &FleetStatus,
+    journal_status: &JournalStatus,
+    output_format: Format,
+) -> Result<String, DaemonError> {
+    let incidents = &summarize(&journal_status.open_incidents, &fleet.problems);
+    let json_output = JsonOutput {
+        status: json!({
             "now": fleet.now.to_string(),
             "problems": fleet.problems,
             "incidents": incidents,
-        });
-        let output = Output {
-            status,
-            stopped_deciders,
-        };
-        format::text(args.format, &output, |options| {
-            let problems = render_problems_with(
-                fleet,
-                &fleet.problems,
-                &fleet.host_details,
-                incidents,
-                options,
-            );
-            failover.pause_text(options) + &problems
-        })
-    } else {
-        let status = FleetWithIncidents {
+        }),
+        stopped_deciders: journal_status.paused_hosts(),
+    };
+    let render_table = |options: &TableOptions| {
+        let problems = render_problems_with(
+            fleet,
+            &fleet.problems,
+            &fleet.host_details,
+            incidents,
+            options,
+        );
+        journal_status.pause_warning(options) + &problems
+    };
+    format::text(output_format, &json_output, render_table)
+}
+
+fn render_full_status(
+    fleet: &FleetStatus,
+    journal_status: &JournalStatus,
+    output_format: Format,
+) -> Result<String, DaemonError> {
+    let incidents = &summarize(&journal_status.open_incidents, &fleet.problems);
+    let json_output = JsonOutput {
+        status: FleetWithIncidents {
             fleet: fleet.json(),
             incidents,
-        };
-        let output = Output {
-            status,
-            stopped_deciders,
-        };
-        format::text(args.format, &output, |options| {
-            failover.pause_text(options) + &render_status(fleet, incidents, options)
-        })
-    }
+        },
+        stopped_deciders: journal_status.paused_hosts(),
+    };
+    let render_table = |options: &TableOptions| {
+        journal_status.pause_warning(options) + &render_status(fleet, incidents, options)
+    };
+    format::text(output_format, &json_output, render_table)
 }
 
 /// Prefixes the text with the escape sequence that clears the terminal.

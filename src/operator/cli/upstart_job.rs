@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use ha_config::Scope;
 use ha_config::lookup::find_by_any_name;
-use ha_config::spec::{DEFAULT, Form};
+use ha_config::spec::{DEFAULT, Form, OptionSpec};
 
 /// Maximum length of a variable's value, in bytes. A longer variable is not expanded, so that repeated self-references
 /// cannot exhaust memory.
@@ -36,89 +36,6 @@ pub(super) struct Job {
 pub(super) enum Source {
     File(PathBuf),
     Directory(PathBuf),
-}
-
-/// What the lines of a job file have established so far.
-#[derive(Default)]
-struct Script {
-    variables: BTreeMap<String, String>,
-    /// The argument of `chdir`.
-    directory: PathBuf,
-    /// The number of `if` and `case` blocks around the current line.
-    open_blocks: usize,
-    /// The words of each line that may be the one that starts the daemon.
-    commands: Vec<Vec<String>>,
-    /// See [`Job::notes`].
-    notes: Vec<String>,
-}
-
-impl Script {
-    /// Processes one trimmed line.
-    fn read_line(&mut self, line: &str) {
-        let (first, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
-        if first.starts_with('#') || matches!(first, "description" | "author") {
-            return;
-        }
-        let words = split_words(&expand_variables(line, &self.variables));
-        let has = |wanted: &str| words.iter().any(|word| word == wanted);
-
-        // A block may begin and end on this line, so its end is counted only afterwards.
-        if has("if") || has("case") {
-            self.open_blocks += 1;
-        }
-        let is_conditional = self.open_blocks > 0 || has("&&") || has("||");
-        if has("fi") || has("esac") {
-            self.open_blocks = self.open_blocks.saturating_sub(1);
-        }
-
-        let statement = match first {
-            "env" | "export" => rest.trim(),
-            _ => line,
-        };
-        if let Some(file) = sourced_file(&words) {
-            self.notes
-                .push(format!("the job sources {file}, which was not read"));
-        } else if has("exec") {
-            self.commands.push(words);
-        } else if first == "chdir" {
-            self.directory = rest.trim().into();
-        } else if let Some((name, value)) = statement.split_once('=')
-            && is_variable_name(name)
-        {
-            self.assign(name, value, is_conditional);
-        } else if is_conditional && line.contains("=\"") {
-            // A line such as `[ -n "$DEBUG" ] && ARGS="$ARGS --debug"`.
-            self.note_conditional_flags(&words);
-        } else if line.contains("--config-") {
-            self.commands.push(words);
-        }
-    }
-
-    /// Sets a variable, or adds a note if the assignment cannot be converted.
-    fn assign(&mut self, name: &str, value: &str, is_conditional: bool) {
-        let value = split_words(&expand_variables(value, &self.variables)).join(" ");
-        // A variable such as `OS_USERNAME` may configure the daemon through its environment.
-        if name.starts_with("OS_") {
-            self.notes
-                .push(format!("the job sets {name}, which was not converted"));
-        } else if is_conditional {
-            self.notes.push(format!(
-                "the job sets {name} conditionally, which was not converted"
-            ));
-        } else if value.len() <= VARIABLE_BYTES_MAX {
-            self.variables.insert(name.to_owned(), value);
-        }
-    }
-
-    /// Adds a note for each flag in a conditional assignment, since the condition cannot be evaluated here.
-    fn note_conditional_flags(&mut self, words: &[String]) {
-        for word in words.iter().filter(|word| word.starts_with("--")) {
-            let flag = word.split('=').next().unwrap_or_default();
-            self.notes.push(format!(
-                "the job adds {flag} conditionally, which was not converted"
-            ));
-        }
-    }
 }
 
 impl Job {
@@ -152,23 +69,18 @@ impl Job {
         self.scope = words.iter().rev().find_map(|word| daemon_named_by(word));
         let mut arguments = daemon_arguments(words).peekable();
         while let Some(argument) = arguments.next() {
-            let (flag, value) = argument.split_once('=').unwrap_or((argument, ""));
+            let (flag, attached_value) = argument.split_once('=').unwrap_or((argument, ""));
             self.note_if_variable(flag);
             if !flag.starts_with('-') {
                 continue;
             }
-            // An option's candidate values are the text after `=`, and all words up to the next option. `read_option`
-            // returns how many of them the option takes. A variable among the rest could not be expanded, and may hide
-            // further options.
-            let mut values = vec![value];
+            // An option's possible values are the text after `=`, and all words up to the next option.
+            let mut values = vec![attached_value];
             while let Some(value) = arguments.next_if(|word| !word.starts_with('-')) {
                 values.push(value);
             }
             values.retain(|value| !value.is_empty());
-            let used = self.read_option(flag, &values);
-            for word in values.iter().skip(used) {
-                self.note_if_variable(word);
-            }
+            self.read_option(flag, &values);
         }
     }
 
@@ -180,35 +92,41 @@ impl Job {
         }
     }
 
-    /// Applies one command-line option. Returns how many of the words after the flag were consumed as its value.
-    fn read_option(&mut self, flag: &str, values: &[&str]) -> usize {
+    /// Applies one command-line option, which may not need all of `values`.
+    fn read_option(&mut self, flag: &str, values: &[&str]) {
         let name = match flag {
             "-d" => "debug".to_owned(),
             "-v" => "verbose".to_owned(),
             _ => flag.trim_start_matches('-').replace('-', "_"),
         };
-        let value = values.first().copied().unwrap_or_default();
-        match name.as_str() {
-            "config_file" => self.sources.push(Source::File(value.into())),
-            "config_dir" => self.sources.push(Source::Directory(value.into())),
-            _ => return self.read_override(flag, &name, values),
+        let first_value = values.first().copied().unwrap_or_default();
+        let used_count = match name.as_str() {
+            "config_file" => {
+                self.sources.push(Source::File(first_value.into()));
+                1
+            }
+            "config_dir" => {
+                self.sources.push(Source::Directory(first_value.into()));
+                1
+            }
+            _ => self.add_override(flag, &name, values),
+        };
+        // A variable among the remaining words may hide further options, as in `--debug $EXTRA_ARGS`.
+        for word in values.iter().skip(used_count) {
+            self.note_if_variable(word);
         }
-        1
     }
 
     /// Converts a command-line option to a line of configuration, or adds a note if that is not possible. Returns how
-    /// many of `values` the option consumes.
-    fn read_override(&mut self, flag: &str, name: &str, values: &[&str]) -> usize {
-        let find = |name| {
-            find_by_any_name(DEFAULT, name)
-                .or_else(|| find_by_any_name("service_credentials", name))
-        };
+    /// many of `values` the option uses.
+    fn add_override(&mut self, flag: &str, name: &str, values: &[&str]) -> usize {
         // oslo.config turns a Boolean option off with the prefix `no`, as in `--nodebug`.
-        let negated = name.strip_prefix("no").and_then(find);
-        let option = find(name).or(negated).map(|(spec, _)| spec);
+        let negated_option = name.strip_prefix("no").and_then(find_option);
+        let is_turned_on = negated_option.is_none();
+        let option = find_option(name).or(negated_option);
         // A Boolean option takes no word as its value, a list takes all of them, and any other option takes one.
-        let (value, used) = match option.map(|spec| spec.form) {
-            Some(Form::Bool) => (negated.is_none().to_string(), 0),
+        let (value, used_count) = match option.map(|spec| spec.form) {
+            Some(Form::Bool) => (is_turned_on.to_string(), 0),
             Some(Form::List) => (values.join(", "), values.len()),
             _ => (values.first().copied().unwrap_or_default().to_owned(), 1),
         };
@@ -221,8 +139,142 @@ impl Job {
             self.notes
                 .push(format!("the job's option {flag} was not converted"));
         }
-        used
+        used_count
     }
+}
+
+/// Looks up an option in the two groups whose options are converted.
+fn find_option(name: &str) -> Option<&'static OptionSpec> {
+    let found = find_by_any_name(DEFAULT, name);
+    let found = found.or_else(|| find_by_any_name("service_credentials", name));
+    found.map(|(spec, _rank)| spec)
+}
+
+/// What the lines of a job file have established so far.
+#[derive(Default)]
+struct Script {
+    variables: BTreeMap<String, String>,
+    /// The argument of `chdir`.
+    directory: PathBuf,
+    /// The number of `if` and `case` blocks around the current line.
+    open_blocks: usize,
+    /// The words of each line that may be the one that starts the daemon.
+    commands: Vec<Vec<String>>,
+    /// See [`Job::notes`].
+    notes: Vec<String>,
+}
+
+impl Script {
+    /// Processes one trimmed line.
+    fn read_line(&mut self, line: &str) {
+        let (keyword, _) = split_first_word(line);
+        let is_prose = keyword.starts_with('#') || matches!(keyword, "description" | "author");
+        if is_prose {
+            return;
+        }
+        let words = split_words(&expand_variables(line, &self.variables));
+
+        // A block may begin and end on this line, so its end is counted only afterwards.
+        if has_any_word(&words, &["if", "case"]) {
+            self.open_blocks += 1;
+        }
+        let is_conditional = self.open_blocks > 0 || has_any_word(&words, &["&&", "||"]);
+        if has_any_word(&words, &["fi", "esac"]) {
+            self.open_blocks = self.open_blocks.saturating_sub(1);
+        }
+
+        match classify_line(line, &words, is_conditional) {
+            Line::SourcesFile(file) => self
+                .notes
+                .push(format!("the job sources {file}, which was not read")),
+            Line::Command => self.commands.push(words),
+            Line::ChangesDirectory(directory) => self.directory = directory.into(),
+            Line::Assignment { name, value } => self.assign(name, value, is_conditional),
+            Line::AssignmentAfterTest => self.note_conditional_flags(&words),
+            Line::Other => {}
+        }
+    }
+
+    /// Sets a variable, or adds a note if the assignment cannot be converted.
+    fn assign(&mut self, name: &str, value: &str, is_conditional: bool) {
+        let value = split_words(&expand_variables(value, &self.variables)).join(" ");
+        // A variable such as `OS_USERNAME` may configure the daemon through its environment.
+        if name.starts_with("OS_") {
+            self.notes
+                .push(format!("the job sets {name}, which was not converted"));
+        } else if is_conditional {
+            self.notes.push(format!(
+                "the job sets {name} conditionally, which was not converted"
+            ));
+        } else if value.len() <= VARIABLE_BYTES_MAX {
+            self.variables.insert(name.to_owned(), value);
+        }
+    }
+
+    /// Adds a note for each flag in a conditional assignment, since the condition cannot be evaluated here.
+    fn note_conditional_flags(&mut self, words: &[String]) {
+        for word in words.iter().filter(|word| word.starts_with("--")) {
+            let flag = word.split('=').next().unwrap_or_default();
+            self.notes.push(format!(
+                "the job adds {flag} conditionally, which was not converted"
+            ));
+        }
+    }
+}
+
+/// The kinds of line in a job file, each with an example.
+enum Line<'a> {
+    /// `. /etc/default/ceilometer`
+    SourcesFile(String),
+    /// `exec ceilometer-collector`, or any command with an option such as `--config-file`.
+    Command,
+    /// `chdir /var/run`
+    ChangesDirectory(&'a str),
+    /// `ARGS="--debug"`, also after `env` or `export`.
+    Assignment {
+        name: &'a str,
+        value: &'a str,
+    },
+    /// `[ -n "$DEBUG" ] && ARGS="$ARGS --debug"`
+    AssignmentAfterTest,
+    Other,
+}
+
+/// Returns the first kind that fits a line. `words` are the line's words, with their variables expanded.
+fn classify_line<'a>(line: &'a str, words: &[String], is_conditional: bool) -> Line<'a> {
+    if let Some(file) = sourced_file(words) {
+        return Line::SourcesFile(file.clone());
+    }
+    if has_any_word(words, &["exec"]) {
+        return Line::Command;
+    }
+    let statement = match split_first_word(line) {
+        ("chdir", directory) => return Line::ChangesDirectory(directory),
+        ("env" | "export", assignment) => assignment,
+        _ => line,
+    };
+    if let Some((name, value)) = statement.split_once('=')
+        && is_variable_name(name)
+    {
+        return Line::Assignment { name, value };
+    }
+    if is_conditional && line.contains("=\"") {
+        return Line::AssignmentAfterTest;
+    }
+    if line.contains("--config-") {
+        return Line::Command;
+    }
+    Line::Other
+}
+
+/// Returns a line's first word and the trimmed rest.
+fn split_first_word(line: &str) -> (&str, &str) {
+    let (first, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+    (first, rest.trim())
+}
+
+fn has_any_word(words: &[String], wanted: &[&str]) -> bool {
+    words.iter().any(|word| wanted.contains(&word.as_str()))
 }
 
 /// Selects the command that starts the daemon, since the job's pre-start and post-stop scripts may contain others. The
@@ -297,9 +349,7 @@ fn expand_variables(line: &str, variables: &BTreeMap<String, String>) -> String 
     let mut parts = line.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let braced = part.strip_prefix('{').and_then(|part| part.split_once('}'));
-        let end = part.find(|c| !is_name_character(c)).unwrap_or(part.len());
-        let (name, rest) = braced.unwrap_or(part.split_at(end));
+        let (name, rest) = split_variable_name(part);
         if let Some(value) = variables.get(name)
             && expanded.len() <= VARIABLE_BYTES_MAX
         {
@@ -311,4 +361,15 @@ fn expand_variables(line: &str, variables: &BTreeMap<String, String>) -> String 
         }
     }
     expanded
+}
+
+/// Splits the text after a `$` into the variable's name and the rest. `{DIR}/a` and `DIR/a` both give `DIR` and `/a`.
+fn split_variable_name(text: &str) -> (&str, &str) {
+    if let Some(after_brace) = text.strip_prefix('{')
+        && let Some(name_and_rest) = after_brace.split_once('}')
+    {
+        return name_and_rest;
+    }
+    let name_length = text.find(|c| !is_name_character(c)).unwrap_or(text.len());
+    text.split_at(name_length)
 }

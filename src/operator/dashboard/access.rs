@@ -33,6 +33,38 @@ pub(super) struct Access {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Peer(pub(super) IpAddr);
 
+/// Why a request is refused.
+enum Refusal {
+    TokenRequired,
+    ProxyRequired,
+    UntrustedHostName,
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        match self {
+            Refusal::TokenRequired => {
+                // This header makes a browser ask for a password.
+                let challenge = [(
+                    WWW_AUTHENTICATE,
+                    "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
+                )];
+                let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
+                (StatusCode::UNAUTHORIZED, challenge, message).into_response()
+            }
+            Refusal::ProxyRequired => {
+                let message = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
+                (StatusCode::FORBIDDEN, message).into_response()
+            }
+            Refusal::UntrustedHostName => {
+                let message = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
+                               or set [dashboard] token.\n";
+                (StatusCode::MISDIRECTED_REQUEST, message).into_response()
+            }
+        }
+    }
+}
+
 impl Access {
     pub(super) fn new(settings: &DashboardSettings) -> Arc<Self> {
         Arc::new(Access {
@@ -41,36 +73,27 @@ impl Access {
         })
     }
 
-    /// Returns the error response for an unauthorized request, or `None` if access is allowed.
-    fn refusal(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Option<Response> {
+    /// Decides whether a request may proceed.
+    fn check(&self, headers: &HeaderMap, peer: Option<IpAddr>) -> Result<(), Refusal> {
         if self.is_authenticated_by_proxy(headers, peer) {
-            return None;
+            return Ok(());
         }
         if let Some(token) = &self.token {
-            if has_token(token, headers) {
-                return None;
+            if !has_token(token, headers) {
+                return Err(Refusal::TokenRequired);
             }
-            let challenge = [(
-                WWW_AUTHENTICATE,
-                "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
-            )];
-            let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
-            return Some((StatusCode::UNAUTHORIZED, challenge, message).into_response());
+            return Ok(());
         }
         // Without a token, a configured proxy is the only way in.
-        let requires_proxy = !self.proxies.is_empty();
-        if requires_proxy {
-            let message = "Access denied: connect through an authenticating proxy listed in [dashboard] proxies.\n";
-            return Some((StatusCode::FORBIDDEN, message).into_response());
+        if !self.proxies.is_empty() {
+            return Err(Refusal::ProxyRequired);
         }
         // No authentication is configured. A hostile website could point its own DNS name at this server and read the
         // pages through a visitor's browser, so requests for such names are refused.
-        if is_ip_or_localhost(headers) {
-            return None;
+        if !is_ip_or_localhost(headers) {
+            return Err(Refusal::UntrustedHostName);
         }
-        let message = "Host header rejected to prevent DNS rebinding: use localhost or an IP address, \
-                       or set [dashboard] token.\n";
-        Some((StatusCode::MISDIRECTED_REQUEST, message).into_response())
+        Ok(())
     }
 
     /// Whether a trusted proxy has named the user. Any client can set that header, so the peer's address matters too.
@@ -90,9 +113,9 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let peer = request.extensions().get::<Peer>().map(|peer| peer.0);
-    let mut response = match access.refusal(request.headers(), peer) {
-        Some(refusal) => refusal,
-        None => next.run(request).await,
+    let mut response = match access.check(request.headers(), peer) {
+        Ok(()) => next.run(request).await,
+        Err(refusal) => refusal.into_response(),
     };
     let headers = response.headers_mut();
     for (name, value) in [
@@ -102,6 +125,7 @@ pub(super) async fn guard(
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
+    // Forbid caching, unless the handler has chosen a policy of its own.
     let no_store = HeaderValue::from_static("no-store");
     headers.entry(CACHE_CONTROL).or_insert(no_store);
     response
@@ -117,16 +141,20 @@ fn has_token(token: &Secret, headers: &HeaderMap) -> bool {
     };
     let given_token = match scheme.to_ascii_lowercase().as_str() {
         "bearer" => credentials.as_bytes().to_vec(),
-        "basic" => {
-            // The login has the form `user:password`, and the user is ignored.
-            let mut login = BASE64_STANDARD.decode(credentials).unwrap_or_default();
-            let colon = login.iter().position(|byte| *byte == b':');
-            login.split_off(colon.map_or(login.len(), |colon| colon + 1))
-        }
+        "basic" => basic_password(credentials),
         _ => return false,
     };
     // Compare digests, so that the comparison time reveals nothing about the token.
     Sha256::digest(given_token) == Sha256::digest(token.expose())
+}
+
+/// Returns the password in Basic credentials, which are `user:password` in Base64. It is empty if they are malformed.
+fn basic_password(credentials: &str) -> Vec<u8> {
+    let mut login = BASE64_STANDARD.decode(credentials).unwrap_or_default();
+    match login.iter().position(|byte| *byte == b':') {
+        Some(colon) => login.split_off(colon + 1),
+        None => Vec::new(),
+    }
 }
 
 /// Whether the `Host` header is an IP address or `localhost`. Any other name could be used for DNS rebinding.
@@ -152,8 +180,9 @@ mod tests {
         };
         let headers = HeaderMap::from_iter([(name, HeaderValue::from_str(value).unwrap())]);
         access
-            .refusal(&headers, None)
-            .map(|refusal| refusal.status())
+            .check(&headers, None)
+            .err()
+            .map(|refusal| refusal.into_response().status())
     }
 
     #[test]
@@ -204,7 +233,7 @@ mod tests {
         let is_allowed = |peer: [u8; 4], user: &'static str| {
             let name = HeaderName::from_static(USER_HEADER);
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(user))]);
-            access.refusal(&headers, Some(peer.into())).is_none()
+            access.check(&headers, Some(peer.into())).is_ok()
         };
         assert!(is_allowed([192, 0, 2, 5], "operator"));
         assert!(!is_allowed([192, 0, 2, 5], ""));
@@ -219,7 +248,7 @@ mod tests {
         };
         let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static("192.0.2.10:8780"))]);
         for peer in [[192, 0, 2, 5], [192, 0, 2, 6], [127, 0, 0, 1]] {
-            assert!(access.refusal(&headers, Some(peer.into())).is_some());
+            assert!(access.check(&headers, Some(peer.into())).is_err());
         }
     }
 }

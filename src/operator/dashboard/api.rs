@@ -4,6 +4,8 @@
 //! the instances' details, so a handler reads those from the database for the hosts that it returns. A hash of the
 //! snapshot serves as the ETag, and if the client already has it, nothing is read. The handlers' doc comments are the
 //! text of the OpenAPI description.
+//!
+//! Large responses are serialized in `block_in_place`, so that they do not hold up other requests on the same thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -39,14 +41,14 @@ use crate::incident_summary::{FleetWithIncidents, summarize};
         super::coverage::api::coverage),
     info(title = "compute-ha"),
     security((), ("token" = [])),
-    modifiers(&Token)
+    modifiers(&BearerScheme)
 )]
 struct Api;
 
 /// Adds the bearer security scheme for `[dashboard] token` to the OpenAPI description.
-struct Token;
+struct BearerScheme;
 
-impl Modify for Token {
+impl Modify for BearerScheme {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
         let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
         let components = api.components.get_or_insert_default();
@@ -74,10 +76,10 @@ pub(super) async fn fleet(
 ) -> Result<Response, ApiError> {
     let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.latest_or_fallback());
     let snapshot = snapshot?;
-    let open = open_incidents(&failover);
-    let response = async {
+    let unresolved = open_incidents(&failover);
+    let build_response = async {
         let fleet = &cache.fleet(&snapshot).await?;
-        let incidents = &summarize(open, &fleet.problems);
+        let incidents = &summarize(unresolved, &fleet.problems);
         block_in_place(|| {
             json(&FleetWithIncidents {
                 fleet: fleet.json(),
@@ -87,8 +89,8 @@ pub(super) async fn fleet(
     };
     // The response includes the open incidents, so the ETag must change with them too.
     let mut hasher = DefaultHasher::new();
-    (snapshot.full_fingerprint, open).hash(&mut hasher);
-    with_etag(hasher.finish(), &headers, response).await
+    (snapshot.full_fingerprint, unresolved).hash(&mut hasher);
+    with_etag(hasher.finish(), &headers, build_response).await
 }
 
 /// A host with its details.
@@ -129,13 +131,15 @@ pub(super) async fn hosts(
         return Err(ApiError::new(StatusCode::BAD_REQUEST, &error));
     }
     let snapshot = cache.latest().await?;
-    let response = async {
+    let build_response = async {
         // Select the page first, so that only its hosts are read from the database.
         let matching = filter.hosts(&snapshot.view, &snapshot.index);
-        let mut names: Vec<_> = matching.iter().map(|host| host.host.as_str()).collect();
-        names.sort_unstable();
-        let names = page.select(&names, |name| name).iter().copied().collect();
-        let status = cache.hosts(&snapshot, &names).await?;
+        let mut all_names: Vec<_> = matching.iter().map(|host| host.host.as_str()).collect();
+        all_names.sort_unstable();
+        let page_names = page.select(&all_names, |name| name);
+        let page_names = page_names.iter().copied().collect();
+
+        let status = cache.hosts(&snapshot, &page_names).await?;
         let mut hosts: Vec<_> = status
             .hosts
             .iter()
@@ -144,7 +148,7 @@ pub(super) async fn hosts(
         hosts.sort_unstable_by_key(|detailed| &detailed.host.host);
         block_in_place(|| json(&hosts))
     };
-    with_etag(snapshot.full_fingerprint, &headers, response).await
+    with_etag(snapshot.full_fingerprint, &headers, build_response).await
 }
 
 /// Get one host.
@@ -164,12 +168,16 @@ pub(super) async fn host(
     Path(host): Path<String>,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    let unknown = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
-    let name = snapshot.view.host_name(&host);
-    let name = name.map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why.to_string()))?;
-    let name = snapshot.host(name).ok_or_else(unknown)?.host.as_str();
-    let status = cache.hosts(&snapshot, &[name].into()).await?;
-    let host = status.hosts.first().ok_or_else(unknown)?;
+    let not_found = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
+    // The path may have another spelling of the name than the one that the host's agent reports.
+    let resolved_name = snapshot
+        .view
+        .host_name(&host)
+        .map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why.to_string()))?;
+    let known_host = snapshot.host(resolved_name).ok_or_else(not_found)?;
+    let names = BTreeSet::from([known_host.host.as_str()]);
+    let status = cache.hosts(&snapshot, &names).await?;
+    let host = status.hosts.first().ok_or_else(not_found)?;
     json(&DetailedHost::new(&status, host))
 }
 
@@ -213,31 +221,45 @@ impl InstanceFilter {
         if let Some(uuid) = &self.uuid {
             return Ok(snapshot.index.hosts_of(uuid));
         }
-        let affected_counts = snapshot
-            .view
-            .host_details
-            .iter()
-            .map(|(host, details)| (host.as_str(), details.impact.affected_instances.len()));
-        let wants_only_affected = self.affected == Some(true);
-        if wants_only_affected {
-            let with_affected = affected_counts.filter(|(_, count)| *count > 0);
-            return Ok(with_affected.map(|(host, _)| host).collect());
+        if self.affected == Some(true) {
+            return Ok(hosts_with_affected_instances(snapshot));
         }
-        // Instances that the filter drops must be read in addition, to fill the page.
-        let drops_affected = self.affected == Some(false);
-        let dropped_max: usize = if drops_affected {
-            affected_counts.map(|(_, count)| count).sum()
-        } else {
-            0
-        };
-        let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
-        // Select hosts for twice as many instances as requested, in case some instances were deleted after they were
-        // indexed.
-        let count = limit.map_or(usize::MAX, |limit| {
-            limit.saturating_mul(2).saturating_add(dropped_max)
-        });
+        let count = self.instances_to_read(snapshot, page);
         Ok(snapshot.index.hosts_of_page(&page.after, count))
     }
+
+    /// Returns how many instances must be read so that the page is still full after filtering.
+    fn instances_to_read(&self, snapshot: &FleetSnapshot, page: &Pagination) -> usize {
+        let Some(limit) = page.limit.and_then(|limit| usize::try_from(limit).ok()) else {
+            return usize::MAX;
+        };
+        // Read twice as many as requested, in case some were deleted after the snapshot listed them.
+        let with_reserve = limit.saturating_mul(2);
+        if self.affected == Some(false) {
+            // The filter drops the affected instances, and in the worst case all of them fall on this page.
+            with_reserve.saturating_add(count_affected_instances(snapshot))
+        } else {
+            with_reserve
+        }
+    }
+}
+
+/// Returns the hosts that have an instance on failed storage.
+fn hosts_with_affected_instances(snapshot: &FleetSnapshot) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    for (name, details) in &snapshot.view.host_details {
+        if !details.impact.affected_instances.is_empty() {
+            names.insert(name.as_str());
+        }
+    }
+    names
+}
+
+fn count_affected_instances(snapshot: &FleetSnapshot) -> usize {
+    let all_details = snapshot.view.host_details.values();
+    all_details
+        .map(|details| details.impact.affected_instances.len())
+        .sum()
 }
 
 /// An instance on one host, with the state of its storage.
@@ -276,7 +298,7 @@ pub(super) async fn instances(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
-    let response = async {
+    let build_response = async {
         let hosts = filter.hosts_to_read(&snapshot, &page)?;
         let status = cache.hosts(&snapshot, &hosts).await?;
         let matching: Vec<_> = status
@@ -287,7 +309,7 @@ pub(super) async fn instances(
             .collect();
         block_in_place(|| json(&page.select(&matching, |detailed| &detailed.instance.uuid)))
     };
-    with_etag(snapshot.full_fingerprint, &headers, response).await
+    with_etag(snapshot.full_fingerprint, &headers, build_response).await
 }
 
 /// The time parameters of [`EventQuery`].
@@ -339,7 +361,7 @@ pub(super) async fn follow_events(
     State(cache): State<Arc<SnapshotCache>>,
     headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, ApiError> {
-    let busy = |_| {
+    let too_many_streams = |_| {
         ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "too many open event streams; retry later",
@@ -351,7 +373,9 @@ pub(super) async fn follow_events(
         .and_then(|id| id.to_str().ok())
         .and_then(|id| id.parse().ok())
         .map(UtcTime::from_unix_micros);
-    live::events(cache, last_event_at).await.map_err(busy)
+    live::events(cache, last_event_at)
+        .await
+        .map_err(too_many_streams)
 }
 
 /// An agent's metrics endpoint, in the format of Prometheus' `http_sd_configs`.
@@ -418,12 +442,12 @@ pub(super) async fn description() -> Response {
     ([(CONTENT_TYPE, "application/json")], DESCRIPTION.as_str()).into_response()
 }
 
-/// Returns the response with `hash` as a weak ETag. Returns 304 instead if `If-None-Match` matches that ETag. A match
-/// means that nothing has changed except the age fields.
+/// Returns the response with `hash` as a weak ETag. If `If-None-Match` matches that ETag, nothing has changed except
+/// the age fields. The answer is then 304, and `build_response` is never run.
 async fn with_etag(
     hash: u64,
     headers: &HeaderMap,
-    response: impl Future<Output = Result<Response, ApiError>>,
+    build_response: impl Future<Output = Result<Response, ApiError>>,
 ) -> Result<Response, ApiError> {
     let etag = format!("W/\"{hash:016x}\"");
     let client_etags = headers
@@ -434,7 +458,7 @@ async fn with_etag(
     let response = if is_unchanged {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        response.await?
+        build_response.await?
     };
     // `no-cache` lets a browser keep the response and revalidate it. With the dashboard's default, `no-store`, it would
     // keep nothing and never send `If-None-Match`.

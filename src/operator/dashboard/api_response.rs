@@ -59,24 +59,30 @@ pub(super) struct Pagination {
 impl Pagination {
     /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
     pub(super) fn select<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
-        let begin = if self.after.is_empty() {
-            0
-        } else {
-            all.partition_point(|row| name(row) <= self.after.as_str())
-        };
-        let rest = all.get(begin..).unwrap_or_default();
+        let remaining = self.skip_earlier_pages(all, &name);
         let Some(limit) = self.limit.and_then(|limit| usize::try_from(limit).ok()) else {
-            return rest;
+            return remaining;
         };
         if limit == 0 {
             return &[];
         }
-        let Some(last) = rest.get(limit - 1) else {
-            return rest;
+        let Some(last_within_limit) = remaining.get(limit - 1) else {
+            // Fewer entries remain than the limit allows.
+            return remaining;
         };
         // The next page starts after the last name, so it would skip any further entries with that name.
-        let end = rest.partition_point(|row| name(row) <= name(last));
-        rest.get(..end).unwrap_or_default()
+        let last_name = name(last_within_limit);
+        let end = remaining.partition_point(|row| name(row) <= last_name);
+        remaining.get(..end).unwrap_or_default()
+    }
+
+    /// Returns the entries whose names sort after the `after` marker, or all of them if there is no marker.
+    fn skip_earlier_pages<'l, T>(&self, all: &'l [T], name: &impl Fn(&T) -> &str) -> &'l [T] {
+        if self.after.is_empty() {
+            return all;
+        }
+        let begin = all.partition_point(|row| name(row) <= self.after.as_str());
+        all.get(begin..).unwrap_or_default()
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::ops::Range;
+
 use ha_model::UtcTime;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -10,6 +12,11 @@ use super::layout::iso;
 
 /// Minimum width of a period, in percent, so that a short outage stays visible in a long range.
 const PERIOD_WIDTH_MIN: f64 = 1.0;
+
+/// The position of `03-01 02:00` in the text `2026-03-01 02:00:00`.
+const DATE_AND_TIME_BYTES: Range<usize> = 5..16;
+/// The position of `02:00` in the same text.
+const TIME_BYTES: Range<usize> = 11..16;
 
 /// A start and an end time.
 pub(super) type Period = (UtcTime, UtcTime);
@@ -76,32 +83,36 @@ impl TimeAxis {
     pub(super) fn period(self, class: &str, period: Period, text: &str) -> Markup {
         let (from, to) = period;
         let width = (self.x(to) - self.x(from)).max(PERIOD_WIDTH_MIN);
-        let x = self.x(from).min(100.0 - width);
-        html! { rect .(class) x=(percent(x)) width=(percent(width)) height="100%" { (tooltip(from, text)) } }
+        // A widened period at the right edge moves left, so that it stays within the chart.
+        let left = self.x(from).min(100.0 - width);
+        html! { rect .(class) x=(percent(left)) width=(percent(width)) height="100%" { (tooltip(from, text)) } }
     }
 
-    /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them.
+    /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them to
+    /// local time, in the format that `data-tick` names.
     pub(super) fn ticks(self) -> Markup {
-        // Ticks lie on whole multiples of `step` microseconds. `first` and `last` number the multiples at or before the
-        // two ends of the axis.
-        let step = self.span.tick_seconds() * 1_000_000;
-        let first = self.start().unix_micros().div_euclid(step);
-        let last = self.end.unix_micros().div_euclid(step);
-        // The label is this byte range of a time such as `2026-03-01 02:00:00`.
-        let (format, part) = match self.span {
-            Span::Week => ("date", 5..16),
-            _ => ("time", 11..16),
+        let (label_format, label_bytes) = match self.span {
+            Span::Week => ("date", DATE_AND_TIME_BYTES),
+            _ => ("time", TIME_BYTES),
         };
         html! {
-            @for tick in first + 1..=last {
-                @let at = UtcTime::from_unix_micros(tick * step);
+            @for at in self.tick_times() {
                 @let x = percent(self.x(at));
                 line .grid x1=(x) x2=(x) y2="100%" {}
-                text .x x=(x) y="100%" dy="16" data-tick=(format) data-at=(iso(at)) {
-                    (at.to_second_text().get(part.clone()).unwrap_or_default())
+                text .x x=(x) y="100%" dy="16" data-tick=(label_format) data-at=(iso(at)) {
+                    (at.to_second_text().get(label_bytes.clone()).unwrap_or_default())
                 }
             }
         }
+    }
+
+    /// Returns the whole multiples of the tick interval that lie after the start, up to and including the end.
+    fn tick_times(self) -> impl Iterator<Item = UtcTime> {
+        let step_micros = self.span.tick_seconds() * 1_000_000;
+        let first_multiple = self.start().unix_micros().div_euclid(step_micros) + 1;
+        let last_multiple = self.end.unix_micros().div_euclid(step_micros);
+        (first_multiple..=last_multiple)
+            .map(move |multiple| UtcTime::from_unix_micros(multiple * step_micros))
     }
 }
 

@@ -19,6 +19,7 @@ use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Segment, segments};
 pub(super) struct GatewayCharts<'a> {
     pub(super) language: Language,
     pub(super) axis: TimeAxis,
+    /// What the agent probes. `is_ping` tells a gateway's address from a service or a file path.
     pub(super) name: &'a str,
     pub(super) series: &'a GatewaySeries,
     /// The periods in which the host was not reporting.
@@ -49,11 +50,8 @@ impl Scale {
 
     /// Returns the smallest scale with round tick values that fits `highest`, a round-trip time in microseconds.
     fn rtt(highest: f64) -> Scale {
-        // The candidates are 100, 200, 400, 1000, 2000 and so on. Each divides into four round steps.
-        let mut tops =
-            (2..9).flat_map(|power| [1.0, 2.0, 4.0].map(|digit| digit * 10_f64.powi(power)));
         Scale {
-            top: tops.find(|top| *top >= highest).unwrap_or(highest),
+            top: round_up_for_axis(highest),
             label: |micros| format!("{} ms", micros.round() / 1000.0),
         }
     }
@@ -63,6 +61,7 @@ impl Scale {
         100.0 * (1.0 - value / self.top)
     }
 
+    /// Draws five horizontal grid lines, with their labels on the left.
     fn ticks(&self) -> Markup {
         html! {
             @for value in [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * self.top) {
@@ -78,6 +77,27 @@ impl Scale {
     }
 }
 
+/// Rounds up to 100, 200, 400, 1000, 2000 and so on, each of which divides into four round steps. A value beyond the
+/// last of these, 400 million, is returned unchanged.
+fn round_up_for_axis(value: f64) -> f64 {
+    for exponent in 2..=8 {
+        for first_digit in [1.0, 2.0, 4.0] {
+            let rounded = first_digit * 10_f64.powi(exponent);
+            if rounded >= value {
+                return rounded;
+            }
+        }
+    }
+    value
+}
+
+/// Whether one segment ends exactly as the next begins, which happens at the start or end of an outage.
+fn are_adjacent(earlier: &Segment, later: &Segment) -> bool {
+    let (_, earlier_end) = earlier.period;
+    let (later_start, _) = later.period;
+    earlier_end == later_start
+}
+
 impl GatewayCharts<'_> {
     pub(super) fn render(&self) -> Markup {
         let series = self.series;
@@ -90,7 +110,21 @@ impl GatewayCharts<'_> {
             .map(|(_, value)| *value)
             .fold(0.0, f64::max);
         let rtt_scale = Scale::rtt(highest_rtt);
-        let threshold = match series.threshold {
+        html! {
+            div .charts {
+                @if is_ping(self.name) {
+                    (self.render_chart("chart-loss", &loss, &Scale::LOSS, Some(self.loss_threshold())))
+                    (self.render_chart("chart-rtt", &rtt, &rtt_scale, None))
+                } @else {
+                    (self.render_chart("chart-response-time", &rtt, &rtt_scale, None))
+                }
+            }
+        }
+    }
+
+    /// Returns the gateway's own threshold if it is known, and otherwise the default.
+    fn loss_threshold(&self) -> Threshold {
+        match self.series.threshold {
             Some(ratio) => Threshold {
                 ratio,
                 legend_key: "legend-threshold",
@@ -99,16 +133,6 @@ impl GatewayCharts<'_> {
                 ratio: DEFAULT_THRESHOLD,
                 legend_key: "legend-default-threshold",
             },
-        };
-        html! {
-            div .charts {
-                @if is_ping(self.name) {
-                    (self.render_chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
-                    (self.render_chart("chart-rtt", &rtt, &rtt_scale, None))
-                } @else {
-                    (self.render_chart("chart-response-time", &rtt, &rtt_scale, None))
-                }
-            }
         }
     }
 
@@ -122,12 +146,6 @@ impl GatewayCharts<'_> {
     ) -> Markup {
         let language = self.language;
         let title = tr!(language, title_key, gateway = printable(self.name));
-        // Where one segment ends exactly as the next begins, at the start or end of an outage, draw them as one line.
-        let connected_runs = line.chunk_by(|earlier, later| {
-            let (_, earlier_end) = earlier.period;
-            let (later_start, _) = later.period;
-            earlier_end == later_start
-        });
         let outage_key = if is_ping(self.name) {
             "legend-outage"
         } else {
@@ -141,7 +159,7 @@ impl GatewayCharts<'_> {
                     (scale.ticks())
                     (self.axis.ticks())
                     @if let Some(threshold) = threshold { (scale.horizontal_line("threshold", threshold.ratio)) }
-                    @for adjacent in connected_runs { (self.render_line(adjacent, scale)) }
+                    @for adjacent in line.chunk_by(are_adjacent) { (self.render_line(adjacent, scale)) }
                     @for segment in line { (self.render_markers(segment, scale)) }
                     @if line.is_empty() { text .empty x="50%" y="40%" { (language.text("chart-empty")) } }
                 }

@@ -24,16 +24,22 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn new(path: &str, accept_language: &str) -> Self {
+        // The leading slash does not count: `/events` has depth 0, and `/hosts/node-1` has depth 1.
+        let depth = path.matches('/').count().saturating_sub(1);
         Context {
             language: negotiate_language(accept_language),
-            depth: path.matches('/').count().saturating_sub(1),
+            depth,
             banner: None,
         }
     }
 
+    /// Renders the banner, or nothing if the server has none.
     pub(super) fn banner(self) -> Markup {
-        let render = |banner: Banner| banner(self.language, &self.url(""));
-        self.banner.map(render).unwrap_or_default()
+        let Some(render_banner) = self.banner else {
+            return Markup::default();
+        };
+        let root_url = self.url("");
+        render_banner(self.language, &root_url)
     }
 
     /// Returns the translation of a message without arguments.
@@ -59,8 +65,10 @@ impl<S: Sync> FromRequestParts<S> for Context {
             .headers
             .get(ACCEPT_LANGUAGE)
             .and_then(|value| value.to_str().ok());
+        // The server attaches its optional banner to each request.
+        let banner = parts.extensions.get::<Option<Banner>>().copied().flatten();
         Ok(Context {
-            banner: parts.extensions.get().copied().flatten(),
+            banner,
             ..Context::new(parts.uri.path(), accepted.unwrap_or_default())
         })
     }

@@ -26,15 +26,15 @@ pub(super) struct Report {
     pub(super) latest: Option<Latest>,
     /// Sorted by name.
     pub(super) hosts: Vec<HostRow>,
-    /// What this report was built from. As long as that stays the same, the hosts' rows are not read again.
-    sources: Sources,
+    /// As long as this stays the same, the hosts' rows are not read again.
+    version: Version,
 }
 
-/// The small records whose change makes a report outdated.
+/// The small records that identify a version of the report. A change in them makes the cached report outdated.
 #[derive(Debug, Default, PartialEq)]
-struct Sources {
+struct Version {
     /// The latest attempt as it was published, without the open incidents.
-    latest: Option<Latest>,
+    attempt: Option<Latest>,
     /// The ID and state of each open incident.
     incident_states: Vec<(u64, &'static str)>,
 }
@@ -56,7 +56,7 @@ impl CoverageCache {
         let mut cached = self.0.lock().await;
         let is_check_due = cached.next_check_at.is_none_or(|due| clock::now() >= due);
         if is_check_due {
-            if let Some(report) = read_if_changed(journal, &cached.report.sources).await? {
+            if let Some(report) = read_if_changed(journal, &cached.report.version).await? {
                 cached.report = Arc::new(report);
             }
             cached.next_check_at = Some(clock::now() + CHECK_PERIOD);
@@ -65,34 +65,40 @@ impl CoverageCache {
     }
 }
 
-/// Reads the report, or returns `None` if it would be built from the `known` sources again.
-async fn read_if_changed(journal: &Journal, known: &Sources) -> Result<Option<Report>, Arc<str>> {
-    let published = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
+/// Reads the report, or returns `None` if it would be built from the same records as the `cached` one.
+async fn read_if_changed(journal: &Journal, cached: &Version) -> Result<Option<Report>, Arc<str>> {
+    // `or_empty` treats a database without the journal's tables as an empty journal.
+    let attempt_record = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
     let open_incidents = or_empty(journal.open_incidents().await)?;
-    let sources = Sources {
-        latest: published.map(|(_, latest)| latest),
+    let version = Version {
+        attempt: attempt_record.map(|(_updated_at, attempt)| attempt),
         incident_states: open_incidents
             .iter()
             .map(|incident| (incident.id, incident.state()))
             .collect(),
     };
-    if sources == *known {
+    if version == *cached {
         return Ok(None);
     }
 
-    let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
-    let mut hosts: Vec<_> = rows.into_iter().map(|(_, _, row)| row).collect();
+    let host_records = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
+    let mut hosts: Vec<_> = host_records
+        .into_iter()
+        .map(|(_name, _updated_at, row)| row)
+        .collect();
     hosts.sort_by(|a, b| a.host.cmp(&b.host));
-    let mut latest = sources.latest.clone();
-    if let Some(latest) = &mut latest
-        && let Some(summary) = &mut latest.summary
+    // The decider computes no new report during a failover, so the open incidents are added to the published one here.
+    // This changes a copy, because `version` must still equal what the database holds.
+    let mut latest = version.attempt.clone();
+    if let Some(attempt) = &mut latest
+        && let Some(summary) = &mut attempt.summary
     {
         add_incidents(summary, &mut hosts, &open_incidents);
     }
     Ok(Some(Report {
         latest,
         hosts,
-        sources,
+        version,
     }))
 }
 

@@ -55,45 +55,54 @@ pub(super) fn page(
     query: &EventQuery,
     result: &EventsResult,
 ) -> Markup {
-    let field = |label: &str, name: &str, value: &str, example: &str| {
-        html! { label { (cx.text(label)) " " input name=(name) value=(value) placeholder=(example); } }
-    };
-    let rows = |events: &[DetailedEvent]| {
-        html! {
-            @for event in events {
-                tr {
-                    th scope="row" { (timestamp(event.at)) }
-                    td .wide { (event.words) }
-                    td .wide { (render_host_links(cx, event)) }
-                }
-            }
-        }
-    };
     let heading = match query.host() {
         Some(host) => tr!(cx.language, "events-of-host", host = host),
         None => cx.text("page-events"),
     };
-    let columns = ["column-time", "column-event", "column-hosts"];
     let main = html! {
         h1 { (heading) }
-        form {
-            (field("events-since", "since", &query.since, "24h"))
-            (field("events-until", "until", &query.until, &cx.text("events-now")))
-            (field("column-host", "host", &query.host, &cx.text("page-all")))
-            button { (cx.text("page-apply")) }
-        }
+        (render_query_form(cx, query))
         p .faint { (with_code(&cx.text("events-hint"))) }
         @match result {
             Err(error) => p .lost { (error) },
             Ok(((from, to), events)) if events.is_empty() => p {
                 (cx.text("events-none")) " " (timestamp(*from)) " – " (timestamp(*to))
             },
-            Ok((_, events)) => (table(cx, &cx.text("events-caption"), &columns, &rows(events))),
+            Ok((_, events)) => (render_event_table(cx, events)),
         }
     };
     layout::page(cx, snapshot, Some("events"), &cx.text("page-events"), &main)
 }
 
+fn render_query_form(cx: Context, query: &EventQuery) -> Markup {
+    let field = |label_key: &str, name: &str, value: &str, placeholder: &str| {
+        html! { label { (cx.text(label_key)) " " input name=(name) value=(value) placeholder=(placeholder); } }
+    };
+    html! {
+        form {
+            (field("events-since", "since", &query.since, "24h"))
+            (field("events-until", "until", &query.until, &cx.text("events-now")))
+            (field("column-host", "host", &query.host, &cx.text("page-all")))
+            button { (cx.text("page-apply")) }
+        }
+    }
+}
+
+fn render_event_table(cx: Context, events: &[DetailedEvent]) -> Markup {
+    let columns = ["column-time", "column-event", "column-hosts"];
+    let rows = html! {
+        @for event in events {
+            tr {
+                th scope="row" { (timestamp(event.at)) }
+                td .wide { (event.words) }
+                td .wide { (render_host_links(cx, event)) }
+            }
+        }
+    };
+    table(cx, &cx.text("events-caption"), &columns, &rows)
+}
+
+/// Renders links to an event's first hosts, followed by the number of those left out.
 fn render_host_links(cx: Context, event: &Event) -> Markup {
     let more = event.hosts.len().saturating_sub(LINKS_MAX);
     html! {

@@ -1,5 +1,8 @@
 //! Adapts the shipped access rules to a cloud's catalog.
 //!
+//! A Keystone *access rule* lets an application credential call one route: a service type, an HTTP method and a path.
+//! The shipped rules list the routes that a failover needs. The *catalog* is Keystone's list of service endpoints.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,34 +35,43 @@ pub(super) type Rules = BTreeSet<Rule>;
 pub(super) fn for_catalog(
     catalog: &BTreeMap<String, BTreeSet<String>>,
 ) -> serde_json::Result<Rules> {
-    let mut rules: Rules = serde_json::from_str(SHIPPED)?;
-    for rule in rules.clone() {
+    let shipped_rules: Rules = serde_json::from_str(SHIPPED)?;
+    let mut rules = shipped_rules.clone();
+    for shipped in &shipped_rules {
         for (service, urls) in catalog {
-            if !is_same_service(service, &rule.service) {
+            if !is_same_service(service, &shipped.service) {
                 continue;
             }
-            let prefixes = urls.iter().filter_map(|url| path_prefix(url));
-            // The empty prefix adds the plain rule under Cinder's other service types.
-            for prefix in prefixes.chain([String::new()]) {
-                rules.insert(Rule {
-                    service: service.clone(),
-                    method: rule.method.clone(),
-                    path: prefix + &rule.path,
-                });
+            // Without a prefix, this is a new rule only if the catalog has Cinder under another of its types.
+            rules.insert(adapt_rule(shipped, service, ""));
+            for prefix in urls.iter().filter_map(|url| path_prefix(url)) {
+                rules.insert(adapt_rule(shipped, service, &prefix));
             }
         }
     }
     Ok(rules)
 }
 
-fn is_same_service(left: &str, right: &str) -> bool {
-    left == right || (CINDER_TYPES.contains(&left) && CINDER_TYPES.contains(&right))
+/// Returns a copy of a rule for the service type `service`, with `prefix` before its path.
+fn adapt_rule(rule: &Rule, service: &str, prefix: &str) -> Rule {
+    Rule {
+        service: service.to_owned(),
+        method: rule.method.clone(),
+        path: format!("{prefix}{}", rule.path),
+    }
 }
 
-/// The part of an endpoint's path before the API version.
+fn is_same_service(left: &str, right: &str) -> bool {
+    let are_both_cinder = CINDER_TYPES.contains(&left) && CINDER_TYPES.contains(&right);
+    left == right || are_both_cinder
+}
+
+/// Returns the part of an endpoint's path before the API version, or `None` if the URL is invalid.
 fn path_prefix(url: &str) -> Option<String> {
-    let root = with_version(Url::parse(url).ok()?, "");
-    Some(root.path().trim_end_matches('/').to_owned())
+    let url = Url::parse(url).ok()?;
+    // Replacing the version with nothing also removes what follows it, such as a project ID.
+    let without_version = with_version(url, "");
+    Some(without_version.path().trim_end_matches('/').to_owned())
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Reads and creates the decider's project, user and application credentials in Keystone.
 //!
 //! The decider is the daemon that evacuates failed hosts. `compute-ha setup` gives it a login in three steps:
-//! [`Keystone::account`] reads what exists, [`Keystone::prepare`] creates the rest as the administrator, and
-//! [`Owner::create_credential`] creates the application credential as the decider's own user.
+//!
+//! 1. [`AdminSession::read_account`] reads what exists.
+//! 2. [`AdminSession::complete_account_and_log_in`] creates the rest, and logs in as the decider's user.
+//! 3. [`UserSession::create_credential`] creates the application credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,12 +20,12 @@ use serde_json::{Value, json};
 use super::access_rules::Rules;
 
 /// The value of the attribute `managed_by` on a user that setup created. Setup resets only such a user's password.
-const MANAGER: &str = "compute-ha";
+const MANAGED_BY_SETUP: &str = "compute-ha";
 
 /// How long to wait between changing the user's password and logging in. A new password revokes the user's tokens,
 /// including those issued later in the same second. One more second allows for differences between the clocks of
 /// several Keystone servers.
-const REVOCATION_PRECISION: Duration = Duration::from_secs(2);
+const WAIT_AFTER_PASSWORD_CHANGE: Duration = Duration::from_secs(2);
 
 /// A failed step.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +84,7 @@ struct Record {
 }
 
 /// The administrator's session.
-pub(super) struct Keystone<'a> {
+pub(super) struct AdminSession<'a> {
     client: Client,
     settings: &'a Settings,
     /// The name of both the user and its project.
@@ -92,12 +94,12 @@ pub(super) struct Keystone<'a> {
 }
 
 /// A session of the decider's user. Keystone lets only the owner create an application credential.
-pub(super) struct Owner {
+pub(super) struct UserSession {
     client: Client,
-    user: String,
+    user_id: String,
 }
 
-impl<'a> Keystone<'a> {
+impl<'a> AdminSession<'a> {
     pub(super) fn new(
         settings: &'a Settings,
         name: &'a str,
@@ -105,7 +107,7 @@ impl<'a> Keystone<'a> {
         timeout: Duration,
     ) -> Self {
         let client = identity_client(settings.clone(), timeout);
-        Keystone {
+        AdminSession {
             client,
             settings,
             name,
@@ -120,47 +122,74 @@ impl<'a> Keystone<'a> {
     }
 
     /// Reads the account without changing anything.
-    pub(super) async fn account(&self, roles: &[&'static str]) -> Result<Account, Error> {
-        // The result is not needed. The request fails if the domain does not exist.
-        self.get::<Record>(&["domains", self.domain], &[], "domain")
-            .await?;
+    pub(super) async fn read_account(
+        &self,
+        wanted_roles: &[&'static str],
+    ) -> Result<Account, Error> {
+        self.check_domain_exists().await?;
+        let mut missing_roles = self.find_role_ids(wanted_roles).await?;
         let name_query = [("name", self.name), ("domain_id", self.domain)];
-        // Start with all wanted roles. Those that the user already has are removed below.
-        let mut missing_roles = BTreeMap::new();
-        for name in roles {
-            let role = self.find("roles", &[("name", name)]).await?;
-            missing_roles.insert(*name, role.ok_or(Error::NoRole(name))?.id);
-        }
         let project = self.find("projects", &name_query).await?;
         let user = self.find("users", &name_query).await?;
         if let Some(user) = &user
-            && user.managed_by.as_deref() != Some(MANAGER)
+            && user.managed_by.as_deref() != Some(MANAGED_BY_SETUP)
         {
             return Err(Error::ForeignUser(self.name.to_owned()));
         }
-        let mut account = Account {
+
+        let mut credentials = Vec::new();
+        if let Some(project) = &project
+            && let Some(user) = &user
+        {
+            for granted in self.granted_roles(&project.id, &user.id).await? {
+                missing_roles.retain(|_, id| *id != granted.id);
+            }
+            credentials = self.credentials_of(&user.id).await?;
+        }
+        Ok(Account {
             project: project.map(|project| project.id),
             user: user.map(|user| user.id),
             missing_roles,
-            credentials: Vec::new(),
-        };
-        if let Some(project) = &account.project
-            && let Some(user) = &account.user
-        {
-            let granted: Vec<Record> = self
-                .get(&["projects", project, "users", user, "roles"], &[], "roles")
-                .await?;
-            account
-                .missing_roles
-                .retain(|_, id| granted.iter().all(|role| role.id != *id));
-            let key = "application_credentials";
-            account.credentials = self.get(&["users", user, key], &[], key).await?;
-        }
-        Ok(account)
+            credentials,
+        })
     }
 
-    /// Creates what is missing, and logs in as the user with a new password that is never stored.
-    pub(super) async fn prepare(&self, account: &Account) -> Result<Owner, Error> {
+    async fn check_domain_exists(&self) -> Result<(), Error> {
+        let _domain: Record = self.get(&["domains", self.domain], &[], "domain").await?;
+        Ok(())
+    }
+
+    /// Returns the ID of each role by its name. Fails if a role does not exist.
+    async fn find_role_ids(
+        &self,
+        names: &[&'static str],
+    ) -> Result<BTreeMap<&'static str, String>, Error> {
+        let mut ids = BTreeMap::new();
+        for &name in names {
+            let Some(role) = self.find("roles", &[("name", name)]).await? else {
+                return Err(Error::NoRole(name));
+            };
+            ids.insert(name, role.id);
+        }
+        Ok(ids)
+    }
+
+    async fn granted_roles(&self, project_id: &str, user_id: &str) -> Result<Vec<Record>, Error> {
+        let path = ["projects", project_id, "users", user_id, "roles"];
+        self.get(&path, &[], "roles").await
+    }
+
+    async fn credentials_of(&self, user_id: &str) -> Result<Vec<Credential>, Error> {
+        let path = ["users", user_id, "application_credentials"];
+        self.get(&path, &[], "application_credentials").await
+    }
+
+    /// Creates what is missing, and logs in as the user with a new password. The password is never stored, so that of
+    /// an existing user has to be reset.
+    pub(super) async fn complete_account_and_log_in(
+        &self,
+        account: &Account,
+    ) -> Result<UserSession, Error> {
         // Keystone can require passwords to have upper-case and lower-case letters, digits and punctuation. The prefix
         // supplies one of each.
         let password = format!("Aa1-{}", secret::generate()?);
@@ -177,7 +206,7 @@ impl<'a> Keystone<'a> {
         };
         for role in account.missing_roles.values() {
             let path = ["projects", &project, "users", &user, "roles", role];
-            send(&self.client, Method::PUT, &path, None).await?;
+            send_request(&self.client, Method::PUT, &path, None).await?;
         }
         let credentials = Credentials::Password {
             user: Reference::Id(user.clone()),
@@ -188,9 +217,9 @@ impl<'a> Keystone<'a> {
             credentials,
             ..self.settings.clone()
         };
-        Ok(Owner {
+        Ok(UserSession {
             client: identity_client(settings, self.timeout),
-            user,
+            user_id: user,
         })
     }
 
@@ -210,7 +239,7 @@ impl<'a> Keystone<'a> {
             "name": self.name,
             "domain_id": self.domain,
             "password": password,
-            "managed_by": MANAGER,
+            "managed_by": MANAGED_BY_SETUP,
             "options": options,
         });
         self.create("user", user).await
@@ -219,8 +248,8 @@ impl<'a> Keystone<'a> {
     /// Sets a user's password, and waits until a new login will no longer be revoked by the change.
     async fn reset_password(&self, user: &str, password: &str) -> Result<(), Error> {
         let body = json!({"user": {"password": password}});
-        send(&self.client, Method::PATCH, &["users", user], Some(&body)).await?;
-        tokio::time::sleep(REVOCATION_PRECISION).await;
+        send_request(&self.client, Method::PATCH, &["users", user], Some(&body)).await?;
+        tokio::time::sleep(WAIT_AFTER_PASSWORD_CHANGE).await;
         Ok(())
     }
 
@@ -239,9 +268,14 @@ impl<'a> Keystone<'a> {
         parse_field(self.client.call(&call, self.client.deadline()).await?, key)
     }
 
-    /// Returns the first record that matches `query` in the collection `kind`, such as `users`.
-    async fn find(&self, kind: &str, query: &[(&str, &str)]) -> Result<Option<Record>, Error> {
-        let records: Vec<Record> = self.get(&[kind], query, kind).await?;
+    /// Returns the first record that matches `query` in a collection such as `users`.
+    async fn find(
+        &self,
+        collection: &str,
+        query: &[(&str, &str)],
+    ) -> Result<Option<Record>, Error> {
+        // The collection's name is both the path and the field of the response.
+        let records: Vec<Record> = self.get(&[collection], query, collection).await?;
         Ok(records.into_iter().next())
     }
 
@@ -249,12 +283,12 @@ impl<'a> Keystone<'a> {
     async fn create(&self, kind: &str, fields: Value) -> Result<String, Error> {
         let collection = format!("{kind}s");
         let body = json!({kind: fields});
-        let created = send(&self.client, Method::POST, &[&collection], Some(&body)).await?;
+        let created = send_request(&self.client, Method::POST, &[&collection], Some(&body)).await?;
         Ok(parse_field::<Record>(created, kind)?.id)
     }
 }
 
-impl Owner {
+impl UserSession {
     /// Returns the new credential's ID and secret.
     pub(super) async fn create_credential(
         &self,
@@ -270,14 +304,14 @@ impl Owner {
         let body = json!({
             "application_credential": {"name": name, "description": host, "access_rules": rules},
         });
-        let path = ["users", &self.user, "application_credentials"];
-        let response = send(&self.client, Method::POST, &path, Some(&body)).await?;
+        let path = ["users", &self.user_id, "application_credentials"];
+        let response = send_request(&self.client, Method::POST, &path, Some(&body)).await?;
         let Created { id, secret } = parse_field(response, "application_credential")?;
         Ok((id, Secret::new(secret)))
     }
 
     pub(super) async fn delete_credential(&self, id: &str) -> Result<(), Error> {
-        delete_credential(&self.client, &self.user, id).await
+        delete_credential(&self.client, &self.user_id, id).await
     }
 }
 
@@ -295,10 +329,12 @@ fn identity_client(mut settings: Settings, timeout: Duration) -> Client {
 
 async fn delete_credential(client: &Client, user: &str, id: &str) -> Result<(), Error> {
     let path = ["users", user, "application_credentials", id];
-    send(client, Method::DELETE, &path, None).await.map(drop)
+    send_request(client, Method::DELETE, &path, None)
+        .await
+        .map(drop)
 }
 
-async fn send(
+async fn send_request(
     client: &Client,
     method: Method,
     path: &[&str],

@@ -1,6 +1,7 @@
 //! `compute-ha setup`: creates the decider's OpenStack user and credential, and tests its rights.
 //!
-//! Everything that can be checked is checked before the first change. The administrator's login is only read.
+//! The *decider* is the daemon that evacuates failed hosts. It logs in with the `clouds.yaml` file that this command
+//! writes. Everything that can be checked is checked before the first change. The administrator's login is only read.
 //!
 //! The credential is a Keystone *application credential*. Its *access rules* limit it to the API routes that the
 //! decider needs, although its user has the role `admin`. The command can be repeated: an installed credential that is
@@ -22,19 +23,23 @@ use ha_app::{ConfigArgs, DaemonError, check_config, files, signals};
 use ha_config::Scope;
 use ha_decider::nova::Nova;
 use ha_fence::secret_file;
+use ha_model::Secret;
 use ha_openstack::{Credentials, Settings, TlsFiles, clouds};
 use ha_support::log::Chain;
 use ha_support::text::printable;
 use serde_json::json;
 
 use self::access_rules::Rules;
-use self::keystone::{Account, Credential, Keystone, Owner};
+use self::keystone::{Account, AdminSession, Credential, UserSession};
 
 /// The timeout of each OpenStack request.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name of the cloud in the written file, unless `[decider] cloud` names another.
-const CLOUD: &str = "compute-ha";
+const DEFAULT_CLOUD_NAME: &str = "compute-ha";
+
+/// The type in Keystone's catalog of Masakari, an OpenStack service that also evacuates failed hosts.
+const MASAKARI_SERVICE_TYPE: &str = "instance-ha";
 
 /// The arguments of `compute-ha setup`.
 #[derive(Debug, Args)]
@@ -101,21 +106,175 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
         }
     };
     let (admin, _) = clouds::load(&args.admin_file, args.cloud.as_deref()).map_err(failed)?;
-    let cloud_name = cloud_name.as_deref().unwrap_or(CLOUD);
+    let setup = Setup {
+        args,
+        admin: &admin,
+        output: &output,
+        cloud_name: cloud_name.as_deref().unwrap_or(DEFAULT_CLOUD_NAME),
+    };
     signals::runtime()?.block_on(async {
         let ceph = match &args.ceph_conf {
             Some(path) => Some(ceph::Step::check(config, path, args.output.as_deref()).await?),
             None => None,
         };
-        set_up(args, &admin, &output, cloud_name, ceph).await
+        setup.run(ceph).await
     })
 }
 
-/// Creates the decider's Ceph user, if `--ceph-conf` asked for it.
-async fn set_up_ceph(step: Option<ceph::Step>, args: &SetupArgs) -> Result<(), DaemonError> {
-    match step {
-        Some(step) => step.run(args.dry_run).await,
-        None => Ok(()),
+/// The inputs of one run of the command.
+struct Setup<'a> {
+    args: &'a SetupArgs,
+    /// The administrator's login.
+    admin: &'a Settings,
+    /// The decider's `clouds.yaml`, and the name of the entry in it.
+    output: &'a Path,
+    cloud_name: &'a str,
+}
+
+impl Setup<'_> {
+    /// Keeps the installed credential if it is current. Otherwise, or with `--rotate`, creates a new one.
+    async fn run(&self, ceph: Option<ceph::Step>) -> Result<(), DaemonError> {
+        let args = self.args;
+        check_admin_login(self.admin).await?;
+        let keystone = AdminSession::new(self.admin, &args.user, &args.domain, TIMEOUT);
+        let catalog = keystone.catalog().await.map_err(failed)?;
+        let rules = if args.no_access_rules {
+            Rules::new()
+        } else {
+            access_rules::for_catalog(&catalog).map_err(failed)?
+        };
+        let roles = wanted_roles(args);
+        let account = keystone.read_account(roles).await.map_err(failed)?;
+        let installed = read_installed_credential(self.output, self.cloud_name, &account)?;
+        if catalog.contains_key(MASAKARI_SERVICE_TYPE) {
+            print_line!(
+                "warning: this cloud runs Masakari; disable it before leaving observe mode"
+            )?;
+        }
+
+        if let Some((login, credential)) = installed
+            && is_current(credential, &account, &rules, roles)
+            && !args.rotate
+        {
+            self.keep_credential(login, credential, &rules).await?;
+            self.set_up_ceph(ceph).await?;
+            if args.prune {
+                prune_credentials(&keystone, &account, credential, args.dry_run).await?;
+            }
+            return Ok(());
+        }
+
+        let file = self.output_name();
+        if args.prune {
+            return Err(failed(format!(
+                "{file} holds no current credential; run setup without --prune first"
+            )));
+        }
+        secret_file::check_writable(self.output)
+            .map_err(|error| failed(format!("cannot write {file}: {error}")))?;
+        print_plan(args, &account, &rules, &file)?;
+        if args.dry_run {
+            // In a dry run, the Ceph step changes nothing either.
+            return self.set_up_ceph(ceph).await;
+        }
+        let user = keystone
+            .complete_account_and_log_in(&account)
+            .await
+            .map_err(failed)?;
+        self.create_credential(&user, &rules, ceph).await
+    }
+
+    /// Reports that the installed credential stays, and tests it.
+    async fn keep_credential(
+        &self,
+        login: Settings,
+        credential: &Credential,
+        wanted_rules: &Rules,
+    ) -> Result<(), DaemonError> {
+        let file = self.output_name();
+        print_line!("unchanged: the credential in {file} is current")?;
+        // `is_current` accepts other rules than the wanted ones only if the credential has none at all.
+        if credential.rules != *wanted_rules {
+            print_line!(
+                "note: it has no access rules; --rotate replaces it with a restricted one"
+            )?;
+        }
+        let has_rules = !credential.rules.is_empty();
+        verify::test_credential(login, has_rules, self.admin).await
+    }
+
+    /// Creates a credential, tests it and writes it to the output file. If a step fails, it is deleted again.
+    async fn create_credential(
+        &self,
+        user: &UserSession,
+        rules: &Rules,
+        ceph: Option<ceph::Step>,
+    ) -> Result<(), DaemonError> {
+        let file = self.output_name();
+        let created = user.create_credential(&files::host_name(), rules).await;
+        let (id, secret) = created.map_err(failed)?;
+        if let Err(error) = self.test_and_write(&id, secret, rules, ceph).await {
+            // Ignore a failure to print, so that the caller gets the original error.
+            let _ = match user.delete_credential(&id).await {
+                Ok(()) => print_line!("deleted the new credential, and did not write {file}"),
+                Err(why) => print_line!(
+                    "warning: the unused credential {} remains until --prune: {}",
+                    printable(&id),
+                    Chain(&why)
+                ),
+            };
+            return Err(error);
+        }
+        if let Some(ca) = &self.admin.tls.ca {
+            print_line!(
+                "note: the file refers to {}, which each decider must be able to read",
+                ca.display()
+            )?;
+        }
+        print_line!("changed: copy {file} to each decider's host, and reload the deciders")
+    }
+
+    /// Tests a new credential, sets up Ceph and writes the output file. The file comes last, so that a failure leaves
+    /// the installed credential in place.
+    async fn test_and_write(
+        &self,
+        id: &str,
+        secret: Secret,
+        rules: &Rules,
+        ceph: Option<ceph::Step>,
+    ) -> Result<(), DaemonError> {
+        let text = render_clouds_yaml(self.cloud_name, self.admin, id, secret.expose());
+        // Test with what the file will hold, which includes the administrator's CA but not their client certificate.
+        let login = Settings {
+            credentials: Credentials::Application {
+                id: id.to_owned(),
+                secret,
+            },
+            tls: TlsFiles {
+                ca: self.admin.tls.ca.clone(),
+                identity: None,
+            },
+            ..self.admin.clone()
+        };
+        let has_rules = !rules.is_empty();
+        verify::test_credential(login, has_rules, self.admin).await?;
+        self.set_up_ceph(ceph).await?;
+        let file = self.output_name();
+        secret_file::write(self.output, &text)
+            .map_err(|error| failed(format!("cannot write {file}: {error}")))
+    }
+
+    /// Creates the decider's Ceph user, if `--ceph-conf` asked for it.
+    async fn set_up_ceph(&self, step: Option<ceph::Step>) -> Result<(), DaemonError> {
+        match step {
+            Some(step) => step.run(self.args.dry_run).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the path of the output file, for use in messages.
+    fn output_name(&self) -> String {
+        printable(&self.output.to_string_lossy())
     }
 }
 
@@ -123,70 +282,22 @@ fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonE
     DaemonError::failed("setup", cause)
 }
 
-/// Checks the installed credential, and creates a new one if it is missing or outdated, or with `--rotate`.
-async fn set_up(
-    args: &SetupArgs,
-    admin: &Settings,
-    output: &Path,
-    cloud_name: &str,
-    ceph: Option<ceph::Step>,
-) -> Result<(), DaemonError> {
+/// Tests the administrator's login by listing Nova's services.
+async fn check_admin_login(admin: &Settings) -> Result<(), DaemonError> {
     let services = Nova::new(admin.clone(), TIMEOUT).services().await;
     services.map_err(|error| {
         DaemonError::failed("checking the administrator's login", error.message)
     })?;
-    let keystone = Keystone::new(admin, &args.user, &args.domain, TIMEOUT);
-    let catalog = keystone.catalog().await.map_err(failed)?;
-    let rules = if args.no_access_rules {
-        Rules::new()
-    } else {
-        access_rules::for_catalog(&catalog).map_err(failed)?
-    };
-    let roles: &[&str] = if args.service_role {
+    Ok(())
+}
+
+/// Returns the roles that the decider's user should have.
+fn wanted_roles(args: &SetupArgs) -> &'static [&'static str] {
+    if args.service_role {
         &["admin", "service"]
     } else {
         &["admin"]
-    };
-    let account = keystone.account(roles).await.map_err(failed)?;
-    let installed = read_installed_credential(output, cloud_name, &account)?;
-    // `instance-ha` is the service type of Masakari, which also evacuates failed hosts.
-    if catalog.contains_key("instance-ha") {
-        print_line!("warning: this cloud runs Masakari; disable it before leaving observe mode")?;
     }
-
-    let shown = printable(&output.to_string_lossy());
-    if let Some((settings, credential)) = installed
-        && is_current(credential, &account, &rules, roles)
-        && !args.rotate
-    {
-        print_line!("unchanged: the credential in {shown} is current")?;
-        if credential.rules != rules {
-            print_line!(
-                "note: it has no access rules; --rotate replaces it with a restricted one"
-            )?;
-        }
-        let has_rules = !credential.rules.is_empty();
-        verify::credential(settings, has_rules, admin).await?;
-        set_up_ceph(ceph, args).await?;
-        if args.prune {
-            prune_credentials(&keystone, &account, credential, args.dry_run).await?;
-        }
-        return Ok(());
-    }
-    if args.prune {
-        return Err(failed(format!(
-            "{shown} holds no current credential; run setup without --prune first"
-        )));
-    }
-
-    secret_file::check_writable(output)
-        .map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
-    print_plan(args, &account, &rules, &shown)?;
-    if args.dry_run {
-        return set_up_ceph(ceph, args).await;
-    }
-    let owner = keystone.prepare(&account).await.map_err(failed)?;
-    install_credential(args, &owner, &rules, admin, output, cloud_name, ceph).await
 }
 
 /// Whether an installed credential has the wanted rules and roles.
@@ -198,12 +309,12 @@ fn is_current(credential: &Credential, account: &Account, rules: &Rules, roles: 
     are_rules_acceptable && has_roles && account.missing_roles.is_empty()
 }
 
-/// Prints the changes that lead to a new credential in the file `shown`.
+/// Prints the changes that lead to a new credential in the file `file`.
 fn print_plan(
     args: &SetupArgs,
     account: &Account,
     rules: &Rules,
-    shown: &str,
+    file: &str,
 ) -> Result<(), DaemonError> {
     let prefix = if args.dry_run { "would" } else { "will" };
     let user = printable(&args.user);
@@ -223,62 +334,7 @@ fn print_plan(
         "{prefix} create a credential with {} access rules",
         rules.len()
     )?;
-    print_line!("{prefix} write it to {shown}")
-}
-
-/// Creates a credential, tests it and writes it to `output`. If a step fails, the credential is deleted again.
-async fn install_credential(
-    args: &SetupArgs,
-    owner: &Owner,
-    rules: &Rules,
-    admin: &Settings,
-    output: &Path,
-    cloud_name: &str,
-    ceph: Option<ceph::Step>,
-) -> Result<(), DaemonError> {
-    let shown = printable(&output.to_string_lossy());
-    let created = owner.create_credential(&files::host_name(), rules).await;
-    let (id, secret) = created.map_err(failed)?;
-    let text = render_clouds_yaml(cloud_name, admin, &id, secret.expose());
-    // Test with what the file will hold, which includes the administrator's CA but not their client certificate.
-    let settings = Settings {
-        credentials: Credentials::Application {
-            id: id.clone(),
-            secret,
-        },
-        tls: TlsFiles {
-            ca: admin.tls.ca.clone(),
-            identity: None,
-        },
-        ..admin.clone()
-    };
-    let install = async {
-        let has_rules = !rules.is_empty();
-        verify::credential(settings, has_rules, admin).await?;
-        // Ceph comes before the file is written, so that a failure leaves the installed credential in place.
-        set_up_ceph(ceph, args).await?;
-        secret_file::write(output, &text)
-            .map_err(|error| failed(format!("cannot write {shown}: {error}")))
-    };
-    if let Err(error) = install.await {
-        // Ignore a failure to print, so that the caller gets the error of the installation.
-        let _ = match owner.delete_credential(&id).await {
-            Ok(()) => print_line!("deleted the new credential, and did not write {shown}"),
-            Err(why) => print_line!(
-                "warning: the unused credential {} remains until --prune: {}",
-                printable(&id),
-                Chain(&why)
-            ),
-        };
-        return Err(error);
-    }
-    if let Some(ca) = &admin.tls.ca {
-        print_line!(
-            "note: the file refers to {}, which each decider must be able to read",
-            ca.display()
-        )?;
-    }
-    print_line!("changed: copy {shown} to each decider's host, and reload the deciders")
+    print_line!("{prefix} write it to {file}")
 }
 
 /// Returns the login in the output file with its credential in Keystone, or `None` if the file does not exist. A file
@@ -291,9 +347,10 @@ fn read_installed_credential<'a>(
     if output.symlink_metadata().is_err() {
         return Ok(None);
     }
-    let foreign = |why: String| failed(format!("{why}; move the file away or use --output"));
-    let (settings, _) =
-        clouds::load(output, Some(cloud_name)).map_err(|error| foreign(error.to_string()))?;
+    let refuse_overwrite =
+        |why: String| failed(format!("{why}; move the file away or use --output"));
+    let (settings, _) = clouds::load(output, Some(cloud_name))
+        .map_err(|error| refuse_overwrite(error.to_string()))?;
     let credential = match &settings.credentials {
         Credentials::Application { id, .. } => account
             .credentials
@@ -303,7 +360,7 @@ fn read_installed_credential<'a>(
     };
     match credential {
         Some(credential) => Ok(Some((settings, credential))),
-        None => Err(foreign(format!(
+        None => Err(refuse_overwrite(format!(
             "{} holds no valid credential of this user",
             output.display()
         ))),
@@ -312,7 +369,7 @@ fn read_installed_credential<'a>(
 
 /// Deletes this host's other credentials. Those that were created on other hosts may be in use there.
 async fn prune_credentials(
-    keystone: &Keystone<'_>,
+    keystone: &AdminSession<'_>,
     account: &Account,
     current: &Credential,
     is_dry_run: bool,

@@ -25,10 +25,16 @@ struct Service {
     name: &'static str,
     /// Its possible types in the catalog, the preferred one first.
     types: &'static [&'static str],
-    /// The API version, and a path that the access rules allow.
-    direct: Option<(&'static str, &'static [&'static str])>,
+    direct: Option<DirectRequest>,
     /// A path in Nova's API that passes the token on to the service.
     proxied: Option<&'static [&'static str]>,
+}
+
+/// A request to a service's own API that the access rules allow.
+struct DirectRequest {
+    /// Empty if the service's URLs have no version.
+    api_version: &'static str,
+    path: &'static [&'static str],
 }
 
 /// The services besides Nova.
@@ -36,7 +42,10 @@ const OTHER_SERVICES: [Service; 5] = [
     Service {
         name: "Cinder",
         types: &["block-storage", "volumev3"],
-        direct: Some(("v3", &["volumes", ABSENT_UUID, "encryption"])),
+        direct: Some(DirectRequest {
+            api_version: "v3",
+            path: &["volumes", ABSENT_UUID, "encryption"],
+        }),
         proxied: Some(&["os-volumes", ABSENT_UUID]),
     },
     Service {
@@ -48,19 +57,28 @@ const OTHER_SERVICES: [Service; 5] = [
     Service {
         name: "Glance",
         types: &["image"],
-        direct: Some(("v2", &["images"])),
+        direct: Some(DirectRequest {
+            api_version: "v2",
+            path: &["images"],
+        }),
         proxied: Some(&["images", ABSENT_UUID]),
     },
     Service {
         name: "Placement",
         types: &["placement"],
-        direct: Some(("", &["resource_providers"])),
+        direct: Some(DirectRequest {
+            api_version: "",
+            path: &["resource_providers"],
+        }),
         proxied: None,
     },
     Service {
         name: "Barbican",
         types: &["key-manager"],
-        direct: Some(("v1", &["secrets", ABSENT_UUID])),
+        direct: Some(DirectRequest {
+            api_version: "v1",
+            path: &["secrets", ABSENT_UUID],
+        }),
         proxied: None,
     },
 ];
@@ -77,6 +95,25 @@ pub(super) enum Outcome {
     Unknown(String),
 }
 
+/// How a test request reaches a service.
+#[derive(Clone, Copy)]
+enum Route {
+    Direct,
+    Proxied,
+}
+
+impl Route {
+    /// Whether a response with this status can mean that the token was rejected.
+    fn may_be_rejection(self, status: StatusCode) -> bool {
+        match self {
+            Route::Direct => status == StatusCode::UNAUTHORIZED,
+            Route::Proxied => {
+                status == StatusCode::UNAUTHORIZED || status == StatusCode::INTERNAL_SERVER_ERROR
+            }
+        }
+    }
+}
+
 /// Two clients for the same service.
 struct Clients {
     /// Uses the credential under test.
@@ -85,7 +122,7 @@ struct Clients {
 }
 
 /// Returns the outcome for Nova and for each other service in the catalog, with its name.
-pub(super) async fn test(
+pub(super) async fn test_all(
     credential: &Settings,
     admin: &Settings,
     timeout: Duration,
@@ -99,62 +136,64 @@ pub(super) async fn test(
     };
     let catalog = nova.tested.service_types(nova.tested.deadline()).await?;
     let remedy = service_type_remedy("Nova", "compute");
-    let nova_outcome = test_request(
-        &nova,
-        &["flavors", ABSENT_UUID],
-        StatusCode::UNAUTHORIZED,
-        remedy,
-    )
-    .await;
-    // A request through Nova tests another service only if Nova itself accepts the credential.
-    let can_test_through_nova = matches!(nova_outcome, Outcome::Accepted);
+    let nova_outcome = test_request(&nova, &["flavors", ABSENT_UUID], Route::Direct, remedy).await;
+    let is_accepted_by_nova = matches!(nova_outcome, Outcome::Accepted);
+
     let mut outcomes = vec![("Nova", nova_outcome)];
     for service in &OTHER_SERVICES {
-        if let Some(kind) = service.types.iter().find(|kind| catalog.contains(**kind)) {
-            outcomes.push((
-                service.name,
-                service.test(kind, &nova, can_test_through_nova).await,
-            ));
+        let type_in_catalog = service.types.iter().find(|name| catalog.contains(**name));
+        let Some(&service_type) = type_in_catalog else {
+            continue;
+        };
+        let mut outcome = service.test_directly(service_type, &nova).await;
+        // A request through Nova reaches another service only if Nova itself accepts the credential.
+        if is_accepted_by_nova {
+            outcome = service
+                .test_through_nova(service_type, &nova, outcome)
+                .await;
         }
+        outcomes.push((service.name, outcome));
     }
     Ok(outcomes)
 }
 
 impl Service {
-    /// Tests the service directly and then, where possible, through Nova's proxy API. `kind` is the service's type in
-    /// the catalog.
-    async fn test(
+    /// Sends the direct request, with clients that use the same logins as those for Nova.
+    async fn test_directly(&self, service_type: &'static str, nova: &Clients) -> Outcome {
+        let Some(request) = &self.direct else {
+            return Outcome::Unknown("it can be tested only through Nova".to_owned());
+        };
+        let clients = Clients {
+            tested: nova.tested.for_service(service_type, request.api_version),
+            admin: nova.admin.for_service(service_type, request.api_version),
+        };
+        let remedy = service_type_remedy(self.name, service_type);
+        test_request(&clients, request.path, Route::Direct, remedy).await
+    }
+
+    /// Sends the proxied request. The direct outcome stands if the service has no such request, or if it has already
+    /// rejected the credential.
+    async fn test_through_nova(
         &self,
-        kind: &'static str,
+        service_type: &str,
         nova: &Clients,
-        can_test_through_nova: bool,
+        direct_outcome: Outcome,
     ) -> Outcome {
-        let set_type = service_type_remedy(self.name, kind);
-        let direct = match self.direct {
-            Some((version, path)) => {
-                let clients = Clients {
-                    tested: nova.tested.for_service(kind, version),
-                    admin: nova.admin.for_service(kind, version),
-                };
-                test_request(&clients, path, StatusCode::UNAUTHORIZED, set_type.clone()).await
-            }
-            None => Outcome::Unknown("it can be tested only through Nova".to_owned()),
-        };
-        if !can_test_through_nova {
-            return direct;
-        }
         let Some(path) = self.proxied else {
-            return direct;
+            return direct_outcome;
         };
-        let send_tokens = "set `[service_user] send_service_user_token = true` for Nova";
-        // If the service accepted the direct request, only Nova's service token can be at fault. If that is unknown,
-        // either setting may be.
-        let remedy = match direct {
-            Outcome::Rejected { .. } => return direct,
-            Outcome::Accepted => send_tokens.to_owned(),
-            Outcome::Unknown(_) => format!("{set_type}, and {send_tokens}"),
+        let token_remedy = "set `[service_user] send_service_user_token = true` for Nova";
+        let remedy = match direct_outcome {
+            Outcome::Rejected { .. } => return direct_outcome,
+            // The service's own setting is right, so only Nova's service token can be at fault.
+            Outcome::Accepted => token_remedy.to_owned(),
+            // Either setting may be at fault.
+            Outcome::Unknown(_) => {
+                let type_remedy = service_type_remedy(self.name, service_type);
+                format!("{type_remedy}, and {token_remedy}")
+            }
         };
-        test_request(nova, path, StatusCode::INTERNAL_SERVER_ERROR, remedy).await
+        test_request(nova, path, Route::Proxied, remedy).await
     }
 }
 
@@ -166,23 +205,17 @@ fn service_type_remedy(name: &str, kind: &str) -> String {
     )
 }
 
-/// Sends a request with the credential under test. `rejection` is the status by which this route reports a rejected
-/// token: 401 for a direct request, and 500 for one through Nova. That status, or 401, counts as a rejection only if
-/// the same request succeeds for the administrator. Any other failure leaves the outcome unknown.
-async fn test_request(
-    clients: &Clients,
-    path: &[&str],
-    rejection: StatusCode,
-    remedy: String,
-) -> Outcome {
+/// Sends a request with the credential under test. A failure counts as a rejection only if its status fits, and the
+/// same request succeeds for the administrator.
+async fn test_request(clients: &Clients, path: &[&str], route: Route, remedy: String) -> Outcome {
     let Err(error) = send_get(&clients.tested, path).await else {
         return Outcome::Accepted;
     };
     let cause = Chain(&error).to_string();
-    let is_suspect = error
+    let may_be_rejection = error
         .status()
-        .is_some_and(|status| status == rejection || status == StatusCode::UNAUTHORIZED);
-    if is_suspect && send_get(&clients.admin, path).await.is_ok() {
+        .is_some_and(|status| route.may_be_rejection(status));
+    if may_be_rejection && send_get(&clients.admin, path).await.is_ok() {
         Outcome::Rejected { cause, remedy }
     } else {
         Outcome::Unknown(cause)

@@ -1,4 +1,8 @@
 //! Tests a credential, prints the results, and explains a failure.
+//!
+//! The credential is meant for the *decider*, the daemon that evacuates failed hosts. There are two tests: whether each
+//! OpenStack service accepts the credential's token, and whether the credential has each *right* that the decider
+//! needs, such as the right to evacuate an instance. `has_rules` is whether access rules limit it to certain routes.
 
 use ha_app::DaemonError;
 use ha_app::output::print_line;
@@ -10,7 +14,7 @@ use super::TIMEOUT;
 use super::services::{self, Outcome};
 
 /// Fails if a service rejects the credential, or if the decider would not evacuate an instance for lack of a right.
-pub(super) async fn credential(
+pub(super) async fn test_credential(
     settings: Settings,
     has_rules: bool,
     admin: &Settings,
@@ -29,11 +33,11 @@ async fn check_acceptance(
     has_rules: bool,
     admin: &Settings,
 ) -> Result<(), DaemonError> {
-    let what = if has_rules { "its access rules" } else { "it" };
-    let outcomes = services::test(settings, admin, TIMEOUT)
+    let rejected = if has_rules { "its access rules" } else { "it" };
+    let outcomes = services::test_all(settings, admin, TIMEOUT)
         .await
         .map_err(failed)?;
-    let mut lines = Vec::new();
+    let mut error_lines = Vec::new();
     let mut remedies = Vec::new();
     for (name, outcome) in outcomes {
         match outcome {
@@ -42,41 +46,45 @@ async fn check_acceptance(
                 print_line!("warning: cannot test whether {name} accepts the credential: {why}")?;
             }
             Outcome::Rejected { cause, remedy } => {
-                lines.push(format!("{name} rejects {what}: {cause}"));
+                error_lines.push(format!("{name} rejects {rejected}: {cause}"));
                 remedies.push(format!("  {remedy}"));
             }
         }
     }
-    if lines.is_empty() {
+    if error_lines.is_empty() {
         return Ok(());
     }
+    // The remedies only make a service accept access rules, so they do not help a credential without any.
     if has_rules {
         remedies.dedup();
-        lines.push(format!(
+        error_lines.push(format!(
             "Either reconfigure the cloud, and repeat this command:\n{}\n\
              or allow a credential that can do all that an administrator can:\n  \
              use --no-access-rules (playbook: `ceilometer_ha_access_rules: false`)",
             remedies.join("\n")
         ));
     }
-    Err(failed(lines.join("\n")))
+    Err(failed(error_lines.join("\n")))
 }
 
 /// Prints which of the decider's rights the credential has. Fails if a missing right would prevent an evacuation.
 async fn check_rights(settings: Settings) -> Result<(), DaemonError> {
     let nova = Nova::new(settings, TIMEOUT);
     let cloud = nova.cloud().await.map_err(|error| failed(error.message))?;
-    let samples = all_samples(cloud.workloads.iter().map(|workload| &workload.server));
-    let preflight = nova.preflight(&samples).await;
+    // Some rights can be tested only on an existing instance, so choose instances for them.
+    let test_instances = all_samples(cloud.workloads.iter().map(|workload| &workload.server));
+    let results = nova.preflight(&test_instances).await;
     let mut problems = Vec::new();
     for right in Right::ALL {
         let verb = right.verb();
-        match preflight.rights.get(&right) {
+        // The decider uses an unverified right only if a refusal by Nova would do no harm.
+        let would_decider_try = results.objection(right).is_none();
+        match results.rights.get(&right) {
             Some(Access::Granted) => print_line!("  may {verb}")?,
-            Some(Access::Unverified(why)) if preflight.objection(right).is_none() => {
+            Some(Access::Unverified(why)) if would_decider_try => {
                 print_line!("  not proven: {verb}: {why}")?;
             }
-            Some(access) => problems.extend(access.problem(right)),
+            Some(denied_or_unverified) => problems.extend(denied_or_unverified.problem(right)),
             None if right.is_for_drains() => {
                 print_line!("  not tested: {verb}; `compute-ha drain HOST --dry-run` tests it")?;
             }
@@ -88,7 +96,7 @@ async fn check_rights(settings: Settings) -> Result<(), DaemonError> {
     if let Err(why) = &cloud.free {
         print_line!("  not proven: read the free capacity: {why}")?;
     }
-    if let Err(why) = &preflight.groups {
+    if let Err(why) = &results.groups {
         print_line!("  not proven: list server groups: {why}")?;
     }
     if problems.is_empty() {

@@ -13,73 +13,88 @@ use ha_model::meters;
 use super::manifest::{HostState, Manifest, SentTimes};
 
 /// Number of samples read per query.
-const PAGE: usize = 10_000;
+const PAGE_SIZE: usize = 10_000;
 
-/// Each host's samples: the time in Unix microseconds, and the value.
-pub(super) type Samples = HashMap<String, Vec<(i64, Option<f64>)>>;
+/// One sample of `storage_connectivity` in the database.
+pub(super) struct StoredSample {
+    /// In Unix microseconds.
+    at: i64,
+    value: Option<f64>,
+}
+
+pub(super) type SamplesByHost = HashMap<String, Vec<StoredSample>>;
 
 /// Reads the samples that the manifest's hosts produced during the simulation run.
-pub(super) async fn read(database: &Database, manifest: &Manifest) -> Result<Samples, StoreError> {
-    let (first, last) = database.sample_range().await?;
-    let mut after_id = first - 1;
-    let mut samples_by_host = Samples::new();
+pub(super) async fn read(
+    database: &Database,
+    manifest: &Manifest,
+) -> Result<SamplesByHost, StoreError> {
+    let (first_id, last_id) = database.sample_range().await?;
+    let mut after_id = first_id - 1;
+    let mut samples_by_host = SamplesByHost::new();
     loop {
-        let page = database.samples_between((after_id, last), PAGE).await?;
-        let Some(end) = page.last().map(|sample| sample.id) else {
+        let page = database
+            .samples_between((after_id, last_id), PAGE_SIZE)
+            .await?;
+        let Some(last_of_page) = page.last() else {
             return Ok(samples_by_host);
         };
-        after_id = end;
+        after_id = last_of_page.id;
         for sample in page {
             if sample.meter == meters::STORAGE_CONNECTIVITY.name
-                && let Some(sent) = manifest.get(&sample.resource).and_then(|host| host.sent)
                 && let Some(at) = sample.taken_at.map(|at| at.unix_micros())
-                && (sent.first_at..=sent.last_at).contains(&at)
+                && is_from_simulation(manifest, &sample.resource, at)
             {
+                let value = sample.volume;
                 let samples = samples_by_host.entry(sample.resource).or_default();
-                samples.push((at, sample.volume));
+                samples.push(StoredSample { at, value });
             }
         }
     }
 }
 
-/// Returns the first discrepancy in one host's history, given the fleet's size and `[database] history_interval`.
+/// Whether `host` is in the manifest, and `at` lies between its first and its last reading.
+fn is_from_simulation(manifest: &Manifest, host: &str, at: i64) -> bool {
+    let sent = manifest.get(host).and_then(|host| host.sent);
+    sent.is_some_and(|sent| (sent.first_at..=sent.last_at).contains(&at))
+}
+
+/// Describes the first discrepancy in one host's history, or returns `None` if there is none. `interval` is
+/// `[database] history_interval`.
 pub(super) fn difference(
-    reported: &HostState,
-    samples: &mut [(i64, Option<f64>)],
+    host: &HostState,
+    samples: &mut [StoredSample],
     interval: Duration,
     fleet_size: usize,
 ) -> Option<String> {
-    let sent = reported.sent?;
-    samples.sort_by_key(|(at, _)| *at);
-    for &(at, volume) in samples.iter() {
-        let expected = expected_value(reported, at);
-        if volume != Some(expected) {
+    // A manifest from an earlier release has no sending times, so its history cannot be checked.
+    let sent = host.sent?;
+    samples.sort_by_key(|sample| sample.at);
+
+    for sample in samples.iter() {
+        let expected = expected_value(host, sample.at);
+        if sample.value != Some(expected) {
             return Some(format!("history has a sample that is not {expected}"));
         }
     }
-    let mut times: Vec<i64> = samples.iter().map(|(at, _)| *at).collect();
-    if times
+
+    let has_duplicate = samples
         .array_windows()
-        .any(|[earlier, later]| earlier == later)
-    {
+        .any(|[earlier, later]| earlier.at == later.at);
+    if has_duplicate {
         return Some("history has a sample twice".to_owned());
     }
 
     // In a large fleet, the collector does not store all hosts' first samples at once, but spreads them over time. A
     // host's history may then begin late, or still be empty after a short run.
-    let must_begin_at_once = fleet_size <= SMALL_FLEET || interval.is_zero();
-    if must_begin_at_once && times.is_empty() {
-        return Some("history has no sample".to_owned());
-    }
-    // Put the first and the last sending time around the samples, so that a gap at either end is found too.
-    if must_begin_at_once {
-        times.insert(0, sent.first_at);
-    }
-    times.push(sent.last_at);
-    let longest_gap = times
-        .array_windows()
-        .map(|[earlier, later]| later - earlier)
-        .max()?;
+    let may_begin_late = fleet_size > SMALL_FLEET && !interval.is_zero();
+    let begins_at = match samples.first() {
+        Some(first) if may_begin_late => first.at,
+        Some(_) => sent.first_at,
+        None if may_begin_late => return None,
+        None => return Some("history has no sample".to_owned()),
+    };
+    let longest_gap = longest_gap_micros(begins_at, samples, sent.last_at);
     if longest_gap > allowed_gap_micros(sent, interval) {
         let seconds = longest_gap as f64 / 1e6;
         return Some(format!("history has no sample for {seconds:.1} s"));
@@ -89,16 +104,28 @@ pub(super) fn difference(
 
 /// Returns the value that a host sent at the time `at`. A simulated host never regains its storage, so the value is 1
 /// until a loss, and 0 from then on.
-fn expected_value(reported: &HostState, at: i64) -> f64 {
-    let has_storage = reported.storage == 1 || at < reported.since;
-    if has_storage { 1.0 } else { 0.0 }
+fn expected_value(host: &HostState, at: i64) -> f64 {
+    let has_lost_storage = host.storage != 1 && at >= host.storage_since;
+    if has_lost_storage { 0.0 } else { 1.0 }
 }
 
-/// Returns the longest acceptable time between two stored samples. The collector may store any one reading of each
-/// history interval, so they can be two intervals further apart than the readings were.
+/// Returns the longest time without a sample between `start` and `end`. The samples must be sorted by time.
+fn longest_gap_micros(start: i64, samples: &[StoredSample], end: i64) -> i64 {
+    let mut longest = 0;
+    let mut previous_at = start;
+    for sample in samples {
+        longest = i64::max(longest, sample.at - previous_at);
+        previous_at = sample.at;
+    }
+    i64::max(longest, end - previous_at)
+}
+
+/// Returns the longest acceptable time between two stored samples. The collector may store the first reading of one
+/// history interval and the last of the next, so samples can be two intervals further apart than the readings were.
 fn allowed_gap_micros(sent: SentTimes, interval: Duration) -> i64 {
-    let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
-    sent.gap_max.saturating_add(interval.saturating_mul(2))
+    let interval_micros = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
+    sent.gap_max
+        .saturating_add(interval_micros.saturating_mul(2))
 }
 
 #[cfg(test)]
@@ -110,7 +137,7 @@ mod tests {
     /// Checks samples against a host that reported every second from 0 to 100 s and lost its storage at 50 s.
     fn check(seconds: &[(i64, u8)], hosts: usize) -> Option<String> {
         let reported = HostState {
-            since: 50 * SECOND,
+            storage_since: 50 * SECOND,
             sent: Some(SentTimes {
                 first_at: 0,
                 last_at: 100 * SECOND,
@@ -120,7 +147,10 @@ mod tests {
         };
         let mut samples: Vec<_> = seconds
             .iter()
-            .map(|&(at, volume)| (at * SECOND, Some(volume.into())))
+            .map(|&(at, volume)| StoredSample {
+                at: at * SECOND,
+                value: Some(volume.into()),
+            })
             .collect();
         difference(&reported, &mut samples, Duration::from_secs(20), hosts)
     }

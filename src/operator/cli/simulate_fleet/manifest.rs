@@ -2,8 +2,7 @@
 //! that manifest.
 //!
 //! The manifest is a JSON file that a simulation run writes, and that `--verify` reads later. [`HostState`] describes
-//! both sides of the comparison: what a host *reported*, according to the manifest, and what is *stored* in the
-//! database.
+//! both sides of the comparison: what is *expected*, according to the manifest, and what is *stored* in the database.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,11 +30,13 @@ pub(super) struct HostState {
     /// The value of `storage_connectivity`: 1 if the host reaches its storage, and 0 if it has lost it.
     pub(super) storage: i64,
     /// When the host first reported this value, in Unix microseconds.
-    pub(super) since: i64,
+    #[serde(rename = "since")]
+    pub(super) storage_since: i64,
     /// The instance count, or `None` if the host has not reported one.
     pub(super) instances: Option<u32>,
     /// Whether two agents use this host name, or `None` if that cannot be determined.
-    pub(super) is_double: Option<bool>,
+    #[serde(rename = "is_double")]
+    pub(super) has_two_agents: Option<bool>,
     /// The timestamps of the host's storage readings. `None` in manifests written by earlier releases.
     #[serde(default)]
     pub(super) sent: Option<SentTimes>,
@@ -50,20 +51,25 @@ pub(super) struct SentTimes {
     pub(super) gap_max: i64,
 }
 
+impl HostState {
+    /// Updates `sent` with a storage reading taken at `at`, in Unix microseconds.
+    pub(super) fn record_send_time(&mut self, at: i64) {
+        match &mut self.sent {
+            Some(sent) => {
+                sent.gap_max = sent.gap_max.max(at - sent.last_at);
+                sent.last_at = at;
+            }
+            None => self.sent = Some(SentTimes::of_one_reading(at)),
+        }
+    }
+}
+
 impl SentTimes {
-    /// Returns `before` updated with a reading taken at `at`.
-    pub(super) fn including(before: Option<Self>, at: i64) -> Self {
-        match before {
-            Some(before) => SentTimes {
-                first_at: before.first_at,
-                last_at: at,
-                gap_max: before.gap_max.max(at - before.last_at),
-            },
-            None => SentTimes {
-                first_at: at,
-                last_at: at,
-                gap_max: 0,
-            },
+    fn of_one_reading(at: i64) -> Self {
+        SentTimes {
+            first_at: at,
+            last_at: at,
+            gap_max: 0,
         }
     }
 }
@@ -75,97 +81,114 @@ pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError>
     fs::write(file, text).map_err(failed)
 }
 
+/// Reads a manifest that [`write()`] wrote.
+pub(super) fn read(file: &Path) -> Result<Manifest, DaemonError> {
+    let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
+    let text = fs::read_to_string(file).map_err(failed)?;
+    serde_json::from_str(&text).map_err(|error| failed(error.into()))
+}
+
 /// Derives a host's state from its database rows. Returns `None` without a storage reading.
 pub(super) fn state_from_rows(states: &[StateRow]) -> Option<HostState> {
-    let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
-    let storage = states.iter().find(is_of_storage)?;
-    // One row for each instance that is currently on the host.
-    let present = states
+    let storage_row = states
         .iter()
-        .filter(|state| state.place == Some(Place::There));
-    let is_double = storage.verdict.reason() == Some(UnknownReason::IdentityConflict);
+        .find(|row| row.meter == meters::STORAGE_CONNECTIVITY.name)?;
+    // Only an instance's row has a place. `There` means that the instance is currently on the host.
+    let instance_count = states
+        .iter()
+        .filter(|row| row.place == Some(Place::There))
+        .count();
+    let has_two_agents = if storage_row.age_seconds < DUPLICATE_CHECK_AGE_MAX_SECONDS {
+        Some(storage_row.verdict.reason() == Some(UnknownReason::IdentityConflict))
+    } else {
+        None
+    };
+    // The row has only the time of the newest reading, which is all that the comparison needs.
+    let last_reading_at = storage_row.observed_at.unix_micros();
     Some(HostState {
-        epoch: storage.epoch,
-        seq: storage.seq,
-        storage: i64::from(storage.volume > 0.0),
-        since: storage.since.unix_micros(),
-        instances: present.count().try_into().ok(),
-        // If the reading is too old, the database may no longer report a conflict, so the answer is `None`.
-        is_double: (storage.age_seconds < DUPLICATE_CHECK_AGE_MAX_SECONDS).then_some(is_double),
-        // The current state has only the newest timestamp. `difference` uses only `last_at` of this value.
-        sent: Some(SentTimes::including(
-            None,
-            storage.observed_at.unix_micros(),
-        )),
+        epoch: storage_row.epoch,
+        seq: storage_row.seq,
+        storage: i64::from(storage_row.volume > 0.0),
+        storage_since: storage_row.since.unix_micros(),
+        instances: instance_count.try_into().ok(),
+        has_two_agents,
+        sent: Some(SentTimes::of_one_reading(last_reading_at)),
     })
 }
 
-/// Describes the first difference between a host's reported and stored state.
-pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Option<String> {
+/// Describes the first difference between a host's expected and stored state. Returns `None` if they agree.
+pub(super) fn difference(expected: HostState, stored: Option<&HostState>) -> Option<String> {
     let Some(stored) = stored else {
         return Some("not in the database".to_owned());
     };
-    if stored.storage != reported.storage {
+    if stored.storage != expected.storage {
         return Some(format!(
             "storage_connectivity is {}, expected {}",
-            stored.storage, reported.storage
+            stored.storage, expected.storage
         ));
     }
-    if stored.epoch != reported.epoch {
+    if stored.epoch != expected.epoch {
         return Some(format!(
             "epoch is {}, expected {}",
-            stored.epoch, reported.epoch
+            stored.epoch, expected.epoch
         ));
     }
-    if !has_last_reading(stored, &reported) {
+    if !has_last_reading(stored, &expected) {
         return Some(format!(
             "last sequence number is {}, expected {}",
-            stored.seq, reported.seq
+            stored.seq, expected.seq
         ));
     }
     if let Some(stored) = stored.instances
-        && let Some(reported) = reported.instances
-        && stored != reported
+        && let Some(expected) = expected.instances
+        && stored != expected
     {
-        return Some(format!("found {stored} instances, expected {reported}"));
+        return Some(format!("found {stored} instances, expected {expected}"));
     }
-    match (stored.is_double, reported.is_double) {
+    match (stored.has_two_agents, expected.has_two_agents) {
         (Some(false), Some(true)) => return Some("found one agent, expected two".to_owned()),
         (Some(true), Some(false)) => return Some("found two agents, expected one".to_owned()),
         _ => {}
     }
     // Check the timestamp only for a storage loss. After a gap in reporting, the recorded start of a healthy state may
     // be later than the real start.
-    let has_lost_storage = reported.storage == 0;
+    let has_lost_storage = expected.storage == 0;
     if has_lost_storage {
-        return loss_time_difference(stored, &reported);
+        return loss_time_difference(stored, &expected);
     }
     None
 }
 
 /// Whether the database reflects the host's last reading.
-fn has_last_reading(stored: &HostState, reported: &HostState) -> bool {
-    if stored.seq >= reported.seq {
-        return stored.seq == reported.seq;
+fn has_last_reading(stored: &HostState, expected: &HostState) -> bool {
+    if stored.seq == expected.seq {
+        return true;
+    }
+    if stored.seq > expected.seq {
+        return false;
     }
     // For an unchanged reading, the collector advances only the stored timestamp and not the sequence number. A lower
-    // sequence number is therefore accepted if the stored timestamp lags behind the last reading by at most 1.5 times
-    // the longest gap between readings.
-    match (stored.sent, reported.sent) {
-        (Some(stored), Some(sent)) => stored.last_at >= sent.last_at - sent.gap_max * 3 / 2,
-        _ => false,
-    }
+    // sequence number is therefore accepted if that timestamp lags by at most 1.5 times the longest gap.
+    let Some(stored_times) = stored.sent else {
+        return false;
+    };
+    let Some(sent_times) = expected.sent else {
+        return false;
+    };
+    let lag_micros = sent_times.last_at - stored_times.last_at;
+    let allowed_lag_micros = sent_times.gap_max * 3 / 2;
+    lag_micros <= allowed_lag_micros
 }
 
 /// Describes by how much the stored time of a storage loss is off, unless it is within the tolerance.
-fn loss_time_difference(stored: &HostState, reported: &HostState) -> Option<String> {
-    let seconds_late = UtcTime::from_unix_micros(stored.since)
-        .seconds_since(UtcTime::from_unix_micros(reported.since));
-    // If a storage loss were recorded as earlier than it happened, a client would end its grace period too soon.
-    if -seconds_late > LOSS_TIME_TOLERANCE_SECONDS {
+fn loss_time_difference(stored: &HostState, expected: &HostState) -> Option<String> {
+    let recorded_at = UtcTime::from_unix_micros(stored.storage_since);
+    let lost_at = UtcTime::from_unix_micros(expected.storage_since);
+    let seconds_late = recorded_at.seconds_since(lost_at);
+    let seconds_early = -seconds_late;
+    if seconds_early > LOSS_TIME_TOLERANCE_SECONDS {
         return Some(format!(
-            "storage loss recorded {:.1} s too early",
-            -seconds_late
+            "storage loss recorded {seconds_early:.1} s too early"
         ));
     }
     if seconds_late > LOSS_TIME_TOLERANCE_SECONDS {
@@ -180,84 +203,84 @@ mod tests {
 
     #[test]
     fn differences_from_the_manifest_are_described() {
-        let reported = HostState {
+        let expected = HostState {
             sent: None,
             epoch: 7,
             seq: 40,
             storage: 0,
-            since: 5_000_000,
+            storage_since: 5_000_000,
             instances: Some(50),
-            is_double: Some(true),
+            has_two_agents: Some(true),
         };
         let seen = HostState {
-            since: 5_900_000,
-            ..reported
+            storage_since: 5_900_000,
+            ..expected
         };
-        assert_eq!(difference(reported, Some(&seen)), None);
+        assert_eq!(difference(expected, Some(&seen)), None);
         let up = HostState {
             storage: 1,
-            ..reported
+            ..expected
         };
         let after_gap = HostState {
-            since: 90_000_000,
+            storage_since: 90_000_000,
             ..up
         };
         assert_eq!(difference(up, Some(&after_gap)), None);
-        for (stored, expected) in [
+        for (stored, message) in [
             (None, "not in the database"),
             (
                 Some(HostState {
                     epoch: 8,
-                    ..reported
+                    ..expected
                 }),
                 "epoch is 8, expected 7",
             ),
             (
                 Some(HostState {
-                    since: 0,
-                    ..reported
+                    storage_since: 0,
+                    ..expected
                 }),
                 "storage loss recorded 5.0 s too early",
             ),
             (
                 Some(HostState {
                     instances: Some(49),
-                    ..reported
+                    ..expected
                 }),
                 "found 49 instances, expected 50",
             ),
             (
                 Some(HostState {
-                    is_double: Some(false),
-                    ..reported
+                    has_two_agents: Some(false),
+                    ..expected
                 }),
                 "found one agent, expected two",
             ),
             (
                 Some(HostState {
                     storage: 1,
-                    ..reported
+                    ..expected
                 }),
                 "storage_connectivity is 1, expected 0",
             ),
             (
                 Some(HostState {
                     seq: 39,
-                    ..reported
+                    ..expected
                 }),
                 "last sequence number is 39, expected 40",
             ),
             (
                 Some(HostState {
-                    since: 6_500_000,
-                    ..reported
+                    storage_since: 6_500_000,
+                    ..expected
                 }),
                 "storage loss recorded 1.5 s late",
             ),
         ] {
             assert_eq!(
-                difference(reported, stored.as_ref()).as_deref(),
-                Some(expected)
+                difference(expected, stored.as_ref()).as_deref(),
+                Some(message)
             );
         }
     }

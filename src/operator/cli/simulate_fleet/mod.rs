@@ -3,7 +3,8 @@
 //! One process plays the agents of all hosts. In each *round*, which lasts `--interval`, every host sends its health
 //! polls: storage, heartbeat and hypervisor. A *poll* is the batch of readings from one measurement. Some hosts can be
 //! given a fault, such as a storage loss, which by default begins halfway through the run. *Observers* are simulated
-//! agents that report whether the hosts answer pings.
+//! agents that report whether the hosts answer pings. To *emit* a poll is to give its readings their sequence numbers,
+//! which happens before it is sent.
 //!
 //! While sending, each host records what the database should hold afterwards. `--manifest` writes these expectations to
 //! a file, the *manifest*, and a later run with `--verify` compares the database with it.
@@ -16,24 +17,24 @@ mod template;
 mod verify;
 
 use std::net::Ipv4Addr;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ha_app::sender::{CommandPublishers, Sent};
 use ha_app::{ConfigArgs, DaemonError, Stop, output};
 use ha_config::pipeline::Emitter;
-use ha_model::{
-    GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
-};
+use ha_model::{GatewayStatus, Metadata, Meter, Sample, UtcTime, Volume, metadata, meters};
 use ha_support::clock;
 use ha_transport::publisher::queue::Batch;
 use ha_wire::Signing;
 use sha2::{Digest, Sha256};
 
-use self::manifest::{HostState, SentTimes};
-use self::observers::{SimulatedObserver, UNDECIDED};
-use self::shipped::Probed;
+use self::manifest::{HostState, Manifest};
+use self::observers::{SimulatedObserver, UNREACHABLE_AFTER};
+use self::shipped::ProbeResult;
 use self::template::FrameTemplate;
+use super::emit_batch;
 
 /// Maximum number of simulated hosts.
 const HOSTS_MAX: u32 = 100_000;
@@ -52,6 +53,13 @@ const SKEW_MICROS: i64 = 120_000_000;
 /// How long a second agent must run under a host's name before the manifest expects the collector to have noticed. At
 /// first, the collector may mistake the first agent's readings for late arrivals from before a restart.
 const DUPLICATE_DETECTION_TIME: Duration = Duration::from_millis(2500);
+/// Base of the hosts' source IP addresses. Each host has its own address, because the collector's fair queue
+/// distinguishes senders by address.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 0);
+/// Number of hosts per cluster.
+const CLUSTER_HOSTS: u32 = 40;
+/// libvirt's code for the state of a running instance.
+const LIBVIRT_RUNNING: i64 = 1;
 
 /// The arguments of `compute-ha simulate-fleet`: the fleet's size and the faults to inject.
 #[derive(Debug, Clone, clap::Args)]
@@ -151,8 +159,8 @@ struct SimulatedHost {
     number: u32,
     address: Ipv4Addr,
     fault: Fault,
-    /// Clock offset in microseconds; positive if the clock is ahead.
-    skew: i64,
+    /// The clock offset, which is positive if the clock is ahead.
+    skew_micros: i64,
     /// Start time relative to the first host.
     start_delay: Duration,
     /// Turns the host's samples into readings, by adding its name, its epoch and consecutive sequence numbers.
@@ -161,17 +169,11 @@ struct SimulatedHost {
     second_agent: Option<Emitter>,
     signing: Signing,
     /// The state that the database should hold for the readings sent so far. It goes into the manifest.
-    reported: HostState,
+    expected: HostState,
     /// The frames (datagrams) of an earlier health poll, from which the next ones are derived cheaply. Only a host with
     /// `Fault::None` gets a template, because a template repeats the same state in every round.
     template: Option<FrameTemplate>,
 }
-
-/// Base of the hosts' source IP addresses. Each host has its own address, because the collector's fair queue
-/// distinguishes senders by address.
-const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 0);
-/// Number of hosts per cluster.
-const CLUSTER_HOSTS: u32 = 40;
 
 /// Simulates the fleet or, with `--verify`, checks the result of an earlier run. Fails if readings could not be sent or
 /// the database differs from the manifest.
@@ -191,11 +193,11 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
         return Err(DaemonError::failed(what, why));
     }
     let url_options = ha_config::pipeline::COMPACT;
-    super::send(
+    super::run_sender(
         args,
         &fleet.publisher,
         url_options,
-        |_, signing, sending, stop| simulate(fleet, signing, sending, stop),
+        |_settings, signing, publishers, stop| simulate(fleet, signing, publishers, stop),
     )
 }
 
@@ -203,66 +205,65 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
 fn simulate(
     fleet: &FleetArgs,
     signing: &Signing,
-    sending: CommandPublishers,
+    publishers: CommandPublishers,
     stop: &Stop,
 ) -> Result<(String, Sent), DaemonError> {
-    let mut hosts = create_hosts(fleet, signing);
-    let mut observers: Vec<_> = (1..=fleet.observers)
+    let hosts = create_hosts(fleet, signing);
+    let observers = (1..=fleet.observers)
         .map(|number| SimulatedObserver::new(number, signing))
         .collect();
-    let (sent, delay_max) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
+    let started_at = clock::now();
+    let mut run = Run {
+        fleet,
+        hosts,
+        observers,
+        publishers,
+        stop,
+        started_at,
+        faults_begin_at: started_at + fleet.faults_after.unwrap_or(fleet.length / 2),
+        delay_max: Duration::ZERO,
+    };
+    run.send_all_rounds();
+    let sent = run.publishers.finish();
+
     if let Some(file) = &fleet.manifest {
-        let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
-        let reported = reporting.map(|host| (host.name.clone(), host.reported));
-        manifest::write(file, &reported.collect())?;
+        manifest::write(file, &build_manifest(&run.hosts))?;
     }
     let summary = format!(
         "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
         sent.sent,
-        hosts.len(),
+        run.hosts.len(),
         sent.messages,
         sent.bytes,
-        delay_max.as_secs_f64()
+        run.delay_max.as_secs_f64()
     );
     Ok((summary, sent))
+}
+
+/// Returns the expected state of each host that has sent a reading.
+fn build_manifest(hosts: &[SimulatedHost]) -> Manifest {
+    hosts
+        .iter()
+        .filter(|host| host.expected.seq > 0)
+        .map(|host| (host.name.clone(), host.expected))
+        .collect()
 }
 
 /// Creates the hosts in sending order. As in a real fleet, this order differs from the order of their names. In name
 /// order, the rows of a batch would share a few database pages, and the database would appear faster than it is.
 fn create_hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
-    let faults = fleet.faults().into_iter();
     // Expand the counts into one fault per host. For example, `--cut 2 --silent 1` gives `Cut`, `Cut` and `Silent` to
     // the first three hosts, and no fault to the others.
-    let mut faults = faults.flat_map(|(count, fault)| (0..count).map(move |_| fault));
-    let host = |number: u32| {
-        let name = format!("simulated-{number:05}");
+    let mut faults = fleet
+        .faults()
+        .into_iter()
+        .flat_map(|(count, fault)| (0..count).map(move |_| fault));
+    let mut hosts = Vec::new();
+    for number in 1..=fleet.hosts {
         let fault = faults.next().unwrap_or(Fault::None);
-        // Skewed hosts with an even number are ahead, and those with an odd number are behind.
-        let skew = match (fault, number % 2) {
-            (Fault::Skewed, 0) => SKEW_MICROS,
-            (Fault::Skewed, _) => -SKEW_MICROS,
-            _ => 0,
-        };
-        let cluster = format!("simulated-{}", number.div_ceil(CLUSTER_HOSTS));
-        SimulatedHost {
-            emitter: Emitter::new(&name, epoch, metadata([("cluster", cluster.into())])),
-            signing: signing.clone().ready_for(&name),
-            start_delay: fleet.ramp.unwrap_or_default() * (number - 1) / fleet.hosts,
-            second_agent: None,
-            template: None,
-            address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
-            fault,
-            skew,
-            number,
-            name,
-            reported: HostState {
-                is_double: Some(false),
-                ..HostState::default()
-            },
-        }
-    };
-    let mut hosts: Vec<SimulatedHost> = (1..=fleet.hosts).map(host).collect();
+        hosts.push(SimulatedHost::new(fleet, number, fault, epoch, signing));
+    }
     hosts.sort_by_cached_key(|host| stable_hash(&host.name, 0));
     hosts
 }
@@ -273,74 +274,98 @@ fn stable_hash(host: &str, number: u32) -> u128 {
     u128::from_be_bytes(sum.finalize().first_chunk().copied().unwrap_or_default())
 }
 
-/// Sends each host's polls on schedule. Returns the send statistics and the maximum delay of a poll.
-fn send_all(
-    fleet: &FleetArgs,
-    hosts: &mut [SimulatedHost],
-    observers: &mut [SimulatedObserver],
-    mut sending: CommandPublishers,
-    stop: &Stop,
-) -> (Sent, Duration) {
-    let started = clock::now();
-    let faults_at = started + fleet.faults_after.unwrap_or(fleet.length / 2);
-    // The hosts' polls are spread evenly over the interval.
-    let spacing = fleet.interval / fleet.hosts;
-    let mut delay_max = Duration::ZERO;
-    let mut last_progress = started;
-    'all: for round in 0_u32.. {
-        let round_at = started + fleet.interval * round;
-        if round_at >= started + fleet.length {
-            break;
+/// One run of the simulation.
+struct Run<'a> {
+    fleet: &'a FleetArgs,
+    /// In sending order.
+    hosts: Vec<SimulatedHost>,
+    observers: Vec<SimulatedObserver>,
+    publishers: CommandPublishers,
+    stop: &'a Stop,
+    started_at: Instant,
+    faults_begin_at: Instant,
+    /// The longest time by which a host's polls were sent late.
+    delay_max: Duration,
+}
+
+impl Run<'_> {
+    /// Sends one round after another, until the time is up or the command is interrupted.
+    fn send_all_rounds(&mut self) {
+        let length = self.fleet.length;
+        let mut last_progress = self.started_at;
+        for round in 0_u32.. {
+            let round_at = self.started_at + self.fleet.interval * round;
+            if round_at >= self.started_at + length {
+                break;
+            }
+            if self.send_round(round, round_at).is_break() {
+                break;
+            }
+            let now = clock::now();
+            if now - last_progress >= PROGRESS_INTERVAL {
+                last_progress = now;
+                let seconds = (now - self.started_at).as_secs();
+                output::progress(&format!("{seconds} of {} s", length.as_secs()));
+            }
         }
-        let probed = if observers.is_empty() {
+        // An empty text clears the progress line.
+        output::progress("");
+    }
+
+    /// Sends the round that begins at `round_at`. The round is divided into one time slot per host, so that the load is
+    /// even. Returns `Break` if the command is interrupted.
+    fn send_round(&mut self, round: u32, round_at: Instant) -> ControlFlow<()> {
+        let fleet = self.fleet;
+        let stop = self.stop;
+        let slot_length = fleet.interval / fleet.hosts;
+        let results = if self.observers.is_empty() {
             Vec::new()
         } else {
-            probe_results(
-                hosts,
-                round_at - started,
-                round_at.checked_duration_since(faults_at),
-            )
+            let since_faults = round_at.checked_duration_since(self.faults_begin_at);
+            probe_results(&self.hosts, round_at - self.started_at, since_faults)
         };
-        // `position` is the host's place in the sending order. It fixes the host's time slot within the round.
-        for (position, host) in (0..).zip(&mut *hosts) {
-            let due = round_at + spacing * position;
+
+        for (slot, host) in (0_u32..).zip(&mut self.hosts) {
+            let due = round_at + slot_length * slot;
             let now = clock::now();
-            let is_early = now + SLEEP_MIN < due;
-            // `wait_until` sleeps until the poll is due, and returns true if the command is interrupted meanwhile.
-            if (is_early && stop.wait_until(due)) || stop.is_set() {
-                break 'all;
+            let is_worth_sleeping = now + SLEEP_MIN < due;
+            if is_worth_sleeping {
+                stop.wait_until(due);
             }
-            delay_max = delay_max.max(now.saturating_duration_since(due));
-            // The observers' rounds are spread evenly among the hosts' polls.
-            for (index, observer) in (0..).zip(&mut *observers) {
-                if position == index * fleet.hosts / fleet.observers {
-                    observer.send(fleet, round, &probed, &mut sending, stop);
+            if stop.is_set() {
+                return ControlFlow::Break(());
+            }
+            self.delay_max = self.delay_max.max(now.saturating_duration_since(due));
+
+            // The observers are spread evenly over the slots. With 100 hosts, two observers send in slots 0 and 50.
+            for (index, observer) in (0_u32..).zip(&mut self.observers) {
+                let observer_slot = index * fleet.hosts / fleet.observers;
+                if slot == observer_slot {
+                    observer.send(fleet, round, &results, &mut self.publishers, stop);
                 }
             }
-            let has_started = due >= started + host.start_delay;
-            if !has_started {
+
+            let has_host_started = due >= self.started_at + host.start_delay;
+            if !has_host_started {
                 continue;
             }
-            // Instances are polled only in every n-th round. Adding the host's position makes different hosts reach
-            // that round at different times, like real agents that were not started together.
-            let host_round = round + position;
-            let have_faults_begun = due >= faults_at;
-            let is_lossy_round = round % LOSS_EVERY == 0;
-            match host.active_fault(have_faults_begun) {
+            let active_fault = if due >= self.faults_begin_at {
+                host.fault
+            } else {
+                Fault::None
+            };
+            // Instances are polled only in every n-th round. Adding the slot makes different hosts reach that round at
+            // different times, like real agents that were not started together.
+            let host_round = round + slot;
+            let is_lossy_round = round.is_multiple_of(LOSS_EVERY);
+            match active_fault {
                 Fault::Silent => {}
                 Fault::Lossy if is_lossy_round => host.lose_round(fleet, host_round),
-                _ => host.send_round(fleet, host_round, have_faults_begun, &mut sending, stop),
+                _ => host.send_round(fleet, host_round, active_fault, &mut self.publishers, stop),
             }
         }
-        let now = clock::now();
-        if now - last_progress >= PROGRESS_INTERVAL {
-            last_progress = now;
-            let seconds = (now - started).as_secs();
-            output::progress(&format!("{seconds} of {} s", fleet.length.as_secs()));
-        }
+        ControlFlow::Continue(())
     }
-    output::progress("");
-    (sending.finish(), delay_max)
 }
 
 /// Returns what the observers find for each host that has started, in name order. `since_faults` is `None` until the
@@ -349,84 +374,110 @@ fn probe_results(
     hosts: &[SimulatedHost],
     since_start: Duration,
     since_faults: Option<Duration>,
-) -> Vec<Probed> {
-    let mut probed = Vec::new();
+) -> Vec<ProbeResult> {
+    let mut results = Vec::new();
     for host in hosts.iter().filter(|host| host.start_delay <= since_start) {
         let answers = match (host.fault, since_faults) {
             // A host that has only just fallen silent gets no result yet. Later, it counts as unreachable.
-            (Fault::Silent, Some(silence)) if silence < UNDECIDED => None,
+            (Fault::Silent, Some(silence)) if silence < UNREACHABLE_AFTER => None,
             (Fault::Silent, Some(_)) => Some(false),
             _ => Some(true),
         };
-        probed.push(Probed {
+        results.push(ProbeResult {
             name: host.name.clone(),
             number: host.number,
             answers,
         });
     }
-    probed.sort_unstable();
-    probed
+    results.sort_unstable();
+    results
 }
 
-/// Returns the number of polling rounds in the period `every`, at least one.
-fn rounds_between(every: Duration, interval: Duration) -> u32 {
-    let rounds = every.as_millis() / interval.as_millis().max(1);
+/// Returns the number of polling rounds in a period, at least one.
+fn rounds_in(period: Duration, interval: Duration) -> u32 {
+    let rounds = period.as_millis() / interval.as_millis().max(1);
     u32::try_from(rounds).unwrap_or(u32::MAX).max(1)
 }
 
 impl SimulatedHost {
-    /// Returns the host's fault, or `Fault::None` before the faults begin.
-    fn active_fault(&self, have_faults_begun: bool) -> Fault {
-        if have_faults_begun {
-            self.fault
-        } else {
-            Fault::None
+    fn new(fleet: &FleetArgs, number: u32, fault: Fault, epoch: u64, signing: &Signing) -> Self {
+        let name = format!("simulated-{number:05}");
+        let cluster = format!("simulated-{}", number.div_ceil(CLUSTER_HOSTS));
+        // Half of the skewed clocks are ahead, and half are behind.
+        let skew_micros = match fault {
+            Fault::Skewed if number.is_multiple_of(2) => SKEW_MICROS,
+            Fault::Skewed => -SKEW_MICROS,
+            _ => 0,
+        };
+        SimulatedHost {
+            emitter: Emitter::new(&name, epoch, metadata([("cluster", cluster.into())])),
+            signing: signing.clone().ready_for(&name),
+            start_delay: fleet.ramp.unwrap_or_default() * (number - 1) / fleet.hosts,
+            second_agent: None,
+            template: None,
+            address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
+            fault,
+            skew_micros,
+            number,
+            name,
+            expected: HostState {
+                has_two_agents: Some(false),
+                ..HostState::default()
+            },
         }
     }
 
-    /// Sends all polls that are due in this round.
+    /// Sends all polls that are due in this round. `active_fault` is `Fault::None` until the faults begin.
     fn send_round(
         &mut self,
         fleet: &FleetArgs,
         round: u32,
-        have_faults_begun: bool,
-        sending: &mut CommandPublishers,
+        active_fault: Fault,
+        publishers: &mut CommandPublishers,
         stop: &Stop,
     ) {
         // All hosts share the publishers, so switch them to this host's signature and source address.
-        sending.pretend(&self.signing, self.address);
-        self.send_health(fleet, have_faults_begun, sending, stop);
-        if fleet.complete
-            && round.is_multiple_of(rounds_between(shipped::MTU_EVERY, fleet.interval))
-        {
-            let is_up = true;
-            let samples = shipped::mtu_checks(&self.storage_samples(fleet, is_up, self.now()));
-            sending.send(&self.emit(shipped::MTU_EVERY, samples), stop);
+        publishers.pretend(&self.signing, self.address);
+        self.send_health(fleet, active_fault, publishers, stop);
+        if fleet.complete && round.is_multiple_of(rounds_in(shipped::MTU_EVERY, fleet.interval)) {
+            let has_storage = true;
+            let samples =
+                shipped::mtu_checks(&self.storage_samples(fleet, has_storage, self.now()));
+            publishers.send(&self.emit(shipped::MTU_EVERY, samples), stop);
         }
-        let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
-        if round.is_multiple_of(instances_every) {
-            // Ceilometer's meters go with a host's first instance poll, and then with one poll in `METERS_EVERY`.
-            // Adding the host's number spreads those larger polls over time.
-            let poll_number = round / instances_every + self.number;
-            let is_first_poll = self.reported.instances.is_none();
-            let has_meters = is_first_poll || poll_number.is_multiple_of(METERS_EVERY);
-            if fleet.complete {
-                let details = shipped::host_info(&self.name, self.number, self.now());
-                sending.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
-            }
-            sending.send(&self.instance_poll(fleet, has_meters), stop);
-            self.reported.instances = Some(fleet.instances);
+        let rounds_per_instance_poll = rounds_in(INSTANCES_EVERY, fleet.interval);
+        if round.is_multiple_of(rounds_per_instance_poll) {
+            self.send_instances(fleet, round / rounds_per_instance_poll, publishers, stop);
         }
     }
 
+    /// Sends a poll of the host's instances. With `--complete`, the host's details precede it.
+    fn send_instances(
+        &mut self,
+        fleet: &FleetArgs,
+        poll_number: u32,
+        publishers: &mut CommandPublishers,
+        stop: &Stop,
+    ) {
+        if fleet.complete {
+            let details = shipped::host_info(&self.name, self.number, self.now());
+            publishers.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
+        }
+        // Ceilometer's meters go with a host's first instance poll, and then with one poll in `METERS_EVERY`. Adding
+        // the host's number spreads those larger polls over time.
+        let is_first_poll = self.expected.instances.is_none();
+        let has_meters = is_first_poll || (poll_number + self.number).is_multiple_of(METERS_EVERY);
+        publishers.send(&self.emit_instance_poll(fleet, has_meters), stop);
+        self.expected.instances = Some(fleet.instances);
+    }
+
     /// Emits a round's polls without sending them. Like a loss in transit, this leaves a gap in the sequence numbers.
+    /// The expected state stays as it was, because nothing reaches the database.
     fn lose_round(&mut self, fleet: &FleetArgs, round: u32) {
-        let have_faults_begun = true;
-        // `drop` takes the place of the function that would send each poll.
-        self.emit_health_polls(fleet, have_faults_begun, drop);
-        if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
+        self.emit_health_polls(fleet, Fault::Lossy);
+        if round.is_multiple_of(rounds_in(INSTANCES_EVERY, fleet.interval)) {
             let has_meters = false;
-            self.instance_poll(fleet, has_meters);
+            self.emit_instance_poll(fleet, has_meters);
         }
     }
 
@@ -434,141 +485,157 @@ impl SimulatedHost {
     fn send_health(
         &mut self,
         fleet: &FleetArgs,
-        have_faults_begun: bool,
-        sending: &mut CommandPublishers,
+        active_fault: Fault,
+        publishers: &mut CommandPublishers,
         stop: &Stop,
     ) {
         let now = clock::utc();
         if let Some(template) = &self.template
-            && let Some((frames, seq)) = template.next(&self.emitter, &self.signing, now)
+            && let Some(derived) = template.emit_round(&self.emitter, &self.signing, now)
         {
-            self.reported.seq = seq;
-            self.reported.sent = Some(SentTimes::including(self.reported.sent, now.unix_micros()));
-            return sending.send_frames(frames);
+            // The first reading of a round is the storage reading, which the manifest describes.
+            self.expected.seq = derived.first_seq;
+            self.expected.record_send_time(now.unix_micros());
+            publishers.send_frames(derived.frames_by_publisher);
+            return;
         }
-        let mut polls = Vec::new();
-        self.reported = self.emit_health_polls(fleet, have_faults_begun, |poll| polls.push(poll));
-        sending.send_together(&polls, stop);
+        let (polls, expected) = self.emit_health_polls(fleet, active_fault);
+        self.expected = expected;
+        publishers.send_together(&polls, stop);
         if self.fault == Fault::None {
-            let frames = sending.frames(&polls);
+            let frames = publishers.frames(&polls);
             self.template = frames.map(|frames| FrameTemplate::new(frames, &polls));
         }
     }
 
     /// Returns the time by the host's own, possibly skewed, clock.
     fn now(&self) -> UtcTime {
-        UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew)
+        UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew_micros)
     }
 
     /// Turns samples into readings with the host's identity and its next sequence numbers.
     fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
-        let mut batch = Batch::from([]);
-        self.emitter
-            .emit(interval, samples, |readings| batch = readings.into());
-        batch
+        emit_batch(&self.emitter, interval, samples)
     }
 
-    /// Emits one poll of the host's instances. With `--complete`, `has_meters` adds Ceilometer's meters for each
-    /// instance.
-    fn instance_poll(&self, fleet: &FleetArgs, has_meters: bool) -> Batch {
-        let interval = fleet.interval * rounds_between(INSTANCES_EVERY, fleet.interval);
-        let mut samples = self.instance_samples(fleet, self.now());
+    /// Emits one poll of the host's instances: the state of each, followed by their number. With `--complete`,
+    /// `has_meters` puts Ceilometer's meters for each instance first.
+    fn emit_instance_poll(&self, fleet: &FleetArgs, has_meters: bool) -> Batch {
+        let now = self.now();
+        let mut states: Vec<Sample> = (0..fleet.instances)
+            .map(|number| self.instance_state(number, now))
+            .collect();
         if fleet.complete {
-            // The last sample is the one that counts the instances.
-            let instance_count = samples.pop();
-            let states: Vec<_> = samples.drain(..).map(shipped::with_disks).collect();
-            if has_meters {
-                for state in &states {
-                    samples.extend(shipped::ceilometer_meters(&self.name, state));
-                }
-            }
-            samples.extend(states);
-            samples.extend(instance_count);
+            states = states.into_iter().map(shipped::with_disks).collect();
         }
+        let mut samples = Vec::new();
+        if fleet.complete && has_meters {
+            for state in &states {
+                samples.extend(shipped::ceilometer_meters(&self.name, state));
+            }
+        }
+        samples.extend(states);
+        let count = i64::from(fleet.instances);
+        samples.push(Sample::of_host(
+            meters::INSTANCE_ROUND,
+            count,
+            &self.name,
+            now,
+        ));
+
+        let interval = fleet.interval * rounds_in(INSTANCES_EVERY, fleet.interval);
         self.emit(interval, samples)
     }
 
-    /// Emits the polls of one interval, with one batch per pollster, as an agent does. Returns the state that the
-    /// database should hold if all these readings arrive.
+    /// Emits the health polls of one round. Returns them with the state that the database should hold if they arrive.
     fn emit_health_polls(
         &mut self,
         fleet: &FleetArgs,
-        have_faults_begun: bool,
-        mut send: impl FnMut(Batch),
-    ) -> HostState {
-        let mut reported = self.reported;
-        let fault = self.active_fault(have_faults_begun);
-        if fault == Fault::Restart {
+        active_fault: Fault,
+    ) -> (Vec<Batch>, HostState) {
+        let mut polls = Vec::new();
+        let mut expected = self.expected;
+        if active_fault == Fault::Restart {
             // The agent restarts only once.
             self.fault = Fault::None;
-            self.emitter.begin(clock::utc().unix_millis());
+            let new_epoch = clock::utc().unix_millis();
+            self.emitter.begin(new_epoch);
         }
-        if fault == Fault::Double {
-            let uptime = self.emit_second_heartbeat(fleet, &mut send);
+        if active_fault == Fault::Double {
+            let (heartbeat, uptime) = self.emit_second_heartbeat(fleet);
+            polls.push(heartbeat);
             // Until the collector has had time to notice the second agent, `None` makes `--verify` accept either
             // result.
-            reported.is_double = if uptime > DUPLICATE_DETECTION_TIME {
+            expected.has_two_agents = if uptime > DUPLICATE_DETECTION_TIME {
                 Some(true)
             } else {
                 None
             };
         }
-        let is_up = fault != Fault::Cut;
-        let host = self.name.as_str();
-        // Each pollster gets its own timestamp.
-        let now = self.now();
-        let batch = self.emit(fleet.interval, self.storage_samples(fleet, is_up, now));
-        if let Some(first) = batch.first() {
-            let storage = i64::from(is_up);
-            // Record when the current value began: at a change, or at the first poll, when `since` is still 0. The skew
-            // is removed, because the time is later compared with one from the database.
-            if reported.storage != storage || reported.since == 0 {
-                reported.storage = storage;
-                reported.since = now.unix_micros() - self.skew;
-            }
-            reported.epoch = first.identity.epoch;
-            reported.seq = first.identity.seq;
-            reported.sent = Some(SentTimes::including(reported.sent, now.unix_micros()));
-        }
-        send(batch);
 
+        let has_storage = active_fault != Fault::Cut;
+        polls.push(self.emit_storage_poll(fleet, has_storage, &mut expected));
+
+        let host = self.name.as_str();
         let heartbeat = if fleet.complete {
             let is_observer = false;
             shipped::heartbeat(host, is_observer, self.now())
         } else {
             Sample::of_host(meters::HEARTBEAT, 0, host, self.now())
         };
-        send(self.emit(fleet.interval, vec![heartbeat]));
+        polls.push(self.emit(fleet.interval, vec![heartbeat]));
 
         let hypervisor = Sample::of_host(meters::HYPERVISOR_CONNECTIVITY, 1, host, self.now());
-        send(self.emit(fleet.interval, vec![hypervisor]));
-        reported
+        polls.push(self.emit(fleet.interval, vec![hypervisor]));
+        (polls, expected)
     }
 
-    /// Emits a heartbeat of the second agent, which is started on the first call. Returns how long it has been running.
-    fn emit_second_heartbeat(
-        &mut self,
+    /// Emits a storage poll, and records its `storage_connectivity` reading in `expected`.
+    fn emit_storage_poll(
+        &self,
         fleet: &FleetArgs,
-        send: &mut impl FnMut(Batch),
-    ) -> Duration {
+        has_storage: bool,
+        expected: &mut HostState,
+    ) -> Batch {
+        let now = self.now();
+        let poll = self.emit(
+            fleet.interval,
+            self.storage_samples(fleet, has_storage, now),
+        );
+        if let Some(connectivity) = poll.first() {
+            let value = i64::from(has_storage);
+            let is_first_poll = expected.sent.is_none();
+            if is_first_poll || expected.storage != value {
+                expected.storage = value;
+                // Remove the skew, because this time is later compared with one from the database.
+                expected.storage_since = now.unix_micros() - self.skew_micros;
+            }
+            expected.epoch = connectivity.identity.epoch;
+            expected.seq = connectivity.identity.seq;
+            expected.record_send_time(now.unix_micros());
+        }
+        poll
+    }
+
+    /// Emits a heartbeat of the second agent, which is started on the first call. Also returns that agent's uptime.
+    fn emit_second_heartbeat(&mut self, fleet: &FleetArgs) -> (Batch, Duration) {
         let start = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
         let second_agent = self.second_agent.get_or_insert_with(start);
         let now = clock::utc();
         // The value 0 is a placeholder. The emitter sets a heartbeat's value to its sequence number.
         let heartbeat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
-        second_agent.emit(fleet.interval, vec![heartbeat], |readings| {
-            send(readings.into());
-        });
+        let poll = emit_batch(second_agent, fleet.interval, vec![heartbeat]);
         // The epoch is the agent's start time in Unix milliseconds.
-        Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()))
+        let uptime = Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()));
+        (poll, uptime)
     }
 
     /// Builds one storage poll: the host's connectivity, followed by the measurements of each gateway.
-    fn storage_samples(&self, fleet: &FleetArgs, is_up: bool, now: UtcTime) -> Vec<Sample> {
+    fn storage_samples(&self, fleet: &FleetArgs, has_storage: bool, now: UtcTime) -> Vec<Sample> {
         let host = self.name.as_str();
         let mut samples = vec![Sample::of_host(
             meters::STORAGE_CONNECTIVITY,
-            i64::from(is_up),
+            i64::from(has_storage),
             host,
             now,
         )];
@@ -578,7 +645,7 @@ impl SimulatedHost {
                 let about = metadata([("node", host.into()), ("gateway", gateway.as_str().into())]);
                 Sample::new(meter, volume, format!("{host}/{gateway}"), now, about)
             };
-            let (status, loss) = if is_up {
+            let (status, loss) = if has_storage {
                 (GatewayStatus::Answered, 0.0)
             } else {
                 (GatewayStatus::Silent, 1.0)
@@ -588,40 +655,34 @@ impl SimulatedHost {
                 Volume::Int(status.code()),
             ));
             samples.push(of_gateway(meters::GATEWAY_LOSS_RATIO, Volume::ratio(loss)));
-            if is_up {
-                samples.push(of_gateway(meters::GATEWAY_RTT, Volume::Int(rtt_at(now))));
+            if has_storage {
+                samples.push(of_gateway(
+                    meters::GATEWAY_RTT,
+                    Volume::Int(fake_rtt_micros(now)),
+                ));
             }
         }
         samples
     }
 
-    /// Builds a state sample for each instance, followed by a sample with the number of instances.
-    fn instance_samples(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
+    /// Builds the state sample of the host's instance with this number.
+    fn instance_state(&self, number: u32, now: UtcTime) -> Sample {
         let host = self.name.as_str();
-        let instance = |instance: u32| {
-            // 8 is the UUID version for custom contents.
-            let id = uuid(stable_hash(host, instance), 8);
-            let about = metadata([
-                ("host", host.into()),
-                (
-                    "name",
-                    Value::from(format!("instance-{instance:08x}").as_str()),
-                ),
-                ("project", "simulated".into()),
-                ("reason", "booted".into()),
-            ]);
-            // 1 is libvirt's code for a running domain.
-            Sample::new(meters::INSTANCE_STATE, Volume::Int(1), id, now, about)
-        };
-        let mut samples: Vec<Sample> = (0..fleet.instances).map(instance).collect();
-        let count = i64::from(fleet.instances);
-        samples.push(Sample::of_host(meters::INSTANCE_ROUND, count, host, now));
-        samples
+        let id = shipped::stable_uuid(host, number);
+        let name = format!("instance-{number:08x}");
+        let details = metadata([
+            ("host", host.into()),
+            ("name", name.as_str().into()),
+            ("project", "simulated".into()),
+            ("reason", "booted".into()),
+        ]);
+        let state = Volume::Int(LIBVIRT_RUNNING);
+        Sample::new(meters::INSTANCE_STATE, state, id, now, details)
     }
 }
 
 /// Returns a made-up round-trip time between 150 and 246 microseconds, which varies from poll to poll.
-fn rtt_at(now: UtcTime) -> i64 {
+fn fake_rtt_micros(now: UtcTime) -> i64 {
     150 + now.unix_micros() % 97
 }
 

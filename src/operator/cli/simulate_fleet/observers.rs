@@ -9,26 +9,31 @@ use std::time::Duration;
 use ha_app::Stop;
 use ha_app::sender::CommandPublishers;
 use ha_config::pipeline::Emitter;
-use ha_model::{Metadata, Sample};
+use ha_model::Metadata;
 use ha_support::clock;
-use ha_transport::publisher::queue::Batch;
 use ha_wire::Signing;
 
-use super::shipped::Probed;
+use super::shipped::ProbeResult;
 use super::template::FrameTemplate;
-use super::{FIRST_ADDRESS, FleetArgs, INSTANCES_EVERY, rounds_between, shipped};
+use super::{FIRST_ADDRESS, FleetArgs, INSTANCES_EVERY, rounds_in, shipped};
+use crate::cli::emit_batch;
 
 /// When a host stops answering, the observers first report no result for it for this long. After that, they report it
 /// as unreachable.
-pub(super) const UNDECIDED: Duration = Duration::from_secs(3);
+pub(super) const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) struct SimulatedObserver {
     name: String,
     number: u32,
     emitter: Emitter,
     signing: Signing,
-    /// The results of the latest round, and a template for repeating it.
-    latest: Option<(Vec<Probed>, FrameTemplate)>,
+    previous_round: Option<PreviousRound>,
+}
+
+/// The probe results that an observer sent last, and a template for sending the same ones again.
+struct PreviousRound {
+    results: Vec<ProbeResult>,
+    template: FrameTemplate,
 }
 
 impl SimulatedObserver {
@@ -39,7 +44,7 @@ impl SimulatedObserver {
             signing: signing.clone().ready_for(&name),
             name,
             number,
-            latest: None,
+            previous_round: None,
         }
     }
 
@@ -48,23 +53,25 @@ impl SimulatedObserver {
         &mut self,
         fleet: &FleetArgs,
         round: u32,
-        hosts: &[Probed],
-        sending: &mut CommandPublishers,
+        hosts: &[ProbeResult],
+        publishers: &mut CommandPublishers,
         stop: &Stop,
     ) {
-        // Send as this observer. The hosts' addresses count up from `FIRST_ADDRESS`, and the observers' count down.
-        sending.pretend(
-            &self.signing,
-            Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() - self.number),
-        );
+        // The hosts' addresses count up from `FIRST_ADDRESS`, so the observers' count down.
+        let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() - self.number);
+        // All senders share the publishers, so switch them to this observer's signature and source address.
+        publishers.pretend(&self.signing, address);
         let is_observer = true;
         let heartbeat = shipped::heartbeat(&self.name, is_observer, clock::utc());
-        sending.send(&self.emit(fleet.interval, vec![heartbeat]), stop);
-        self.send_probe_results(fleet, hosts, sending, stop);
-        if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
-            // The number determines the reported addresses. Observers count down from the top, and hosts up from 1.
-            let details = shipped::host_info(&self.name, u32::MAX - self.number, clock::utc());
-            sending.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
+        let heartbeat_poll = emit_batch(&self.emitter, fleet.interval, vec![heartbeat]);
+        publishers.send(&heartbeat_poll, stop);
+        self.send_probe_results(fleet, hosts, publishers, stop);
+        if round.is_multiple_of(rounds_in(INSTANCES_EVERY, fleet.interval)) {
+            // The reported addresses derive from a number. Hosts count up from 1, so observers count down from the top.
+            let address_number = u32::MAX - self.number;
+            let details = shipped::host_info(&self.name, address_number, clock::utc());
+            let details_poll = emit_batch(&self.emitter, INSTANCES_EVERY, vec![details]);
+            publishers.send(&details_poll, stop);
         }
     }
 
@@ -73,29 +80,23 @@ impl SimulatedObserver {
     fn send_probe_results(
         &mut self,
         fleet: &FleetArgs,
-        hosts: &[Probed],
-        sending: &mut CommandPublishers,
+        hosts: &[ProbeResult],
+        publishers: &mut CommandPublishers,
         stop: &Stop,
     ) {
-        if let Some((previous_results, template)) = &self.latest
-            && previous_results == hosts
-            && let Some((frames, _)) = template.next(&self.emitter, &self.signing, clock::utc())
+        if let Some(PreviousRound { results, template }) = &self.previous_round
+            && results == hosts
+            && let Some(derived) = template.emit_round(&self.emitter, &self.signing, clock::utc())
         {
-            sending.send_frames(frames);
+            publishers.send_frames(derived.frames_by_publisher);
             return;
         }
-        let polls = [self.emit(fleet.interval, shipped::probes(hosts, clock::utc()))];
-        sending.send_together(&polls, stop);
-        self.latest = sending
-            .frames(&polls)
-            .map(|frames| (hosts.to_vec(), FrameTemplate::new(frames, &polls)));
-    }
-
-    /// Turns samples into readings with the observer's identity and its next sequence numbers.
-    fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
-        let mut batch = Batch::from([]);
-        self.emitter
-            .emit(interval, samples, |readings| batch = readings.into());
-        batch
+        let samples = shipped::probe_samples(hosts, clock::utc());
+        let polls = [emit_batch(&self.emitter, fleet.interval, samples)];
+        publishers.send_together(&polls, stop);
+        self.previous_round = publishers.frames(&polls).map(|frames| PreviousRound {
+            results: hosts.to_vec(),
+            template: FrameTemplate::new(frames, &polls),
+        });
     }
 }

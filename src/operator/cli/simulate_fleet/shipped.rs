@@ -1,7 +1,8 @@
 //! Builds the readings of the shipped pipeline that a plain simulation leaves out, with metadata of realistic size.
 //!
 //! The shipped pipeline is the set of meters that an agent sends by default. Most of these readings are sent only with
-//! `--complete`. The observers' probe results are built here too.
+//! `--complete`. The observers' probe results are built here too: an *observer* is an agent that pings the hosts from
+//! another machine.
 //!
 //! Pure: no I/O and no clock.
 
@@ -21,14 +22,14 @@ fn host_address(network: Ipv4Addr, number: u32) -> Ipv4Addr {
 }
 
 /// The numbers that `stable_uuid` turns into a host's boot ID and system UUID. Small numbers give its instances.
-const BOOT_ID: u32 = u32::MAX;
-const SYSTEM_UUID: u32 = u32::MAX - 1;
+const BOOT_ID_SEED: u32 = u32::MAX;
+const SYSTEM_UUID_SEED: u32 = u32::MAX - 1;
 
 /// The UUID version for custom contents.
 const UUID_VERSION: u8 = 8;
 
 /// Returns a UUID that depends only on `name` and `number`. The number tells apart several UUIDs of one name.
-fn stable_uuid(name: &str, number: u32) -> String {
+pub(super) fn stable_uuid(name: &str, number: u32) -> String {
     uuid(stable_hash(name, number), UUID_VERSION)
 }
 
@@ -40,7 +41,7 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HEARTBEAT, 0, host, now);
     sample.metadata.extend(metadata([
         ("version", env!("CARGO_PKG_VERSION").into()),
-        ("boot_id", stable_uuid(host, BOOT_ID).into()),
+        ("boot_id", stable_uuid(host, BOOT_ID_SEED).into()),
     ]));
     if is_observer {
         sample.metadata.insert("role".to_owned(), "observer".into());
@@ -52,8 +53,8 @@ pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
 pub(super) fn host_info(host: &str, number: u32, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HOST, 1, host, now);
     sample.metadata.extend(metadata([
-        ("boot_id", stable_uuid(host, BOOT_ID).into()),
-        ("system_uuid", stable_uuid(host, SYSTEM_UUID).into()),
+        ("boot_id", stable_uuid(host, BOOT_ID_SEED).into()),
+        ("system_uuid", stable_uuid(host, SYSTEM_UUID_SEED).into()),
         (
             "addresses",
             string_list(NETWORKS.map(|network| format!("{}/16", host_address(network, number)))),
@@ -87,32 +88,41 @@ pub(super) fn with_disks(mut state: Sample) -> Sample {
 
 /// Ceilometer's meters `instance` and `power.state` for the instance of an `instance.state` sample.
 pub(super) fn ceilometer_meters(host: &str, state: &Sample) -> [Sample; 2] {
-    let map = |entries: Metadata| Value::Map(entries.into_iter().collect());
-    // Gives each named size the same arbitrary value, since only the amount of metadata matters here.
-    let sizes = |names: [&str; 5]| -> Metadata {
-        names
-            .into_iter()
-            .map(|name| (name.to_owned(), Value::Int(20)))
-            .collect()
-    };
-    let mut flavor = sizes(["vcpus", "ram", "disk", "ephemeral", "swap"]);
+    let details = instance_metadata(host, state);
+    [meters::INSTANCE, meters::POWER_STATE].map(|meter: Meter| Sample {
+        meter,
+        metadata: details.clone(),
+        ..state.clone()
+    })
+}
+
+/// Gives each named size the same arbitrary value, since only the amount of metadata matters here.
+fn arbitrary_sizes(names: [&str; 5]) -> Metadata {
+    names
+        .into_iter()
+        .map(|name| (name.to_owned(), Value::Int(20)))
+        .collect()
+}
+
+/// Returns made-up metadata with the keys that Ceilometer reports for an instance.
+fn instance_metadata(host: &str, state: &Sample) -> Metadata {
+    let mut flavor = arbitrary_sizes(["vcpus", "ram", "disk", "ephemeral", "swap"]);
     flavor.extend(metadata([
         ("id", "m1.medium".into()),
         ("name", "m1.medium".into()),
     ]));
     let name = state.metadata.get("name").cloned().unwrap_or(Value::Null);
-    let mut about = sizes(["vcpus", "memory_mb", "disk_gb", "ephemeral_gb", "root_gb"]);
-    about.extend(metadata([
+    // Nova's host ID is a hash of 56 hexadecimal digits.
+    let host_id = format!("{:056x}", stable_hash(host, u32::MAX));
+    let mut details = arbitrary_sizes(["vcpus", "memory_mb", "disk_gb", "ephemeral_gb", "root_gb"]);
+    details.extend(metadata([
         ("instance_id", state.resource_id.as_str().into()),
         ("name", name.clone()),
         ("display_name", name),
         ("instance_type", "m1.medium".into()),
-        ("flavor", map(flavor)),
+        ("flavor", Value::Map(flavor.into_iter().collect())),
         ("instance_host", host.into()),
-        (
-            "host",
-            format!("{:056x}", stable_hash(host, u32::MAX)).into(),
-        ),
+        ("host", host_id.into()),
         ("architecture", "x86_64".into()),
         ("os_type", "hvm".into()),
         ("status", "active".into()),
@@ -122,33 +132,29 @@ pub(super) fn ceilometer_meters(host: &str, state: &Sample) -> [Sample; 2] {
         ("image_ref", Value::Null),
         ("image_ref_url", Value::Null),
     ]));
-    [meters::INSTANCE, meters::POWER_STATE].map(|meter: Meter| Sample {
-        meter,
-        metadata: about.clone(),
-        ..state.clone()
-    })
+    details
 }
 
 /// How often an agent checks its gateways with full-size pings.
 pub(super) const MTU_EVERY: Duration = Duration::from_secs(10);
 
-/// The results of those checks for the gateways of a storage poll.
-pub(super) fn mtu_checks(storage: &[Sample]) -> Vec<Sample> {
-    let gateways = storage
-        .iter()
-        .filter(|sample| sample.meter == meters::GATEWAY_STATUS);
-    let check = |status: &Sample| {
-        let mut check = status.clone();
-        check.meter = meters::GATEWAY_MTU;
-        check.metadata.insert("mtu".to_owned(), 9000_u64.into());
-        check
-    };
-    gateways.map(check).collect()
+/// Returns the result of the full-size ping for each gateway of a storage poll. It repeats the gateway's status.
+pub(super) fn mtu_checks(storage_poll: &[Sample]) -> Vec<Sample> {
+    let mut checks = Vec::new();
+    for sample in storage_poll {
+        if sample.meter == meters::GATEWAY_STATUS {
+            let mut check = sample.clone();
+            check.meter = meters::GATEWAY_MTU;
+            check.metadata.insert("mtu".to_owned(), 9000_u64.into());
+            checks.push(check);
+        }
+    }
+    checks
 }
 
 /// The result of probing a host.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Probed {
+pub(super) struct ProbeResult {
     pub(super) name: String,
     pub(super) number: u32,
     /// Whether the host answers, or `None` while that is undecided.
@@ -157,8 +163,8 @@ pub(super) struct Probed {
 
 /// Builds the samples of one round of an observer: one for each host, and one for each host and network. Hosts whose
 /// result is undecided are left out.
-pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
-    let decided: Vec<(&Probed, i64)> = hosts
+pub(super) fn probe_samples(hosts: &[ProbeResult], now: UtcTime) -> Vec<Sample> {
+    let decided: Vec<(&ProbeResult, i64)> = hosts
         .iter()
         .filter_map(|host| host.answers.map(|answers| (host, i64::from(answers))))
         .collect();
@@ -173,7 +179,7 @@ pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
     }
     for network in NETWORKS {
         for &(host, volume) in &decided {
-            let about = metadata([
+            let details = metadata([
                 ("node", host.name.as_str().into()),
                 ("network", format!("{network}/16").into()),
                 (
@@ -187,7 +193,7 @@ pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
                 Volume::Int(volume),
                 resource,
                 now,
-                about,
+                details,
             ));
         }
     }

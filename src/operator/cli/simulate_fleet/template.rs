@@ -10,11 +10,11 @@
 //! Pure: no I/O and no clock.
 
 use ha_config::pipeline::Emitter;
-use ha_model::{UtcTime, Volume, meters};
+use ha_model::{Sample, UtcTime, Volume, meters};
 use ha_transport::publisher::queue::Batch;
 use ha_wire::{Datagram, Frame, Signing};
 
-use super::rtt_at;
+use super::fake_rtt_micros;
 
 /// The source of a reading's value in each poll.
 enum ValueSource {
@@ -26,74 +26,110 @@ enum ValueSource {
     SequenceNumber,
 }
 
+/// How to compute one reading's measurement in a later round.
+struct ReadingTemplate {
+    value_source: ValueSource,
+    /// The time from the round's first reading to this one.
+    offset_micros: i64,
+}
+
+/// A reading's sequence number and time, and its value, in the form that `ha_wire::with_measurements` takes.
+type Measurement = ((u64, UtcTime), Volume);
+
 /// The frames of one round, and what is needed to fill them with the measurements of a later round.
 pub(super) struct FrameTemplate {
-    /// The frames of each publisher.
-    frames: Vec<Vec<Datagram>>,
-    /// Each reading's value source, and its time offset from the first reading in microseconds.
-    readings: Box<[(ValueSource, i64)]>,
+    /// Every publisher sends all readings, but in frames of its own.
+    frames_by_publisher: Vec<Vec<Datagram>>,
+    readings: Vec<ReadingTemplate>,
+}
+
+/// The frames of a later round.
+pub(super) struct DerivedFrames {
+    pub(super) frames_by_publisher: Vec<Vec<Datagram>>,
+    /// The sequence number of the round's first reading.
+    pub(super) first_seq: u64,
 }
 
 impl FrameTemplate {
     /// Creates a template from each publisher's frames, which hold the readings of `polls` in order.
-    pub(super) fn new(frames: Vec<Vec<Datagram>>, polls: &[Batch]) -> Self {
-        let samples = polls
-            .iter()
-            .flat_map(|poll| poll.iter().map(|reading| &reading.sample));
-        let first_sample = samples.clone().next();
-        let first_at = first_sample.map_or(0, |sample| sample.timestamp.unix_micros());
-        let readings = samples.map(|sample| {
-            let source = if sample.meter == meters::GATEWAY_RTT {
-                ValueSource::RoundTripTime
-            } else if sample.meter == meters::HEARTBEAT {
-                ValueSource::SequenceNumber
-            } else {
-                ValueSource::Constant(sample.volume)
-            };
-            (source, sample.timestamp.unix_micros() - first_at)
-        });
+    pub(super) fn new(frames_by_publisher: Vec<Vec<Datagram>>, polls: &[Batch]) -> Self {
+        let mut readings = Vec::new();
+        let mut round_start = None;
+        for reading in polls.iter().flat_map(|poll| poll.iter()) {
+            let at = reading.sample.timestamp.unix_micros();
+            let first_at = *round_start.get_or_insert(at);
+            readings.push(ReadingTemplate {
+                value_source: ValueSource::of(&reading.sample),
+                offset_micros: at - first_at,
+            });
+        }
         FrameTemplate {
-            frames,
-            readings: readings.collect(),
+            frames_by_publisher,
+            readings,
         }
     }
 
-    /// Takes the emitter's next sequence numbers, and returns each publisher's frames for polls that start at `now`,
-    /// with the first of those numbers. Returns `None` if a stored frame cannot be decoded.
-    pub(super) fn next(
+    /// Builds the frames of a round that starts at `now`. This uses up the emitter's next sequence numbers. Returns
+    /// `None` if a stored frame cannot be decoded.
+    pub(super) fn emit_round(
         &self,
         emitter: &Emitter,
         signing: &Signing,
         now: UtcTime,
-    ) -> Option<(Vec<Vec<Datagram>>, u64)> {
+    ) -> Option<DerivedFrames> {
         let first_seq = emitter.take_numbers(self.readings.len() as u64);
-        let measurements = (first_seq..).zip(&self.readings);
-        let measurements = measurements.map(|(seq, (source, offset))| {
-            let volume = match source {
-                ValueSource::Constant(volume) => *volume,
-                ValueSource::RoundTripTime => Volume::Int(rtt_at(now)),
-                ValueSource::SequenceNumber => Volume::Int(seq.cast_signed()),
-            };
-            let at = UtcTime::from_unix_micros(now.unix_micros() + offset);
-            ((seq, at), volume)
-        });
-        let mut all_frames = Vec::with_capacity(self.frames.len());
-        for earlier_frames in &self.frames {
-            // Each publisher gets all measurements, divided among its frames as before.
-            let mut remaining = measurements.clone();
-            let mut frames = Vec::with_capacity(earlier_frames.len());
-            for earlier in earlier_frames {
-                let frame = Frame::open(&earlier.bytes).ok()?;
-                let frame_measurements = remaining.by_ref().take(earlier.messages);
-                frames.push(ha_wire::with_measurements(
-                    &frame,
-                    frame_measurements,
-                    signing,
-                ));
-            }
-            all_frames.push(frames);
+        let mut frames_by_publisher = Vec::with_capacity(self.frames_by_publisher.len());
+        for old_frames in &self.frames_by_publisher {
+            let measurements = (first_seq..)
+                .zip(&self.readings)
+                .map(|(seq, reading)| reading.measure(seq, now));
+            frames_by_publisher.push(replace_measurements(old_frames, measurements, signing)?);
         }
-        Some((all_frames, first_seq))
+        Some(DerivedFrames {
+            frames_by_publisher,
+            first_seq,
+        })
+    }
+}
+
+/// Copies frames with new measurements, and signs the copies. Each frame takes as many measurements as it held before.
+fn replace_measurements(
+    old_frames: &[Datagram],
+    mut measurements: impl Iterator<Item = Measurement>,
+    signing: &Signing,
+) -> Option<Vec<Datagram>> {
+    let mut new_frames = Vec::with_capacity(old_frames.len());
+    for old in old_frames {
+        let decoded = Frame::open(&old.bytes).ok()?;
+        let reading_count = old.messages;
+        let replacements = measurements.by_ref().take(reading_count);
+        new_frames.push(ha_wire::with_measurements(&decoded, replacements, signing));
+    }
+    Some(new_frames)
+}
+
+impl ValueSource {
+    fn of(sample: &Sample) -> Self {
+        if sample.meter == meters::GATEWAY_RTT {
+            ValueSource::RoundTripTime
+        } else if sample.meter == meters::HEARTBEAT {
+            ValueSource::SequenceNumber
+        } else {
+            ValueSource::Constant(sample.volume)
+        }
+    }
+}
+
+impl ReadingTemplate {
+    /// Returns this reading's measurement for a round that starts at `round_start`.
+    fn measure(&self, seq: u64, round_start: UtcTime) -> Measurement {
+        let value = match self.value_source {
+            ValueSource::Constant(value) => value,
+            ValueSource::RoundTripTime => Volume::Int(fake_rtt_micros(round_start)),
+            ValueSource::SequenceNumber => Volume::Int(seq.cast_signed()),
+        };
+        let at = UtcTime::from_unix_micros(round_start.unix_micros() + self.offset_micros);
+        ((seq, at), value)
     }
 }
 
@@ -101,7 +137,7 @@ impl FrameTemplate {
 mod tests {
     use std::time::Duration;
 
-    use ha_model::{Metadata, Sample, Secret};
+    use ha_model::{Metadata, Secret};
 
     use super::*;
 
@@ -120,7 +156,7 @@ mod tests {
             let samples = vec![
                 sample(meters::STORAGE_CONNECTIVITY, 1, at(0)),
                 loss,
-                sample(meters::GATEWAY_RTT, rtt_at(at(0)), at(0)),
+                sample(meters::GATEWAY_RTT, fake_rtt_micros(at(0)), at(0)),
                 sample(meters::HEARTBEAT, 0, at(3)),
             ];
             let mut poll = Batch::from([]);
@@ -145,9 +181,9 @@ mod tests {
         for micros in (2..50).map(|second| second * 1_000_013) {
             let (expected, poll) = encoded(&agent, micros);
             let now = UtcTime::from_unix_micros(micros);
-            let (frames, seq) = template.next(&simulated, &signing, now).unwrap();
+            let derived = template.emit_round(&simulated, &signing, now).unwrap();
             assert_eq!(
-                (bytes(frames), seq),
+                (bytes(derived.frames_by_publisher), derived.first_seq),
                 (bytes(expected), poll[0].identity.seq)
             );
         }

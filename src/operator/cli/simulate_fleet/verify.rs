@@ -2,7 +2,6 @@
 //!
 //! The *manifest* is a JSON file from an earlier simulation run. It says what each simulated host last reported.
 
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,17 +10,17 @@ use ha_config::Settings;
 use ha_db::{Database, StoreError};
 
 use super::history;
-use super::manifest::{Manifest, difference, state_from_rows};
+use super::manifest::{self, Manifest, difference, state_from_rows};
 use crate::cli::with_database;
 
 /// Number of retries, one second apart, while the database differs from the manifest.
 const RETRIES: usize = 2;
+/// Maximum number of differences that are printed.
+const PRINTED_MAX: usize = 20;
 
-/// Compares the database with the manifest and prints up to 20 differences.
+/// Compares the database with the manifest and prints the differences.
 pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), DaemonError> {
-    let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
-    let text = fs::read_to_string(file).map_err(failed)?;
-    let manifest: Manifest = serde_json::from_str(&text).map_err(|error| failed(error.into()))?;
+    let manifest = manifest::read(file)?;
     let mut mismatches = find_differences(settings, &manifest).await?;
     // The last readings may still be in transit.
     for _ in 0..RETRIES {
@@ -31,7 +30,7 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
         tokio::time::sleep(Duration::from_secs(1)).await;
         mismatches = find_differences(settings, &manifest).await?;
     }
-    for line in mismatches.iter().take(20) {
+    for line in mismatches.iter().take(PRINTED_MAX) {
         output::print_line!("{line}")?;
     }
     match mismatches.len() {
@@ -67,18 +66,19 @@ async fn compare_hosts(
     manifest: &Manifest,
 ) -> Result<Vec<String>, StoreError> {
     let mut samples_by_host = history::read(database, manifest).await?;
+    // A database that was taken over from Ceilometer or from release 0.1 has another default history interval.
     let is_taken_over = database.is_taken_over().await?;
     let interval = settings.database.history().interval(is_taken_over);
     let mut mismatches = Vec::new();
-    for (host, reported) in manifest {
+    for (host, expected) in manifest {
         let stored = state_from_rows(&database.states_of(host).await?);
-        if let Some(mismatch) = difference(*reported, stored.as_ref()) {
+        if let Some(mismatch) = difference(*expected, stored.as_ref()) {
             mismatches.push(format!("{host}: {mismatch}"));
             continue;
         }
         let mut samples = samples_by_host.remove(host).unwrap_or_default();
         if let Some(mismatch) =
-            history::difference(reported, &mut samples, interval, manifest.len())
+            history::difference(expected, &mut samples, interval, manifest.len())
         {
             mismatches.push(format!("{host}: {mismatch}"));
         }

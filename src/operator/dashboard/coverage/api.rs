@@ -1,5 +1,9 @@
-//! Implements `/v1/coverage`.
+//! Implements `/v1/coverage`, the report that predicts which instances would be recovered if their host failed now.
+//!
+//! The report is made by the *leader* among the deciders, the daemons that evacuate failed hosts. The types here define
+//! the API's JSON, and the functions ending in `_view` convert the stored report into them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Query, State};
@@ -45,7 +49,7 @@ struct CoverageSummary<'a> {
     /// Warnings about the whole report, such as observe mode.
     findings: Vec<CoverageFinding<'a>>,
     /// By cluster, an estimate of how many hosts may fail with room left for their instances, up to 10.
-    absorbable_failures: std::collections::BTreeMap<String, usize>,
+    absorbable_failures: BTreeMap<String, usize>,
     /// What the loss of each failure domain would lead to.
     domains: Vec<DomainCoverage<'a>>,
 }
@@ -62,7 +66,7 @@ struct DomainCoverage<'a> {
     /// The number of instances that may wait for a person.
     waiting: usize,
     /// Those instances, counted by their first reason.
-    reasons: std::collections::BTreeMap<String, usize>,
+    reasons: BTreeMap<String, usize>,
 }
 
 /// What becomes of the instances after one kind of failure of their hosts. Opted-out instances are left out.
@@ -75,7 +79,7 @@ struct FailureCoverage {
     /// The number of instances that may wait for a person.
     waiting: usize,
     /// Those instances, counted by their first reason.
-    reasons: std::collections::BTreeMap<String, usize>,
+    reasons: BTreeMap<String, usize>,
 }
 
 /// The number of hosts or instances at each protection level.
@@ -146,23 +150,24 @@ pub(in crate::dashboard) async fn coverage(
     Query(page): Query<Pagination>,
 ) -> Result<Response, ApiError> {
     let report = cache.coverage.latest(cache.failover.journal()?).await?;
+    // The report can take megabytes, so keep its serialization from holding up other requests.
     tokio::task::block_in_place(|| {
-        let matches = filter.apply(&report.hosts);
-        let matches = matches.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
+        let matches = filter
+            .apply(&report.hosts)
+            .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
+        let hosts = page
+            .select(&matches, |matched| &matched.host.host)
+            .iter()
+            .map(|matched| host_view(matched.host, &matched.instances))
+            .collect();
+        let latest_attempt = report.latest.as_ref();
         json(&CoverageReport {
-            attempted_at: report
-                .latest
-                .as_ref()
-                .map(|latest| latest.attempted_at.into()),
+            attempted_at: latest_attempt.map(|attempt| attempt.attempted_at.into()),
             error: report.error(),
             summary: report.summary().map(summary_view),
             failures: outcomes(&report.hosts).map(failure_view).into(),
             unchecked: UNCHECKED.map(str::to_owned).into(),
-            hosts: page
-                .select(&matches, |matched| &matched.host.host)
-                .iter()
-                .map(|matched| host_view(matched.host, &matched.instances))
-                .collect(),
+            hosts,
         })
     })
 }

@@ -68,14 +68,15 @@ impl Criteria {
     fn select<'r>(&self, host: &'r HostRow) -> Option<Match<'r>> {
         let host_name_matches = self.matches_name(&host.host);
         let host_reason_matches = self.matches_reason(&host.findings);
-        // An instance inherits a match of its host's name or findings.
+        // A search for a host's name lists all its instances, and a host's findings apply to all its instances.
         let instances: Vec<_> = host
             .instances
             .iter()
             .filter(|instance| self.matches_protection(instance.protection))
             .filter(|instance| host_reason_matches || self.matches_reason(&instance.findings))
-            .filter(|instance| host_name_matches || self.names_instance(instance))
+            .filter(|instance| host_name_matches || self.matches_instance_name_or_id(instance))
             .collect();
+        // A host is judged by the lowest protection among itself and its instances.
         let host_matches =
             host_name_matches && host_reason_matches && self.matches_protection(host.worst());
         if host_matches || !instances.is_empty() {
@@ -89,7 +90,7 @@ impl Criteria {
         self.name.is_empty() || name.to_lowercase().contains(&self.name)
     }
 
-    fn names_instance(&self, instance: &InstanceRow) -> bool {
+    fn matches_instance_name_or_id(&self, instance: &InstanceRow) -> bool {
         instance.id == self.name || self.matches_name(&instance.name)
     }
 

@@ -4,6 +4,8 @@
 //! host or an instance. Its *reason* is a stable code such as `local_disk`, and its *effect* is the best protection
 //! that remains possible. A finding with the effect `Protected` is only a warning, and any other is a *gap*.
 //!
+//! String literals such as `coverage-none` are keys of translated messages, which `cx.text` and `tr!` look up.
+//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
@@ -115,7 +117,8 @@ fn render_counts(cx: Context, counts: Counts) -> Markup {
     }
 }
 
-/// Renders what each kind of failure would lead to.
+/// Renders how many instances would be recovered, and how many would wait for an operator: first after each kind of
+/// host failure, and then after the loss of each failure domain, such as a rack.
 fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
     let rows = html! {
         @for outcome in outcomes(hosts) {
@@ -150,45 +153,56 @@ fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup 
     html! { div #failures { (table(cx, &cx.text("coverage-failures"), &columns, &rows)) } }
 }
 
-/// The number of hosts and instances that a reason applies to.
-#[derive(Default)]
-struct GapTotals {
+/// One row of the table of gaps: the number of hosts and instances that a reason applies to.
+struct GapRow<'a> {
     hosts: usize,
     instances: usize,
+    /// The last finding with this reason. It supplies the row's effect and remedy.
+    example: &'a Finding,
 }
 
-/// Renders one row per reason, so that the table's size does not grow with the cloud.
-fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
-    let mut totals: BTreeMap<Reason, GapTotals> = BTreeMap::new();
-    // One finding per reason supplies the row's effect and remedy. Both maps get the same keys, so they can be zipped.
-    let mut examples: BTreeMap<Reason, &Finding> = BTreeMap::new();
+/// Groups the findings of all hosts and instances by reason.
+fn gap_rows(hosts: &[HostRow]) -> BTreeMap<Reason, GapRow<'_>> {
+    let mut gaps = BTreeMap::new();
     for host in hosts {
-        for (reason, instances) in host.reasons() {
-            let total = totals.entry(reason).or_default();
-            total.hosts += 1;
-            total.instances += instances;
-        }
         let instance_findings = host
             .instances
             .iter()
             .flat_map(|instance| &instance.findings);
         for finding in host.findings.iter().chain(instance_findings) {
-            examples.insert(finding.reason, finding);
+            let gap = gaps.entry(finding.reason).or_insert(GapRow {
+                hosts: 0,
+                instances: 0,
+                example: finding,
+            });
+            gap.example = finding;
+        }
+        for (reason, instance_count) in host.reasons() {
+            if let Some(gap) = gaps.get_mut(&reason) {
+                gap.hosts += 1;
+                gap.instances += instance_count;
+            }
         }
     }
+    gaps
+}
+
+/// Renders one row per reason, so that the table's size does not grow with the cloud.
+fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
+    let gaps = gap_rows(hosts);
     let rows = html! {
-        @for ((reason, total), example) in totals.iter().zip(examples.values()) {
+        @for (reason, gap) in &gaps {
             tr {
                 th scope="row" { a href=(format!("?reason={reason}")) translate="no" { (reason) } }
                 td {
-                    @if example.effect == Protection::Protected {
+                    @if gap.example.effect == Protection::Protected {
                         span .badge.unknown { (cx.text("coverage-warning")) }
                     }
-                    @else { (protection_badge(cx, example.effect)) }
+                    @else { (protection_badge(cx, gap.example.effect)) }
                 }
-                td { (total.hosts) }
-                td { (total.instances) }
-                td .wide { (sanitize(&example.remedy)) }
+                td { (gap.hosts) }
+                td { (gap.instances) }
+                td .wide { (sanitize(&gap.example.remedy)) }
             }
         }
     };
@@ -199,7 +213,7 @@ fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
         "column-instances",
         "column-remedy",
     ];
-    html! { @if !totals.is_empty() { div #gaps { (table(cx, &cx.text("coverage-gaps"), &columns, &rows)) } } }
+    html! { @if !gaps.is_empty() { div #gaps { (table(cx, &cx.text("coverage-gaps"), &columns, &rows)) } } }
 }
 
 fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
@@ -218,11 +232,11 @@ fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
 
 fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Markup {
     let mut hosts: Vec<_> = matches.iter().map(|matched| matched.host).collect();
+    // The least protected hosts come first: by their own protection, then by the worst that includes their instances.
+    // `Protection` is ordered from best to worst.
     hosts.sort_by_cached_key(|&host| {
-        (
-            Reverse((host.protection, host.worst())),
-            natural_key(&host.host),
-        )
+        let worst_first = Reverse((host.protection, host.worst()));
+        (worst_first, natural_key(&host.host))
     });
     let rows = html! {
         @for host in hosts.iter().take(LISTED_MAX) {
@@ -236,7 +250,7 @@ fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Markup {
     };
     let caption = match hosts.len() {
         0 => cx.text("fleet-no-match"),
-        count @ ..=LISTED_MAX => tr!(cx.language, "fleet-hosts", count = count),
+        count if count <= LISTED_MAX => tr!(cx.language, "fleet-hosts", count = count),
         count => tr!(
             cx.language,
             "coverage-hosts-truncated",

@@ -1,5 +1,8 @@
 //! Implements the deciders' and incidents' routes under `/v1`.
 //!
+//! A *decider* is a daemon that fences and evacuates failed hosts. Several may run, but only their *leader* acts. It
+//! records each host failure as an *incident* in the *journal*, its tables in the database.
+//!
 //! The stored records can change between releases, so the API defines separate types for its JSON. All times come from
 //! the database's clock.
 
@@ -282,9 +285,11 @@ pub(in crate::dashboard) async fn incident(
     let id = id
         .parse()
         .map_err(|_| ApiError::new(StatusCode::BAD_REQUEST, invalid))?;
-    let details = Details::read(&cache, cache.failover.latest().await?, id).await?;
-    let details =
-        details.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "incident not found"))?;
+    let failover = cache.failover.latest().await?;
+    let Some(details) = Details::read(&cache, failover, id).await? else {
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "incident not found"));
+    };
+    // Until fencing begins, the leader publishes its current assessment as a *preview*.
     let is_live = details.failover.preview(&details.incident).is_some();
     let assessed = details.assessment.as_ref();
     json(&IncidentDetails {
@@ -335,6 +340,9 @@ fn summarize_incident<'a>(failover: &Failover, incident: &'a Incident) -> Incide
     } else {
         incident.needs.iter().map(need_view).collect()
     };
+    let grace_ends_at = failover
+        .preview(incident)
+        .and_then(|live| grace_end(&live.preview));
     IncidentSummary {
         id: incident.id,
         host: &incident.host,
@@ -344,10 +352,7 @@ fn summarize_incident<'a>(failover: &Failover, incident: &'a Incident) -> Incide
         verdict: incident.verdict.as_str(),
         failed_at: incident.failed_at.into(),
         opened_at: incident.opened_at.into(),
-        grace_ends_at: failover
-            .preview(incident)
-            .and_then(|live| grace_end(&live.preview))
-            .map(Time::from),
+        grace_ends_at: grace_ends_at.map(Time::from),
         would_fence_at: incident.would_fence_at.map(Time::from),
         fenced_at: incident.fenced_at.map(Time::from),
         returned_at: incident.returned_at.map(Time::from),

@@ -33,6 +33,7 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
             command: command.line(incident.id, &host),
             key,
         });
+        // Along with a retry, offer to look at what became of the earlier attempts.
         if command == NextCommand::RetryEvacuations {
             commands.extend(inspection_commands(incident));
         }
@@ -51,15 +52,23 @@ fn purpose_and_key(command: NextCommand) -> (&'static str, &'static str) {
         NextCommand::Recover {
             accepts_disks,
             is_queue_purged,
-        } => match (accepts_disks, is_queue_purged) {
-            (false, false) => ("recover", "command-recover"),
-            (false, true) => ("recover", "command-recover-queue"),
-            (true, false) => ("recover", "command-recover-disks"),
-            (true, true) => ("recover", "command-recover-disks-queue"),
-        },
+        } => ("recover", recover_key(accepts_disks, is_queue_purged)),
         NextCommand::RetryDrain => ("retry", "command-retry-drain"),
         NextCommand::EndDrain => ("recover", "command-end-drain"),
         NextCommand::Abandon => ("abandon", "command-abandon"),
+    }
+}
+
+/// Returns the translation key for `compute-ha recover`, depending on its flags `--accept-disks` and `--queue-purged`.
+fn recover_key(accepts_disks: bool, is_queue_purged: bool) -> &'static str {
+    if accepts_disks && is_queue_purged {
+        "command-recover-disks-queue"
+    } else if accepts_disks {
+        "command-recover-disks"
+    } else if is_queue_purged {
+        "command-recover-queue"
+    } else {
+        "command-recover"
     }
 }
 
@@ -86,22 +95,31 @@ fn quote_operand(text: &str) -> String {
 
 /// Quotes text as one shell word. Unprintable characters become `$'\xNN'` escapes.
 fn quote(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-:@/".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        text.to_owned()
-    } else if !text.contains(is_unprintable) {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    } else {
-        let mut escaped = String::new();
-        for byte in text.bytes() {
-            if is_plain(char::from(byte)) {
-                escaped.push(char::from(byte));
-            } else {
-                escaped += &format!("\\x{byte:02x}");
-            }
-        }
-        format!("$'{escaped}'")
+    if !text.is_empty() && text.chars().all(needs_no_quoting) {
+        return text.to_owned();
     }
+    if text.contains(is_unprintable) {
+        return quote_with_escapes(text);
+    }
+    // Single quotes cannot contain a single quote, so close them, add an escaped one, and open them again.
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Quotes text in the form `$'…'`, with a hexadecimal escape for each byte that would need quoting.
+fn quote_with_escapes(text: &str) -> String {
+    let mut escaped = String::new();
+    for byte in text.bytes() {
+        if needs_no_quoting(char::from(byte)) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped += &format!("\\x{byte:02x}");
+        }
+    }
+    format!("$'{escaped}'")
+}
+
+fn needs_no_quoting(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "._-:@/".contains(c)
 }
 
 #[cfg(test)]

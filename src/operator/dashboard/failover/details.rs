@@ -3,12 +3,12 @@
 //! *Gates* are the safety conditions that must all be open before a host is fenced. An *assessment* is the decider's
 //! verdict on a host together with the state of each gate. Until the host is fenced, the leading decider publishes a
 //! *preview* with its current assessment and the instances that it would evacuate. The *timeline* is the incident's
-//! entries in the decider's journal.
+//! entries in the decider's journal. `or_empty` treats a database without the journal's tables as an empty journal.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ha_decider::journal::{Entry, IncidentFilter};
+use ha_decider::journal::{Entry, IncidentFilter, Journal};
 use ha_decider_core::{Assessment, EventKind, Incident, Instance, Phase, Preview, Prospect};
 use ha_model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
 use ha_status::identity::ambiguous_words;
@@ -169,12 +169,9 @@ impl Details {
         let timeline = or_empty(journal.timeline(id).await)?;
         let live = failover.preview(&incident);
         let preview = live.map(|live| &live.preview);
-        // Without a preview, use the decision's *basis*, which is the input and the assessment that the journal stored.
-        let assessment = match (preview, last_decision_at(&timeline)) {
-            (Some(preview), _) => Some((preview.at, preview.assessment.clone())),
-            (None, Some(at)) => or_empty(journal.basis_at(&incident.host, at).await)?
-                .map(|basis| (basis.case.at, basis.assessment)),
-            (None, None) => None,
+        let assessment = match preview {
+            Some(preview) => Some((preview.at, preview.assessment.clone())),
+            None => read_recorded_assessment(journal, &incident.host, &timeline).await?,
         };
         let mut instances = read_affected_instances(cache, &incident, preview).await;
         instances.sort_by(|a, b| natural_key(&a.name).cmp(&natural_key(&b.name)));
@@ -190,26 +187,57 @@ impl Details {
     }
 }
 
+/// Reads the assessment on which the latest fencing decision was based, with its time.
+async fn read_recorded_assessment(
+    journal: &Journal,
+    host: &str,
+    timeline: &[Entry],
+) -> Result<Option<(UtcTime, Assessment)>, Arc<str>> {
+    let Some(decided_at) = last_decision_at(timeline) else {
+        return Ok(None);
+    };
+    let recorded = or_empty(journal.basis_at(host, decided_at).await)?;
+    Ok(recorded.map(|recorded| (recorded.case.at, recorded.assessment)))
+}
+
 /// Returns the time of the latest decision to fence the host or not, so that the page can show the gates as they were
-/// then. The start of a failure counts too. Once fencing has begun, later entries are ignored until the host fails
-/// again, so that the page keeps showing why it was fenced.
+/// then. The start of a failure counts too.
 fn last_decision_at(timeline: &[Entry]) -> Option<UtcTime> {
     let mut decided_at = None;
-    // Once fencing has begun, only a new failure leads to another decision.
-    let mut awaits_decision = true;
+    let mut has_fencing_begun = false;
     for entry in timeline {
-        let is_new_failure = has_kind(entry, EventKind::Opened) || enters(entry, Phase::Failed);
-        let begins_fencing = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
-        // `Held` means that a closed gate prevented the fence, and `WouldFence` that `observe` mode did.
-        let withholds_fence =
-            has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence);
-        let is_decision = awaits_decision && (begins_fencing || withholds_fence);
-        if is_new_failure || is_decision {
+        if begins_failure(entry) {
             decided_at = Some(entry.at);
-            awaits_decision = !begins_fencing;
+            has_fencing_begun = false;
+            continue;
+        }
+        // Ignore later entries until the host fails again, so that the page keeps showing why it was fenced.
+        if has_fencing_begun {
+            continue;
+        }
+        if begins_fencing(entry) {
+            decided_at = Some(entry.at);
+            has_fencing_begun = true;
+        } else if withholds_fence(entry) {
+            decided_at = Some(entry.at);
         }
     }
     decided_at
+}
+
+/// Whether an entry records the host's first failure, or another one during the same incident.
+fn begins_failure(entry: &Entry) -> bool {
+    has_kind(entry, EventKind::Opened) || enters_phase(entry, Phase::Failed)
+}
+
+fn begins_fencing(entry: &Entry) -> bool {
+    enters_phase(entry, Phase::Fencing) || enters_phase(entry, Phase::Fenced)
+}
+
+/// Whether an entry records that the host was not fenced, because of a closed gate (`Held`) or because the decider only
+/// observes (`WouldFence`).
+fn withholds_fence(entry: &Entry) -> bool {
+    has_kind(entry, EventKind::Held) || has_kind(entry, EventKind::WouldFence)
 }
 
 fn has_kind(entry: &Entry, kind: EventKind) -> bool {
@@ -217,7 +245,7 @@ fn has_kind(entry: &Entry, kind: EventKind) -> bool {
 }
 
 /// Whether an entry records a change to `phase`. The message of such an entry starts with the new phase and a colon.
-fn enters(entry: &Entry, phase: Phase) -> bool {
+fn enters_phase(entry: &Entry, phase: Phase) -> bool {
     let entered = entry.message.split_once(':').map(|(phase, _)| phase);
     has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
 }
@@ -252,6 +280,7 @@ async fn read_affected_instances(
 
 /// Returns the instances that a host's agent last reported, or none if they cannot be read in time.
 async fn read_reported_instances(cache: &SnapshotCache, host: &str) -> Vec<AffectedInstance> {
+    // The outer `Ok` means that the timeout did not expire, and the inner one that the database could be read.
     let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
         return Vec::new();
     };
