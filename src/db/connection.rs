@@ -33,7 +33,7 @@ impl ManagedConnection {
     /// this build's.
     pub async fn take(&mut self) -> Result<(DbSession, bool), StoreError> {
         if let Some(mut session) = self.session.take() {
-            if session.is_in_place().await {
+            if session.check_usable().await {
                 let is_reused = true;
                 return Ok((session, is_reused));
             }
@@ -54,7 +54,7 @@ impl ManagedConnection {
         }
         // This check is run for its side effect: it records the inodes of SQLite's log and index files, which the
         // queries above have created. They are needed to clean up if the database file is later replaced.
-        session.is_in_place().await;
+        session.check_usable().await;
         Ok(session)
     }
 

@@ -65,10 +65,10 @@ async fn measure_binary_log(
     session: &mut DbSession,
     variables: &ServerValues,
 ) -> Result<BinaryLog, StoreError> {
-    let before = ServerValues::read(session, COUNTERS).await?.logged();
+    let before = ServerValues::read(session, COUNTERS).await?.bytes_logged();
     let started = clock::now();
     tokio::time::sleep(SAMPLE_TIME).await;
-    let after = ServerValues::read(session, COUNTERS).await?.logged();
+    let after = ServerValues::read(session, COUNTERS).await?.bytes_logged();
     let growth = (after.bytes - before.bytes).max(0.0);
     Ok(BinaryLog {
         bytes_per_second: growth / (clock::now() - started).as_secs_f64(),
@@ -79,7 +79,7 @@ async fn measure_binary_log(
 }
 
 /// How much a server has written to its binary log since it started.
-struct Logged {
+struct BytesLogged {
     bytes: f64,
     is_estimate: bool,
 }
@@ -106,6 +106,8 @@ impl ServerValues {
         self.number(name).filter(|number| *number > 0.0)
     }
 
+    /// How long the binary log is kept; None if forever. The setting in seconds overrides the older one in days, and 0
+    /// means that a setting is off.
     fn retention_seconds(&self) -> Option<f64> {
         if self.text("binlog_expire_logs_auto_purge") == Some("OFF") {
             return None;
@@ -117,9 +119,10 @@ impl ServerValues {
             .or(from_days)
     }
 
-    fn logged(&self) -> Logged {
+    /// Uses MariaDB's counter of logged bytes. MySQL has none, so there it estimates them from the changed rows.
+    fn bytes_logged(&self) -> BytesLogged {
         if let Some(bytes) = self.number("Binlog_bytes_written") {
-            return Logged {
+            return BytesLogged {
                 bytes,
                 is_estimate: false,
             };
@@ -128,7 +131,7 @@ impl ServerValues {
             .iter()
             .filter_map(|change| self.number(&format!("Innodb_rows_{change}")))
             .sum();
-        Logged {
+        BytesLogged {
             bytes: changed_rows * BYTES_PER_ROW,
             is_estimate: true,
         }

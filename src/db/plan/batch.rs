@@ -151,7 +151,7 @@ pub(crate) struct KnownState {
     /// The state's newest sample in history.
     pub(crate) in_history: Option<NewestSample>,
     /// The state's position in a shared round, if it belongs to one.
-    pub(crate) place: Option<RoundPlace>,
+    pub(crate) round_position: Option<RoundPosition>,
     /// A hash of the metadata and authentication method in the state's own row; 0 if unknown.
     pub(crate) tags: u64,
 }
@@ -159,13 +159,13 @@ pub(crate) struct KnownState {
 /// A state's position in a shared round. That is a row of `ha_round`, which records the latest poll for a group of
 /// unchanged states so that their own rows need not be rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RoundPlace {
+pub(crate) struct RoundPosition {
     /// The round's number.
     pub(crate) round: i64,
     /// The sequence number of the state's reading minus the round's base sequence number.
-    pub(crate) place: i64,
+    pub(crate) offset: i64,
     /// The number of polls that the round had counted before the state took its current value.
-    pub(crate) before: i64,
+    pub(crate) polls_before_value: i64,
     /// The order of the first reading that had the value now stored in the state's own row.
     pub(crate) began: ReadingOrder,
 }
@@ -186,13 +186,13 @@ impl KnownState {
     ) -> Self {
         let path = row.received.path.as_ref();
         let only_this_path = || -> ReceivePaths { path.into_iter().cloned().collect() };
-        let tags = rows::tags(row.received);
+        let tags = rows::hash_tags(row.received);
         let Some(before) = before else {
             return KnownState {
-                run: ValueRun::of(reading),
+                run: ValueRun::starting_with(reading),
                 paths: only_this_path(),
                 in_history: None,
-                place: None,
+                round_position: None,
                 tags,
             };
         };
@@ -203,10 +203,10 @@ impl KnownState {
             only_this_path()
         };
         KnownState {
-            run: before.run.after(reading),
+            run: before.run.with_newer_reading(reading),
             paths,
             in_history: before.in_history,
-            place: before.place,
+            round_position: before.round_position,
             tags,
         }
     }
@@ -220,7 +220,7 @@ impl KnownState {
         let meter = row.received.meter.name.as_str();
         let had_no_valid_reading = before
             .as_ref()
-            .is_none_or(|before| before.run.is_overdue(reading));
+            .is_none_or(|before| before.run.expired_before(reading));
         let old_tags = before.as_ref().map(|before| before.tags);
         let mut state = KnownState::from_newer_reading(before, row, reading);
 
@@ -595,7 +595,7 @@ impl<'r, 'a> PartialChange<'r, 'a> {
                 }
             }
             // An older reading cannot replace the value, but may show that the value began later than recorded.
-            Ordering::Less => state.run = state.run.after_late(reading),
+            Ordering::Less => state.run = state.run.with_late_reading(reading),
         }
     }
 

@@ -240,7 +240,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
             digest.add(
                 &received.resource_id,
                 arrival.reading.volume,
-                rows::tags(received),
+                rows::hash_tags(received),
             );
             rows.push(arrival.row);
         }
@@ -351,7 +351,7 @@ impl InstanceList {
         uses_quiet_route: bool,
     ) -> bool {
         let round = &poll.round;
-        let expires_at = self.received_at.saturating_add(round.believed_for);
+        let expires_at = self.received_at.saturating_add(round.timeout_micros);
         let first = poll.rows.first().and_then(|row| row.reading);
         let do_paths_match = uses_quiet_route || poll.paths == self.paths;
         let is_same = poll.digest == self.digest && do_paths_match;

@@ -1,15 +1,13 @@
-//! Reduces writes by letting the unchanged states of a polling round share one row.
+//! Reduces writes by letting the states that are polled together share one row.
 //!
-//! A *state* is the newest reading of one meter and resource from one *observer*, the reporting host. A *round* is a
-//! row of `ha_round` for a group of states that are polled together. [`plan_round`] decides what to write for a group.
+//! A *state* is the newest reading of one meter and resource from one host, and has its own row in `ha_state`. Most
+//! polls repeat the previous values. Instead of rewriting each state's row, the collector then updates one shared row
+//! in `ha_round`, called a *round*. Readers use whichever of the two rows is newer.
 //!
-//! Most polls repeat the previous values. States that arrive together therefore share a row that
-//! records when they were last seen, and a state's own row is written only when something else
-//! changes. Readers use whichever of the two rows is newer.
+//! For example, one poll yields the sequence numbers 10, 11 and 12, and the next one 13, 14 and 15. Each state keeps
+//! the same *offset* from the round's base sequence number, so the second poll only has to add 3 to the base.
 //!
-//! A state's *offset* (`place` in the code) is its reading's sequence number minus the round's base. It stays the same
-//! from poll to poll, so the shared row needs only the new base. A *measurement* is a value such as a round-trip time,
-//! which may differ in each poll. The shared row holds the new values of those too.
+//! [`plan_round`] decides which rows a poll must write.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,7 +17,7 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use ha_model::{meter_properties, meters};
 
-use super::batch::{KnownState, ReceivePaths, RoundPlace};
+use super::batch::{KnownState, ReceivePaths, RoundPosition};
 use super::rows::{AgentReading, ReadingOrder};
 use super::value_run::ValueRun;
 
@@ -27,104 +25,111 @@ use super::value_run::ValueRun;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SharedRound {
     /// The epoch and base sequence number. A state's sequence number is the base plus its offset.
-    pub(crate) first: ReadingOrder,
-    /// When the poll was taken, by the observer's clock.
+    pub(crate) base: ReadingOrder,
+    /// When the poll was taken, by the host's clock.
     pub(crate) observed_at: i64,
     /// When the poll was received, by the database's clock.
     pub(crate) received_at: i64,
-    /// How long the readings remain valid, in microseconds.
-    pub(crate) believed_for: i64,
+    /// How long the readings remain valid.
+    pub(crate) timeout_micros: i64,
     /// The number of polls so far.
-    pub(crate) count: i64,
+    pub(crate) poll_count: i64,
     /// The paths over which the poll was received.
     pub(crate) paths: ReceivePaths,
-    /// The values of the measurements that changed, keyed by the state's offset in the round.
+    /// The values of the measurements that changed, such as round-trip times, keyed by the state's offset.
     pub(crate) volumes: BTreeMap<i64, f64>,
+}
+
+/// Whether a round's row can stand in for a state's new reading.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fit {
+    /// It can, because the value is the same as in the state's own row.
+    SameValue,
+    /// It can, if the new value is added to its `volumes` at this offset.
+    NewMeasurement { offset: i64 },
+    /// It cannot, so the state's own row must be written.
+    NeedsOwnRow,
 }
 
 impl SharedRound {
     /// Applies this round to a state that was read from its own row. Returns None unless the round is newer than that
     /// row.
     pub(crate) fn apply_to(&self, row_state: &KnownState) -> Option<KnownState> {
-        let position = row_state.place?;
-        let order = self.order(position.place);
+        let position = row_state.round_position?;
+        let order = self.order_at(position.offset);
         if order <= row_state.run.order {
             return None;
         }
-        let run = match self.volumes.get(&position.place) {
+        let mut state = row_state.clone();
+        state.paths = Arc::clone(&self.paths);
+        state.run.order = order;
+        state.run.received_at = self.received_at;
+        if let Some(new_volume) = self.volumes.get(&position.offset) {
             // A measurement that changed has held its value only since this poll.
-            Some(volume) => ValueRun {
-                volume: *volume,
-                since: self.received_at,
-                began: order,
-                rounds: 1,
-                ..row_state.run
-            },
-            None => ValueRun {
-                rounds: self.count - position.before,
-                ..row_state.run
-            },
-        };
-        Some(KnownState {
-            run: ValueRun {
-                order,
-                received_at: self.received_at,
-                ..run
-            },
-            paths: Arc::clone(&self.paths),
-            ..row_state.clone()
-        })
+            state.run.volume = *new_volume;
+            state.run.since = self.received_at;
+            state.run.began = order;
+            state.run.rounds = 1;
+        } else {
+            state.run.rounds = self.polls_with_same_value(position);
+        }
+        Some(state)
     }
 
-    /// Returns whether this round's row can represent the state, so that the state's own row need not be written.
-    /// `position` is the state's position in the previous poll. A changed measurement is stored in `volumes`.
-    fn try_absorb(
-        &mut self,
-        state: &UpdatedState<'_>,
-        before: &KnownState,
-        position: RoundPlace,
-    ) -> bool {
+    /// Checks whether this row can represent the updated state. `round` is this round's number.
+    fn fit(&self, round: i64, state: &UpdatedState<'_>) -> Fit {
+        let (Some(before), Some(position)) = (state.before, state.position_in(round)) else {
+            // The state is new to this round, and its own row must record its position.
+            return Fit::NeedsOwnRow;
+        };
         let run = state.after.run;
-        let is_unchanged = run.began == position.began
-            && run.since == before.run.since
-            && run.rounds == self.count - position.before;
-        let is_measured = run.rounds == 1 && !meters::is_state(state.meter);
-        if !is_unchanged && !is_measured {
-            return false;
-        }
+
         // The row has only one base sequence number, timeout and list of paths for all its states.
-        let fits_round = run.order.seq == self.first.seq + position.place
-            && state.reading.believed_for == self.believed_for
+        let matches_shared_columns = run.order.seq == self.base.seq + position.offset
+            && state.reading.timeout_micros == self.timeout_micros
             && state.after.paths == self.paths;
-        if !fits_round {
-            return false;
-        }
-        let is_refresh_due =
-            state.is_own_row_queried && needs_refresh(state.meter, before.run, run);
+        // The metadata and the authentication method are stored only in the state's own row.
         let has_new_tags = state.after.tags != before.tags;
-        if is_refresh_due || has_new_tags {
-            return false;
+        if !matches_shared_columns || has_new_tags {
+            return Fit::NeedsOwnRow;
         }
-        if !is_unchanged {
-            self.volumes.insert(position.place, run.volume);
+        if state.is_own_row_queried && needs_refresh(state.meter, before.run, run) {
+            return Fit::NeedsOwnRow;
         }
-        true
+
+        let has_same_start = run.began == position.began && run.since == before.run.since;
+        if has_same_start && run.rounds == self.polls_with_same_value(position) {
+            return Fit::SameValue;
+        }
+        let is_new_value = run.rounds == 1;
+        let is_measurement = !meters::is_state(state.meter);
+        if is_new_value && is_measurement {
+            return Fit::NewMeasurement {
+                offset: position.offset,
+            };
+        }
+        Fit::NeedsOwnRow
     }
 
     /// The epoch and sequence number of the reading at an offset.
-    pub(crate) fn order(&self, place: i64) -> ReadingOrder {
+    pub(crate) fn order_at(&self, offset: i64) -> ReadingOrder {
         ReadingOrder {
-            seq: self.first.seq + place,
-            ..self.first
+            seq: self.base.seq + offset,
+            ..self.base
         }
     }
 
-    /// The position in this round of a state whose own row is being written.
-    fn place(&self, round: i64, state: &KnownState) -> RoundPlace {
-        RoundPlace {
+    /// The number of polls since the state at this position took its value.
+    fn polls_with_same_value(&self, position: RoundPosition) -> i64 {
+        self.poll_count - position.polls_before_value
+    }
+
+    /// The position to record in a state's own row. `round` is this round's number.
+    fn position_of(&self, round: i64, state: &KnownState) -> RoundPosition {
+        RoundPosition {
             round,
-            place: state.run.order.seq - self.first.seq,
-            before: self.count - state.run.rounds,
+            offset: state.run.order.seq - self.base.seq,
+            polls_before_value: self.poll_count - state.run.rounds,
             began: state.run.began,
         }
     }
@@ -141,40 +146,41 @@ pub(crate) struct UpdatedState<'s> {
     pub(crate) reading: AgentReading<'s>,
     /// The meter's name.
     pub(crate) meter: &'s str,
-    /// Whether the SQL queries that earlier releases documented read the state's own row directly. In the quiet layout
-    /// they read a view that applies the round instead.
+    /// Whether clients may read the state's own row without applying the round; see [`needs_refresh`].
     pub(crate) is_own_row_queried: bool,
 }
 
 impl UpdatedState<'_> {
     /// The state's position before the batch, if it was in this round.
-    fn place_in(&self, round: i64) -> Option<RoundPlace> {
-        self.before?.place.filter(|place| place.round == round)
+    fn position_in(&self, round: i64) -> Option<RoundPosition> {
+        let position = self.before?.round_position?;
+        (position.round == round).then_some(position)
     }
 
-    /// How many polls the state has had since `round` counted `stored_count`. None if its value is new.
-    fn polls_since(&self, round: i64, stored_count: i64) -> Option<i64> {
+    /// How many of the state's polls the round's stored row has not counted yet. None if the state or its value is new,
+    /// because its own count has then restarted.
+    fn uncounted_polls(&self, round: i64, stored_poll_count: i64) -> Option<i64> {
         let before = self.before?.run;
         let after = self.after.run;
         if before.began != after.began {
             return None;
         }
-        let counted = match self.place_in(round) {
-            Some(place) => before.rounds.min(stored_count - place.before),
-            None => before.rounds,
-        };
+        let mut counted = before.rounds;
+        if let Some(position) = self.position_in(round) {
+            let counted_by_round = stored_poll_count - position.polls_before_value;
+            counted = counted.min(counted_by_round);
+        }
         Some(after.rounds - counted)
     }
 }
 
-/// How a state of a polled group is stored.
+/// Which row records a state's new reading.
 #[derive(Debug)]
-pub(crate) enum InRound {
-    /// The round's row represents the state, so its own row needs only a new history sample recorded. Contains the
-    /// updated state.
-    Carried(KnownState),
-    /// The state's own row must be written, with this position in the round.
-    Placed(RoundPlace),
+pub(crate) enum StoredIn {
+    /// The round's row, so the state's own row need not be rewritten. Contains the updated state.
+    SharedRow(KnownState),
+    /// The state's own row, which must be written with this position in the round.
+    OwnRow(RoundPosition),
 }
 
 /// The writes for a group of states that were polled together.
@@ -185,16 +191,16 @@ pub(crate) struct RoundWrite {
     /// The round's row, if it must be written.
     pub(crate) row: Option<SharedRound>,
     /// How each state is stored, in input order.
-    pub(crate) states: Vec<InRound>,
+    pub(crate) states: Vec<StoredIn>,
 }
 
-/// The number of the round that holds an observer's heartbeat. Its row is written on every heartbeat, so liveness
+/// The number of the round that holds a host's heartbeat. Its row is written on every heartbeat, so liveness
 /// checks can rely on it.
 pub(crate) const HEARTBEAT_ROUND: i64 = 0;
 
 /// The offset of a new round's first reading. It is large because later polls may add readings before the first, and
 /// their offsets must not be negative. MariaDB cannot look up a JSON key that begins with a minus sign.
-const FIRST_PLACE: i64 = 1_000_000;
+const FIRST_OFFSET: i64 = 1_000_000;
 
 /// The maximum distance between the sequence numbers of readings that share a row. An agent numbers a poll's readings
 /// consecutively, but other senders could produce offsets that overflow their column.
@@ -213,81 +219,96 @@ pub(crate) fn may_share_condition() -> String {
     format!("meter NOT IN ({unshared})")
 }
 
-/// Whether readings with sequence numbers from `first` to `last` can share a row.
-pub(crate) fn may_span(first: i64, last: i64) -> bool {
-    last - first <= SPAN_MAX && last <= SEQ_MAX
-}
-
 /// Decides how to write a group of states that were polled together. Returns None if they cannot share a row.
-/// `is_heartbeat` means that the group is only the heartbeat. `rounds` are the observer's rounds, `members` counts the
-/// states in each, and `free` yields the numbers of unused rounds.
 ///
-/// A round is reused only if all of its states are present, because its row applies to each of them. States that arrive
-/// without the others move to a new round.
+/// `is_heartbeat` means that the group is only the heartbeat. `rounds` are the host's stored rounds by number,
+/// `member_counts` has the number of states in each, and `unused_rounds` yields the numbers that no state refers to.
 pub(crate) fn plan_round(
     group: &[UpdatedState<'_>],
     is_heartbeat: bool,
     rounds: &HashMap<i64, SharedRound>,
-    members: &BTreeMap<i64, usize>,
-    free: &mut impl Iterator<Item = i64>,
+    member_counts: &BTreeMap<i64, usize>,
+    unused_rounds: &mut impl Iterator<Item = i64>,
 ) -> Option<RoundWrite> {
     let earliest = group.iter().min_by_key(|state| state.reading.order)?;
     let last_seq = group.iter().map(|state| state.reading.order.seq).max()?;
-    if !may_span(earliest.reading.order.seq, last_seq) {
+    if last_seq - earliest.reading.order.seq > SPAN_MAX || last_seq > SEQ_MAX {
         return None;
     }
+
     let round = if is_heartbeat {
         HEARTBEAT_ROUND
-    } else if let Some((round, present)) = most_common_round(group)
-        && members.get(&round) == Some(&present)
-    {
+    } else if let Some(round) = round_to_continue(group, member_counts) {
         round
     } else {
-        find_reusable_round(free, rounds, earliest.reading.order)?
+        take_unused_round(unused_rounds, rounds, earliest.reading.order)?
     };
-    let stored_count = rounds.get(&round).map_or(0, |stored| stored.count);
-    let mut row = next_row(group, earliest, round, stored_count);
+    let stored_poll_count = rounds.get(&round).map_or(0, |stored| stored.poll_count);
+    let mut row = next_row(group, earliest, round, stored_poll_count);
 
-    // For each state, its previous content if the row can represent it.
-    let mut carried: Vec<Option<&KnownState>> = Vec::with_capacity(group.len());
+    let mut fits = Vec::with_capacity(group.len());
     for state in group {
-        let is_absorbed = match (state.before, state.place_in(round)) {
-            (Some(before), Some(place)) => row.try_absorb(state, before, place),
-            _ => false,
-        };
-        carried.push(if is_absorbed { state.before } else { None });
-    }
-    let is_written = is_heartbeat || carried.iter().any(Option::is_some);
-    if !is_written {
-        // The positions below must refer to the count that stays in the database.
-        row.count = stored_count;
-    }
-    let states = group.iter().zip(carried).map(|(state, before)| {
-        match before.and_then(|before| row.apply_to(before)) {
-            Some(shown) => InRound::Carried(KnownState {
-                in_history: state.after.in_history,
-                ..shown
-            }),
-            None => InRound::Placed(row.place(round, state.after)),
+        let fit = row.fit(round, state);
+        if let Fit::NewMeasurement { offset } = fit {
+            row.volumes.insert(offset, state.after.run.volume);
         }
-    });
+        fits.push(fit);
+    }
+    let is_row_needed = is_heartbeat || fits.iter().any(|fit| *fit != Fit::NeedsOwnRow);
+    if !is_row_needed {
+        // The row is not written, so the positions below must refer to the count that stays in the database.
+        row.poll_count = stored_poll_count;
+    }
+
+    let mut states = Vec::with_capacity(group.len());
+    for (state, fit) in group.iter().zip(fits) {
+        if fit != Fit::NeedsOwnRow
+            && let Some(before) = state.before
+            && let Some(mut updated) = row.apply_to(before)
+        {
+            updated.in_history = state.after.in_history;
+            states.push(StoredIn::SharedRow(updated));
+        } else {
+            states.push(StoredIn::OwnRow(row.position_of(round, state.after)));
+        }
+    }
     Some(RoundWrite {
         round,
-        states: states.collect(),
-        row: is_written.then_some(row),
+        states,
+        row: is_row_needed.then_some(row),
     })
 }
 
-/// Takes the number of an unused round from `free`. Such a round may still have a stale row, so its number is reused
-/// only if that row is older than the reading `earliest`.
-fn find_reusable_round(
-    free: &mut impl Iterator<Item = i64>,
+/// The round to which most of these states already belong, provided that all of its states are in the group. Otherwise
+/// updating its row would also refresh states that have not arrived.
+fn round_to_continue(
+    group: &[UpdatedState<'_>],
+    member_counts: &BTreeMap<i64, usize>,
+) -> Option<i64> {
+    let mut arrived_by_round: BTreeMap<i64, usize> = BTreeMap::new();
+    for position in group
+        .iter()
+        .filter_map(|state| state.before?.round_position)
+    {
+        *arrived_by_round.entry(position.round).or_default() += 1;
+    }
+    let (round, arrived) = arrived_by_round
+        .into_iter()
+        .max_by_key(|(_, arrived)| *arrived)?;
+    let have_all_arrived = member_counts.get(&round) == Some(&arrived);
+    have_all_arrived.then_some(round)
+}
+
+/// Takes the number of an unused round. Such a round may still have a stale row, so its number is reused only if that
+/// row is older than the reading `earliest`.
+fn take_unused_round(
+    unused_rounds: &mut impl Iterator<Item = i64>,
     rounds: &HashMap<i64, SharedRound>,
     earliest: ReadingOrder,
 ) -> Option<i64> {
-    free.find(|round| {
+    unused_rounds.find(|round| {
         let stored = rounds.get(round);
-        stored.is_none_or(|stored| stored.order(FIRST_PLACE) < earliest)
+        stored.is_none_or(|stored| stored.order_at(FIRST_OFFSET) < earliest)
     })
 }
 
@@ -296,30 +317,35 @@ fn next_row(
     group: &[UpdatedState<'_>],
     earliest: &UpdatedState<'_>,
     round: i64,
-    stored_count: i64,
+    stored_poll_count: i64,
 ) -> SharedRound {
-    // A state that is already in the round keeps its offset, which fixes the base sequence number.
-    let (anchor, offset) = group
-        .iter()
-        .find_map(|state| Some((state, state.place_in(round)?.place)))
-        .unwrap_or((earliest, FIRST_PLACE));
-    // A batch may hold several polls, or follow polls that only a watermark has counted.
+    // One state supplies the shared columns. Prefer one that is already in the round, so that it keeps its offset.
+    let mut reference = earliest;
+    let mut reference_offset = FIRST_OFFSET;
+    for state in group {
+        if let Some(position) = state.position_in(round) {
+            reference = state;
+            reference_offset = position.offset;
+            break;
+        }
+    }
+    // This is usually 1. But a batch may hold several polls, or follow unchanged polls that were not written.
     let new_polls = group
         .iter()
-        .find_map(|state| state.polls_since(round, stored_count))
+        .find_map(|state| state.uncounted_polls(round, stored_poll_count))
         .unwrap_or(1);
     let arrivals = group.iter().map(|state| state.after.run.received_at);
     SharedRound {
-        first: ReadingOrder {
-            seq: anchor.reading.order.seq - offset,
-            ..anchor.reading.order
+        base: ReadingOrder {
+            seq: reference.reading.order.seq - reference_offset,
+            ..reference.reading.order
         },
-        observed_at: anchor.reading.observed_at.unix_micros(),
+        observed_at: reference.reading.observed_at.unix_micros(),
         // Use the earliest arrival, so that no state appears fresher than it is.
-        received_at: arrivals.min().unwrap_or(anchor.reading.received_at),
-        believed_for: anchor.reading.believed_for,
-        count: stored_count + new_polls,
-        paths: Arc::clone(&anchor.after.paths),
+        received_at: arrivals.min().unwrap_or(reference.reading.received_at),
+        timeout_micros: reference.reading.timeout_micros,
+        poll_count: stored_poll_count + new_polls,
+        paths: Arc::clone(&reference.after.paths),
         volumes: BTreeMap::new(),
     }
 }
@@ -331,16 +357,10 @@ fn next_row(
 /// than 5 s apart.
 fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
     const PERIOD_MICROS: i64 = 10_000_000;
-    let period = |run: ValueRun| (run.received_at - run.since) / PERIOD_MICROS;
-    let is_slow = after.received_at - before.received_at > PERIOD_MICROS / 2;
-    meter == meters::STORAGE_CONNECTIVITY.name && (is_slow || period(before) != period(after))
-}
-
-/// The round to which most of these states belong, and how many of them do.
-fn most_common_round(group: &[UpdatedState<'_>]) -> Option<(i64, usize)> {
-    let mut votes: BTreeMap<i64, usize> = BTreeMap::new();
-    for place in group.iter().filter_map(|state| state.before?.place) {
-        *votes.entry(place.round).or_default() += 1;
+    if meter != meters::STORAGE_CONNECTIVITY.name {
+        return false;
     }
-    votes.into_iter().max_by_key(|(_, votes)| *votes)
+    let period_number = |run: ValueRun| (run.received_at - run.since) / PERIOD_MICROS;
+    let are_polls_far_apart = after.received_at - before.received_at > PERIOD_MICROS / 2;
+    are_polls_far_apart || period_number(before) != period_number(after)
 }

@@ -151,7 +151,7 @@ pub(crate) fn rows_of<'a>(
 }
 
 /// Converts readings to rows for a state-only update, omitting those that cannot update current state.
-pub(crate) fn states_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
+pub(crate) fn state_rows_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     for (index, received) in readings.iter().enumerate() {
         if validate_message(received).is_ok()
@@ -178,13 +178,13 @@ pub(crate) struct AgentReading<'a> {
     /// The arrival time minus any known delay in transit, in Unix microseconds by the database's clock. It is set once
     /// the transaction has read that clock.
     pub(crate) received_at: i64,
-    /// Set if the collector dropped earlier, equal readings for lack of room: the time since which such readings have
-    /// arrived without a gap. It keeps the dropped readings from being taken for an outage of the host.
+    /// Usually None. If a full queue dropped earlier readings with the same value, this is the time since which they
+    /// had been arriving without a gap. Without it, the dropped readings would look like an outage of the host.
     pub(crate) unbroken_since: Option<i64>,
     /// The polling interval in microseconds, if the reading declares one.
     pub(crate) interval: Option<i64>,
-    /// How long the reading remains valid, in microseconds.
-    pub(crate) believed_for: i64,
+    /// How long the reading remains valid.
+    pub(crate) timeout_micros: i64,
 }
 
 /// A reading's position in its observer's stream. Both fields are non-negative `BIGINT` values.
@@ -220,9 +220,9 @@ impl ResourceKey {
 
 /// Hashes the fields of a message that determine its `resource` row. Messages whose metadata differs only in key order
 /// hash differently, although they share a row.
-pub(crate) struct ResourceOf<'a>(pub(crate) &'a Received);
+pub(crate) struct ResourceFields<'a>(pub(crate) &'a Received);
 
-impl Hash for ResourceOf<'_> {
+impl Hash for ResourceFields<'_> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Received {
             source,
@@ -282,7 +282,7 @@ fn build_row(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
 
 /// Returns the key of a message's `resource` row and the text for its `resource_metadata` column. The text is None if
 /// the sender's metadata was null.
-pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>) {
+pub(crate) fn resource_key_and_metadata(received: &Received) -> (ResourceKey, Option<Arc<str>>) {
     let metadata = json::write(&received.metadata, NonFinite::AsPython);
     let key = ResourceKey {
         resource_id: received.resource_id.clone(),
@@ -304,28 +304,33 @@ fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRef
     let Some(identity) = &received.identity else {
         return Ok(None);
     };
-    let bigint = |number: u64| i64::try_from(number).map_err(|_| RowRefusal::OrderOutOfRange);
     let volume = received.volume.ok_or(RowRefusal::VolumeMissing)?;
     if !volume.is_finite() {
         return Err(RowRefusal::VolumeNotFinite);
     }
-    let declared = metadata_value(&received.metadata, INTERVAL).and_then(declared_interval);
-    let interval = declared.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+    let (Ok(epoch), Ok(seq)) = (i64::try_from(identity.epoch), i64::try_from(identity.seq)) else {
+        return Err(RowRefusal::OrderOutOfRange);
+    };
+    let observed_at = received.timestamp.ok_or(RowRefusal::TimestampMissing)?;
+
+    let interval_seconds = metadata_value(&received.metadata, INTERVAL).and_then(declared_interval);
+    let interval = interval_seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let timeout = believed_for(interval_seconds);
     Ok(Some(AgentReading {
         observer: &identity.observer,
-        order: ReadingOrder {
-            epoch: bigint(identity.epoch)?,
-            seq: bigint(identity.seq)?,
-        },
+        order: ReadingOrder { epoch, seq },
         volume,
-        observed_at: received.timestamp.ok_or(RowRefusal::TimestampMissing)?,
+        observed_at,
         // The transaction fills in these two fields later.
         received_at: 0,
         unbroken_since: None,
-        interval: interval.map(micros),
-        believed_for: micros(believed_for(declared)),
+        interval: interval.map(saturating_micros),
+        timeout_micros: saturating_micros(timeout),
     }))
+}
+
+fn saturating_micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
 /// Looks up a top-level metadata key.
@@ -337,27 +342,32 @@ fn metadata_value<'v>(metadata: &'v Value, key: &str) -> Option<&'v Value> {
 }
 
 /// Whether a time is within the range of `DATETIME`.
-pub(crate) fn is_in_calendar(at: UtcTime) -> bool {
+pub(crate) fn fits_datetime(at: UtcTime) -> bool {
     (FIRST_MICROS..=LAST_MICROS).contains(&at.unix_micros())
 }
 
 /// Checks that a message fits the tables' columns.
 fn validate_message(received: &Received) -> Result<(), RowRefusal> {
     check_texts(received)?;
-    if received.timestamp.is_some_and(|at| !is_in_calendar(at)) {
+    if received.timestamp.is_some_and(|at| !fits_datetime(at)) {
         return Err(RowRefusal::TimestampOutOfRange);
     }
+    check_metadata(&received.metadata)
+}
+
+/// Checks that metadata fits both the `metadata_*` tables and, as JSON, the `resource` table.
+fn check_metadata(metadata: &Value) -> Result<(), RowRefusal> {
     let top_level_key_chars = 0;
     let mut values_left = MAX_METADATA_VALUES;
     check_value(
-        &received.metadata,
+        metadata,
         top_level_key_chars,
         MAX_METADATA_DEPTH,
         &mut values_left,
     )?;
     // The cheap upper bound spares nearly all messages the serialization.
-    let is_too_long = json::length_max(&received.metadata) > MAX_METADATA_BYTES
-        && json::write(&received.metadata, NonFinite::AsPython).len() > MAX_METADATA_BYTES;
+    let is_too_long = json::length_max(metadata) > MAX_METADATA_BYTES
+        && json::write(metadata, NonFinite::AsPython).len() > MAX_METADATA_BYTES;
     if is_too_long {
         Err(RowRefusal::MetadataTooLarge)
     } else {
@@ -367,6 +377,7 @@ fn validate_message(received: &Received) -> Result<(), RowRefusal> {
 
 /// Checks that every name, ID and signature fits its column.
 fn check_texts(received: &Received) -> Result<(), RowRefusal> {
+    // Every field is listed, so that a new one cannot be added without deciding whether to check it.
     let Received {
         identity,
         path,
@@ -414,52 +425,51 @@ fn check_value(
     depth_left: usize,
     values_left: &mut usize,
 ) -> Result<(), RowRefusal> {
-    *values_left = values_left
-        .checked_sub(1)
-        .ok_or(RowRefusal::MetadataTooLarge)?;
-    // Only maps and lists need another level, so only their arms raise this error.
-    let inner_depth = depth_left.checked_sub(1).ok_or(RowRefusal::MetadataTooDeep);
+    if *values_left == 0 {
+        return Err(RowRefusal::MetadataTooLarge);
+    }
+    *values_left -= 1;
     match value {
+        Value::Map(_) | Value::List(_) if depth_left == 0 => Err(RowRefusal::MetadataTooDeep),
         Value::Map(entries) => {
-            let inner_depth = inner_depth?;
             // A dot follows the parent's key, unless that is empty.
             let prefix_chars = if key_chars == 0 { 0 } else { key_chars + 1 };
             for (name, value) in entries {
-                let name_chars = if name.is_ascii() {
-                    name.len()
-                } else {
-                    name.chars().count()
-                };
-                check_value(value, prefix_chars + name_chars, inner_depth, values_left)?;
+                let entry_key_chars = prefix_chars + count_chars(name);
+                check_value(value, entry_key_chars, depth_left - 1, values_left)?;
             }
+            Ok(())
         }
         Value::List(items) => {
-            let inner_depth = inner_depth?;
             // An item's key ends in its index, as in `c[12]`. For simplicity, assume the longest index for all items.
-            let digits = items.len().saturating_sub(1).to_string().len();
-            let item_key_chars = key_chars + digits + "[]".len();
+            let last_index = items.len().saturating_sub(1);
+            let item_key_chars = key_chars + last_index.to_string().len() + "[]".len();
             for item in items {
-                check_value(item, item_key_chars, inner_depth, values_left)?;
+                check_value(item, item_key_chars, depth_left - 1, values_left)?;
             }
+            Ok(())
         }
-        // Only the other values become rows.
-        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {
-            if key_chars > MAX_TEXT {
-                return Err(RowRefusal::MetadataKeyTooLong);
-            }
-            if let Value::Int(number) = value
-                && i64::try_from(*number).is_err()
-            {
-                return Err(RowRefusal::MetadataOutOfRange);
-            }
+        // Only the remaining values become rows, so only their keys must fit the column.
+        _ if key_chars > MAX_TEXT => Err(RowRefusal::MetadataKeyTooLong),
+        Value::Int(number) if i64::try_from(*number).is_err() => {
+            Err(RowRefusal::MetadataOutOfRange)
         }
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => Ok(()),
     }
-    Ok(())
+}
+
+/// The number of characters in a text, with a fast path for ASCII.
+fn count_chars(text: &str) -> usize {
+    if text.is_ascii() {
+        text.len()
+    } else {
+        text.chars().count()
+    }
 }
 
 /// Hashes a message's authentication method and metadata, together called its tags. Comparing two hashes shows whether
 /// a state's row must be rewritten although its value is the same.
-pub(crate) fn tags(received: &Received) -> u64 {
+pub(crate) fn hash_tags(received: &Received) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);
     hash_value(&received.metadata, &mut hasher);

@@ -1,6 +1,6 @@
-//! The set of sequence numbers stored for one agent epoch, used for deduplication.
+//! The set of sequence numbers stored for one epoch (one run of an agent), used for deduplication.
 //!
-//! The set is a short list of ranges: lost or delayed readings leave gaps, and late ones fill them.
+//! The set is a short list of ranges, such as `1..=4, 7..=9`. Lost readings leave gaps, and late ones fill them.
 //! With too many gaps the oldest is closed, and readings that still arrive for it are dropped as
 //! duplicates. That is safer than storing a reading twice.
 //!
@@ -16,8 +16,12 @@ use thiserror::Error;
 /// database page. A late reading is dropped if more than this many gaps have opened after its own.
 pub(crate) const MAX_GAPS: usize = 1024;
 
-/// The first sequence number. An observer whose readings were all received has no gap.
+/// The sequence number of an agent's first reading.
 const FIRST_SEQ: u64 = 1;
+
+/// The start of a range in which gaps were closed. It is below [`FIRST_SEQ`], and so marks a range that includes
+/// numbers that never arrived.
+const CLOSED_GAPS_START: u64 = 0;
 
 /// The format version, which is the first byte of an encoded set.
 const FORMAT: u8 = 1;
@@ -25,18 +29,18 @@ const FORMAT: u8 = 1;
 /// An encoded set in the database is corrupt.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error("the list of received sequence numbers is corrupt")]
-pub(crate) struct DamagedRuns;
+pub(crate) struct CorruptSeqSet;
 
 /// A set of sequence numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SeqSet {
     /// Ascending ranges, with at least one missing number between any two.
-    runs: Vec<SeqRun>,
+    ranges: Vec<SeqRange>,
 }
 
 /// An inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct SeqRun {
+struct SeqRange {
     first: u64,
     last: u64,
 }
@@ -44,27 +48,27 @@ struct SeqRun {
 impl SeqSet {
     /// Inserts a number; returns false if it was already present.
     pub(crate) fn insert(&mut self, seq: u64) -> bool {
-        let at = self.runs.partition_point(|run| run.first <= seq);
-        let (before, after) = self.runs.split_at_mut(at);
+        let at = self.ranges.partition_point(|range| range.first <= seq);
+        let (before, after) = self.ranges.split_at_mut(at);
         let left = before.last_mut();
-        if left.as_ref().is_some_and(|run| run.last >= seq) {
+        if left.as_ref().is_some_and(|range| range.last >= seq) {
             return false;
         }
         // The number extends each neighbouring range that it touches.
-        let left = left.filter(|run| run.last.checked_add(1) == Some(seq));
+        let left = left.filter(|range| range.last.checked_add(1) == Some(seq));
         let right = after
             .first_mut()
-            .filter(|run| seq.checked_add(1) == Some(run.first));
+            .filter(|range| seq.checked_add(1) == Some(range.first));
         match (left, right) {
             (Some(left), Some(right)) => {
                 left.last = right.last;
-                self.runs.remove(at);
+                self.ranges.remove(at);
             }
             (Some(left), None) => left.last = seq,
             (None, Some(right)) => right.first = seq,
-            (None, None) => self.runs.insert(
+            (None, None) => self.ranges.insert(
                 at,
-                SeqRun {
+                SeqRange {
                     first: seq,
                     last: seq,
                 },
@@ -75,68 +79,74 @@ impl SeqSet {
 
     /// Inserts all numbers of another set.
     pub(crate) fn merge(&mut self, other: &SeqSet) {
-        self.runs.extend(&other.runs);
-        self.runs.sort_unstable_by_key(|run| run.first);
-        self.runs.dedup_by(|next, run| {
-            let is_joined = next.first <= run.last.saturating_add(1);
+        self.ranges.extend(&other.ranges);
+        self.ranges.sort_unstable_by_key(|range| range.first);
+        // Join the ranges that overlap or touch. `dedup_by` removes `next` if the closure returns true.
+        self.ranges.dedup_by(|next, range| {
+            let is_joined = next.first <= range.last.saturating_add(1);
             if is_joined {
-                run.last = run.last.max(next.last);
+                range.last = range.last.max(next.last);
             }
             is_joined
         });
     }
 
     pub(crate) fn contains(&self, seq: u64) -> bool {
-        let at = self.runs.partition_point(|run| run.last < seq);
-        self.runs.get(at).is_some_and(|run| run.first <= seq)
+        let at = self.ranges.partition_point(|range| range.last < seq);
+        self.ranges.get(at).is_some_and(|range| range.first <= seq)
     }
 
     /// The highest number; 0 if the set is empty.
     pub(crate) fn last(&self) -> u64 {
-        self.runs.last().map_or(0, |run| run.last)
+        self.ranges.last().map_or(0, |range| range.last)
     }
 
-    /// The set's approximate memory use, in ranges.
-    pub(crate) fn weight(&self) -> usize {
-        self.runs.len() + 1
+    /// The set's approximate memory use. The set's own overhead counts as one range.
+    pub(crate) fn size_in_ranges(&self) -> usize {
+        self.ranges.len() + 1
     }
 
     /// The number of missing ranges below the highest number.
     pub(crate) fn gaps(&self) -> usize {
         // A gap precedes every range, except one that begins at the first sequence number.
         if self.starts_at_first_seq() {
-            self.runs.len() - 1
+            self.ranges.len() - 1
         } else {
-            self.runs.len()
+            self.ranges.len()
         }
     }
 
-    /// Closes the oldest gaps until at most `max` are left; returns how many were closed.
+    /// Closes the oldest gaps until at most `max` are left; returns how many were closed. For example, closing one gap
+    /// turns `1..=2, 5..=6, 9..=9` into `0..=6, 9..=9`.
     pub(crate) fn close_gaps(&mut self, max: usize) -> usize {
-        let excess = self.gaps().saturating_sub(max);
-        if excess == 0 {
+        let gaps_to_close = self.gaps().saturating_sub(max);
+        if gaps_to_close == 0 {
             return 0;
         }
-        // Closing the gap before the first range, if there is one, merges no ranges.
-        let joined = if self.starts_at_first_seq() {
-            excess
+        // Remove the oldest ranges, and stretch the next one down over them. A gap before the first range is closed by
+        // the stretching alone.
+        let ranges_to_remove = if self.starts_at_first_seq() {
+            gaps_to_close
         } else {
-            excess - 1
+            gaps_to_close - 1
         };
-        self.runs.drain(..joined);
-        if let Some(run) = self.runs.first_mut() {
-            run.first = 0;
+        self.ranges.drain(..ranges_to_remove);
+        if let Some(oldest) = self.ranges.first_mut() {
+            oldest.first = CLOSED_GAPS_START;
         }
-        excess
+        gaps_to_close
     }
 
-    /// Counts the numbers from `first` to `last` that have certainly been seen. A range that begins at 0 contains
-    /// closed gaps, so none of its numbers are counted.
+    /// Counts the numbers from `first` to `last` that have certainly been seen.
     pub(crate) fn count_within(&self, first: u64, last: u64) -> u64 {
         let mut count = 0;
-        for run in self.runs.iter().filter(|run| run.first >= FIRST_SEQ) {
-            let from = run.first.max(first);
-            let to = run.last.min(last);
+        for range in &self.ranges {
+            if range.first == CLOSED_GAPS_START {
+                // It is no longer known which of these numbers arrived.
+                continue;
+            }
+            let from = range.first.max(first);
+            let to = range.last.min(last);
             if from <= to {
                 count += (to - from).saturating_add(1);
             }
@@ -148,46 +158,47 @@ impl SeqSet {
     /// one and its length minus one, as LEB128.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![FORMAT];
-        let mut end = 0;
-        for run in &self.runs {
-            leb128::write(&mut bytes, run.first - end);
-            leb128::write(&mut bytes, run.last - run.first);
-            end = run.last;
+        let mut previous_last = 0;
+        for range in &self.ranges {
+            leb128::write(&mut bytes, range.first - previous_last);
+            leb128::write(&mut bytes, range.last - range.first);
+            previous_last = range.last;
         }
         bytes
     }
 
     /// Reads what [`SeqSet::encode`] wrote.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DamagedRuns> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CorruptSeqSet> {
         let Some((&FORMAT, mut rest)) = bytes.split_first() else {
-            return Err(DamagedRuns);
+            return Err(CorruptSeqSet);
         };
-        let mut runs: Vec<SeqRun> = Vec::new();
+        let mut ranges: Vec<SeqRange> = Vec::new();
         while !rest.is_empty() {
-            let run = take_run(&mut rest, runs.last())?;
-            runs.push(run);
+            let range = decode_range(&mut rest, ranges.last())?;
+            ranges.push(range);
         }
-        Ok(SeqSet { runs })
+        Ok(SeqSet { ranges })
     }
 
     fn starts_at_first_seq(&self) -> bool {
-        self.runs.first().is_some_and(|run| run.first <= FIRST_SEQ)
+        self.ranges
+            .first()
+            .is_some_and(|range| range.first <= FIRST_SEQ)
     }
 }
 
-/// Decodes the next range from the front of `rest`. `before` is the previous range.
-fn take_run(rest: &mut &[u8], before: Option<&SeqRun>) -> Result<SeqRun, DamagedRuns> {
-    let distance = leb128::read(rest).ok_or(DamagedRuns)?;
-    let end = before.map_or(0, |run| run.last);
-    // At least one number is missing between two ranges.
-    if before.is_some() && distance < 2 {
-        return Err(DamagedRuns);
-    }
-    let first = end.checked_add(distance).ok_or(DamagedRuns)?;
-    let last = first
-        .checked_add(leb128::read(rest).ok_or(DamagedRuns)?)
-        .ok_or(DamagedRuns)?;
-    Ok(SeqRun { first, last })
+/// Decodes the next range from the front of `rest`.
+fn decode_range(rest: &mut &[u8], previous: Option<&SeqRange>) -> Result<SeqRange, CorruptSeqSet> {
+    let distance = leb128::read(rest).ok_or(CorruptSeqSet)?;
+    let first = match previous {
+        None => distance,
+        // Ranges that overlap or touch would have been joined.
+        Some(_) if distance < 2 => return Err(CorruptSeqSet),
+        Some(previous) => previous.last.checked_add(distance).ok_or(CorruptSeqSet)?,
+    };
+    let length_minus_one = leb128::read(rest).ok_or(CorruptSeqSet)?;
+    let last = first.checked_add(length_minus_one).ok_or(CorruptSeqSet)?;
+    Ok(SeqRange { first, last })
 }
 
 #[cfg(test)]
@@ -224,8 +235,8 @@ mod tests {
             for seq in seqs {
                 prop_assert_eq!(set.insert(seq), model.insert(seq), "{}", seq);
             }
-            for run in set.runs.windows(2) {
-                prop_assert!(run[0].last + 1 < run[1].first, "{:?}", set);
+            for range in set.ranges.windows(2) {
+                prop_assert!(range[0].last + 1 < range[1].first, "{:?}", set);
             }
         }
 
@@ -318,7 +329,7 @@ mod tests {
                 FORMAT, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0,
             ],
         ] {
-            assert_eq!(SeqSet::decode(bytes), Err(DamagedRuns), "{bytes:?}");
+            assert_eq!(SeqSet::decode(bytes), Err(CorruptSeqSet), "{bytes:?}");
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Tracks when a state took its current value, and how many consecutive readings have had that value.
 //!
-//! Such a sequence of equal readings is called a run, and its recorded length is a lower bound. A reading that arrives
-//! in order extends or restarts the run, whereas a late reading can only shorten it. The run also restarts after
-//! readings were overdue.
+//! Such a sequence of equal readings is called a run. For example, the readings 1, 1, 0, 0, 0 end in a run of three.
+//! A new run begins when the value changes, or when the previous reading expired before the next one arrived.
+//!
+//! Readings can arrive out of order. A late one never extends the run, so the recorded length is a lower bound.
 //!
 //! Pure: no I/O and no clock.
 
@@ -27,7 +28,7 @@ pub(crate) struct ValueRun {
 
 impl ValueRun {
     /// Starts a run with this reading.
-    pub(crate) fn of(first: &AgentReading<'_>) -> Self {
+    pub(crate) fn starting_with(first: &AgentReading<'_>) -> Self {
         ValueRun {
             order: first.order,
             volume: first.volume,
@@ -39,9 +40,9 @@ impl ValueRun {
     }
 
     /// The run after a newer reading.
-    pub(crate) fn after(self, next: &AgentReading<'_>) -> Self {
-        if self.differs_from(next) || self.is_overdue(next) {
-            return ValueRun::of(next);
+    pub(crate) fn with_newer_reading(self, next: &AgentReading<'_>) -> Self {
+        if self.differs_from(next) || self.expired_before(next) {
+            return ValueRun::starting_with(next);
         }
         ValueRun {
             order: next.order,
@@ -55,8 +56,10 @@ impl ValueRun {
 
     /// The run after an older reading arrived late. If that reading lies within the run and has a different value, the
     /// run restarts at the newest reading.
-    pub(crate) fn after_late(self, late: &AgentReading<'_>) -> Self {
-        if late.order > self.began && self.differs_from(late) {
+    pub(crate) fn with_late_reading(self, late: &AgentReading<'_>) -> Self {
+        let is_within_run = late.order > self.began;
+        if is_within_run && self.differs_from(late) {
+            // The readings between the late and the newest one are not kept, so only the newest is certain to count.
             return ValueRun {
                 since: self.received_at,
                 began: self.order,
@@ -68,11 +71,11 @@ impl ValueRun {
     }
 
     /// Whether the value had expired by the time this newer reading arrived.
-    pub(crate) fn is_overdue(&self, next: &AgentReading<'_>) -> bool {
-        let expires_at = self.received_at.saturating_add(next.believed_for);
-        // Readings that the collector dropped for lack of room did arrive, so they leave no gap.
-        let arrived_at = next.unbroken_since.unwrap_or(next.received_at);
-        arrived_at > expires_at
+    pub(crate) fn expired_before(&self, next: &AgentReading<'_>) -> bool {
+        let expires_at = self.received_at.saturating_add(next.timeout_micros);
+        // If a full queue dropped the readings before `next`, the gap ended when the first of those arrived.
+        let gap_ended_at = next.unbroken_since.unwrap_or(next.received_at);
+        gap_ended_at > expires_at
     }
 
     /// Whether a reading has a different value.
@@ -98,19 +101,21 @@ mod tests {
             received_at: second,
             unbroken_since: None,
             interval: None,
-            believed_for: 3,
+            timeout_micros: 3,
         }
     }
 
     fn run(readings: &[AgentReading<'_>]) -> (i64, i64) {
         let (first, rest) = readings.split_first().unwrap();
-        let run = rest.iter().fold(ValueRun::of(first), |run, next| {
-            if next.order > run.order {
-                run.after(next)
-            } else {
-                run.after_late(next)
-            }
-        });
+        let run = rest
+            .iter()
+            .fold(ValueRun::starting_with(first), |run, next| {
+                if next.order > run.order {
+                    run.with_newer_reading(next)
+                } else {
+                    run.with_late_reading(next)
+                }
+            });
         (run.since, run.rounds)
     }
 

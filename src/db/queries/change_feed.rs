@@ -24,6 +24,8 @@ use crate::session::{DbSession, Engine, values};
 /// visible later than a row with a higher ID.
 const REORDER_SECONDS: f64 = 5.0;
 
+const LIST_CHANGES: &str = "failed to list hosts whose state changed";
+
 /// Each observer's latest change in a range of IDs, and its latest loss or recovery of storage. The grouping is done
 /// by the database because a starting fleet writes one change per instance.
 const CHANGES: &str = "SELECT observer, max(id), \
@@ -32,25 +34,29 @@ const CHANGES: &str = "SELECT observer, max(id), \
 
 /// The codes by which [`conditions_query`] reports a host's condition. They only need to differ.
 const NO_CONDITION: i64 = 0;
+/// Two agents use the host's name.
 const NAME_CONFLICT: i64 = 1;
+/// The host's last reading arrived in the future, so the database's clock was set back.
 const DATED_IN_FUTURE: i64 = 2;
+/// A collector has recorded that it was listening and received nothing from the host.
 const PROVEN_SILENT: i64 = 3;
+/// There is no such record, but the host's collector has listened for longer than the host's timeout.
 const OVERDUE_WHILE_LISTENING: i64 = 4;
 
 /// Reports which hosts have changed since the previous poll.
 #[derive(Debug, Default)]
 pub struct ChangeFeed {
-    /// Changes up to this ID are no longer searched. None before the first poll.
-    floor: Option<i64>,
-    /// The highest ID at each recent poll, oldest first.
-    recent: VecDeque<(UtcTime, i64)>,
-    /// The previous result of [`CHANGES`], by host.
+    /// All changes up to this ID have been reported, and are no longer searched. None before the first poll.
+    settled_id: Option<i64>,
+    /// The time and the highest ID of each poll in the last [`REORDER_SECONDS`], oldest first.
+    recent_polls: VecDeque<(UtcTime, i64)>,
+    /// The previous result of [`CHANGES`], by host. It keeps a change that is found again from being reported twice.
     reported: BTreeMap<String, LatestChanges>,
     /// The previous result of [`conditions_query`].
     conditions: BTreeMap<String, i64>,
     overdue: OverdueSearch,
     /// When the list of agents and collectors was last read.
-    listed_at: Option<UtcTime>,
+    last_roster_at: Option<UtcTime>,
 }
 
 /// The IDs of a host's latest rows in `ha_change`; 0 if it has none.
@@ -94,45 +100,64 @@ impl ChangeFeed {
     }
 
     async fn read_changes(&mut self, session: &mut DbSession) -> Result<ChangedHosts, StoreError> {
-        let operation = "failed to list hosts whose state changed";
         let text = "SELECT now, (SELECT coalesce(max(id), 0) FROM ha_change) FROM ha_clock";
-        let (now, newest): (i64, i64) = session.fetch_one(operation, text, vec![]).await?;
+        let (now, newest_id): (i64, i64) = session.fetch_one(LIST_CHANGES, text, vec![]).await?;
         let mut changed = ChangedHosts::default();
-        let floor = match self.floor {
-            Some(floor) if floor <= newest => floor,
-            // This is the first poll, or the IDs went back, as after a restore.
-            _ => {
-                changed.is_reset = true;
-                self.recent.clear();
-                newest
-            }
-        };
-        let rows = if floor < newest {
-            session
-                .fetch_all(operation, CHANGES, values![floor, newest])
-                .await?
-        } else {
-            Vec::new()
-        };
-        self.compare_changes(rows, &mut changed);
-        self.floor = Some(match session.engine() {
-            Engine::Sqlite => newest,
-            Engine::Mysql => self
-                .advance_settled_id(UtcTime::from_unix_micros(now), newest)
-                .unwrap_or(floor),
-        });
-
-        self.overdue.prepare(session, now).await?;
-        let rows = self
-            .overdue
-            .fetch(session, conditions_query(), values![now])
+        self.add_value_changes(session, now, newest_id, &mut changed)
             .await?;
-        self.compare_conditions(rows, &mut changed);
+        self.add_condition_changes(session, now, &mut changed)
+            .await?;
         Ok(changed)
     }
 
+    /// Adds the hosts that have new rows in `ha_change`, up to `newest_id`.
+    async fn add_value_changes(
+        &mut self,
+        session: &mut DbSession,
+        now: i64,
+        newest_id: i64,
+        changed: &mut ChangedHosts,
+    ) -> Result<(), StoreError> {
+        let after_id = match self.settled_id {
+            Some(settled_id) if settled_id <= newest_id => settled_id,
+            // This is the first poll, or the IDs went back, as after a restore.
+            _ => {
+                changed.is_reset = true;
+                self.recent_polls.clear();
+                newest_id
+            }
+        };
+        let mut rows = Vec::new();
+        if after_id < newest_id {
+            rows = session
+                .fetch_all(LIST_CHANGES, CHANGES, values![after_id, newest_id])
+                .await?;
+        }
+        self.compare_changes(rows, changed);
+
+        let settled_id = match session.engine() {
+            // SQLite has one writer at a time, so its rows become visible in ID order.
+            Engine::Sqlite => newest_id,
+            Engine::Mysql => self
+                .advance_settled_id(UtcTime::from_unix_micros(now), newest_id)
+                .unwrap_or(after_id),
+        };
+        self.settled_id = Some(settled_id);
+        Ok(())
+    }
+
     /// Adds the hosts whose condition has begun, ended or changed since the previous poll.
-    fn compare_conditions(&mut self, rows: Vec<(String, i64)>, changed: &mut ChangedHosts) {
+    async fn add_condition_changes(
+        &mut self,
+        session: &mut DbSession,
+        now: i64,
+        changed: &mut ChangedHosts,
+    ) -> Result<(), StoreError> {
+        self.overdue.prepare(session, now).await?;
+        let rows: Vec<(String, i64)> = self
+            .overdue
+            .fetch(session, conditions_query(), values![now])
+            .await?;
         let current = rows
             .into_iter()
             .filter(|(_, condition)| *condition != NO_CONDITION)
@@ -143,9 +168,10 @@ impl ChangeFeed {
                 changed.urgent.push(host.clone());
             }
         }
+        Ok(())
     }
 
-    /// Adds the hosts with changes that were not yet reported.
+    /// Adds the hosts for which the `rows` of [`CHANGES`] have a higher ID than in the previous poll.
     fn compare_changes(&mut self, rows: Vec<(String, i64, i64)>, changed: &mut ChangedHosts) {
         let before = std::mem::take(&mut self.reported);
         for (host, any, urgent) in rows {
@@ -160,13 +186,19 @@ impl ChangeFeed {
         }
     }
 
-    /// Records the highest ID of this poll. Returns the highest ID of the newest poll that has just become older than
-    /// [`REORDER_SECONDS`], if there is one.
-    fn advance_settled_id(&mut self, now: UtcTime, newest: i64) -> Option<i64> {
-        self.recent.push_back((now, newest));
-        let is_old = |(at, _): &&(UtcTime, i64)| now.seconds_since(*at).abs() > REORDER_SECONDS;
-        let old = self.recent.iter().take_while(is_old).count();
-        self.recent.drain(..old).next_back().map(|(_, id)| id)
+    /// Records this poll, and forgets those older than [`REORDER_SECONDS`]. Returns the highest ID that the forgotten
+    /// polls had seen, below which no further row is expected. None if no poll was old enough.
+    fn advance_settled_id(&mut self, now: UtcTime, newest_id: i64) -> Option<i64> {
+        self.recent_polls.push_back((now, newest_id));
+        let mut settled_id = None;
+        // `abs` also expires the polls from before the clock was set back.
+        while let Some(&(polled_at, highest_id)) = self.recent_polls.front()
+            && now.seconds_since(polled_at).abs() > REORDER_SECONDS
+        {
+            settled_id = Some(highest_id);
+            self.recent_polls.pop_front();
+        }
+        settled_id
     }
 
     async fn read_roster(&mut self, session: &mut DbSession) -> Result<Roster, StoreError> {
@@ -174,7 +206,7 @@ impl ChangeFeed {
         let agents = fleet::agents(session).await?;
         let collectors = fleet::collectors(session).await?;
         let layout = Layout::read(session).await?;
-        let previous_roster_at = self.listed_at.replace(now).unwrap_or(now);
+        let previous_roster_at = self.last_roster_at.replace(now).unwrap_or(now);
         let expired = hosts_expired_between(session, layout, previous_roster_at, now).await?;
         Ok(Roster {
             now,
@@ -185,10 +217,7 @@ impl ChangeFeed {
     }
 }
 
-/// Lists the hosts with an expiry time, `received_at + believed_for`, in this range.
-///
-/// The query checks polling rounds and paths (publisher URLs). In the quiet layout, it also checks the unchanged
-/// readings that are not stored, whose arrival is recorded in `ha_watermark` or in their own row of `ha_steady`.
+/// Lists the hosts with a reading that expired in this range. A reading expires at `received_at + believed_for`.
 async fn hosts_expired_between(
     session: &mut DbSession,
     layout: Layout,
@@ -198,20 +227,28 @@ async fn hosts_expired_between(
     let from = from.unix_micros();
     let to = to.unix_micros();
     let paths = layout.name("ha_path");
-    let mut text = format!(
-        "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \
-         UNION SELECT path.observer FROM {paths} AS path LEFT JOIN ha_round AS heartbeat \
+    let expired_polls =
+        "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ?";
+    // A path is a publisher URL. The comparison with the shortest timeout rules out most paths cheaply.
+    let expired_paths = format!(
+        "SELECT path.observer FROM {paths} AS path LEFT JOIN ha_round AS heartbeat \
          ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
          WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
     );
-    let mut values = values![from, to, to, from, to];
+    let mut text = format!("{expired_polls} UNION {expired_paths}");
+    let mut values = values![from, to];
+    values.extend(values![to, from, to]);
+
+    // The quiet layout does not store unchanged readings. It records their arrival either for many hosts at once in
+    // `ha_watermark`, or for one host in `ha_steady`.
     if layout == Layout::Quiet {
         text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
-             ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ? \
-             UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
+             ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ?";
+        values.extend(values![from, to]);
+        text += " UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
              ON mark.id = steady.watermark WHERE steady.received_at <= ? \
              AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
-        values.extend(values![from, to, to, from, to]);
+        values.extend(values![to, from, to]);
     }
     let operation = "failed to list hosts with overdue readings";
     session
@@ -223,17 +260,27 @@ async fn hosts_expired_between(
 /// code of its condition.
 fn conditions_query() -> String {
     let has_name_conflict = is_shared();
+    let is_on_time = format!("agent.received_at >= clock.now - {TIMEOUT}");
+    let is_silence_recorded =
+        "liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at";
+    let has_collector_listened = format!(
+        "collector.listened_until > agent.received_at + {TIMEOUT} \
+         AND collector.listened_until > collector.listened_since + {TIMEOUT}"
+    );
+    // This cheap test excludes nearly all hosts.
+    let has_no_recent_reading = format!(
+        "agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX}"
+    );
     format!(
         "SELECT agent.observer, CASE WHEN {has_name_conflict} THEN {NAME_CONFLICT} \
          WHEN agent.received_at > clock.now THEN {DATED_IN_FUTURE} \
-         WHEN agent.received_at >= clock.now - {TIMEOUT} THEN {NO_CONDITION} \
-         WHEN liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at THEN {PROVEN_SILENT} \
-         WHEN collector.listened_until > agent.received_at + {TIMEOUT} \
-         AND collector.listened_until > collector.listened_since + {TIMEOUT} \
+         WHEN {is_on_time} THEN {NO_CONDITION} \
+         WHEN {is_silence_recorded} THEN {PROVEN_SILENT} \
+         WHEN {has_collector_listened} \
          THEN {OVERDUE_WHILE_LISTENING} ELSE {NO_CONDITION} END \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
          LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector \
-         WHERE (agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
+         WHERE ({has_no_recent_reading} \
          OR {has_name_conflict})"
     )
 }

@@ -130,43 +130,67 @@ pub(crate) async fn changes_since(
     session
         .begin_read("failed to start a transaction to read state changes")
         .await?;
-    let mut mark = ChangeCursor {
-        at: UtcTime::from_unix_micros(session.now().await?),
-        ..since
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let (mut observers, last_change) = list_changed_hosts(session, since.change, limit).await?;
+    // Silence writes no change, so overdue hosts need a query of their own.
+    let overdue = list_overdue_hosts(session, since.at, now, limit - observers.len()).await?;
+    observers.extend(overdue);
+    let observers: Vec<String> = observers.into_iter().collect();
+    let fleet = read_observers(session, now, &observers).await?;
+    session
+        .commit("failed to end the transaction after reading state changes")
+        .await?;
+    let mark = ChangeCursor {
+        change: last_change,
+        at: now,
     };
+    Ok(FleetChanges { fleet, mark })
+}
+
+/// Lists the first `limit` hosts with a change after the ID `after_id`. Also returns the ID of the last change that
+/// these hosts cover, from which the next call continues.
+async fn list_changed_hosts(
+    session: &mut DbSession,
+    after_id: i64,
+    limit: usize,
+) -> Result<(BTreeSet<String>, i64), StoreError> {
     let text = "SELECT id, observer FROM ha_change WHERE id > ? ORDER BY id LIMIT ?";
-    let values = values![since.change, CHANGE_ROWS_MAX];
+    let values = values![after_id, CHANGE_ROWS_MAX];
     let changes: Vec<(i64, String)> = session
         .fetch_all("failed to list hosts whose state changed", text, values)
         .await?;
     let mut observers = BTreeSet::new();
+    let mut last_id = after_id;
     for (id, observer) in changes {
         if observers.len() == limit && !observers.contains(&observer) {
             break;
         }
         observers.insert(observer);
-        mark.change = id;
+        last_id = id;
     }
-    // Silence writes no change, so overdue hosts need a query of their own.
+    Ok((observers, last_id))
+}
+
+/// Lists up to `limit` hosts whose heartbeat expired before `now`, and at most [`SILENCE_DELAY_MICROS`] before `since`.
+async fn list_overdue_hosts(
+    session: &mut DbSession,
+    since: UtcTime,
+    now: UtcTime,
+    limit: usize,
+) -> Result<Vec<String>, StoreError> {
+    // A heartbeat's arrival is recorded in its own row or in `ha_round`. `believed_for` is its timeout.
+    let last_heartbeat_at = later("state.received_at", "heartbeat.received_at");
     let text = AssertSqlSafe(format!(
         "SELECT state.observer FROM ha_state AS state JOIN ha_round AS heartbeat ON heartbeat.observer = state.observer \
          AND heartbeat.round = ? WHERE state.meter = 'compute.heartbeat' \
-         AND {} + heartbeat.believed_for BETWEEN ? AND ? - 1 LIMIT ?",
-        later("state.received_at", "heartbeat.received_at")
+         AND {last_heartbeat_at} + heartbeat.believed_for BETWEEN ? AND ? - 1 LIMIT ?"
     ));
-    let from = since.at.unix_micros().saturating_sub(SILENCE_DELAY_MICROS);
-    let remaining = i64::try_from(limit - observers.len()).unwrap_or(0);
-    let values = values![HEARTBEAT_ROUND, from, mark.at.unix_micros(), remaining];
-    let overdue: Vec<String> = session
-        .fetch_all("failed to list hosts with overdue readings", text, values)
-        .await?;
-    observers.extend(overdue);
-    let observers: Vec<String> = observers.into_iter().collect();
-    let fleet = read_observers(session, mark.at, &observers).await?;
+    let from = since.unix_micros().saturating_sub(SILENCE_DELAY_MICROS);
+    let limit = i64::try_from(limit).unwrap_or(0);
+    let values = values![HEARTBEAT_ROUND, from, now.unix_micros(), limit];
     session
-        .commit("failed to end the transaction after reading state changes")
-        .await?;
-    Ok(FleetChanges { fleet, mark })
+        .fetch_all("failed to list hosts with overdue readings", text, values)
+        .await
 }
 
 /// Reads all rows of some observers, and every collector, in one snapshot.
@@ -208,7 +232,7 @@ async fn read_observers(
 /// The queries for the paths, rounds, agent records and states of a list of observers. [`fetch_for_names`] fills in the
 /// names where a query has `IN (*)`.
 fn queries_for_observers() -> [String; 4] {
-    let states = states_query_where("metadata, paths", "observer IN (*)");
+    let states = states_query_where(DETAIL_COLUMNS, "observer IN (*)");
     [
         format!("{} WHERE path.observer IN (*)", paths_query().as_str()),
         format!("{ROUNDS_QUERY} WHERE round.observer IN (*)"),
@@ -235,7 +259,7 @@ pub(crate) async fn states_of(
     session: &mut DbSession,
     observer: &str,
 ) -> Result<Vec<StateRow>, StoreError> {
-    let text = states_query_where("metadata, paths", "observer = ?");
+    let text = states_query_where(DETAIL_COLUMNS, "observer = ?");
     session
         .fetch_all(
             "failed to read the host's current state",
@@ -245,27 +269,29 @@ pub(crate) async fn states_of(
         .await
 }
 
+/// The last two columns of a query for states.
+const DETAIL_COLUMNS: &str = "metadata, paths";
+/// An empty JSON object and list, which a brief query selects in place of [`DETAIL_COLUMNS`].
+const EMPTY_DETAIL_COLUMNS: &str = "'{}', '[]'";
+
 fn states_query(extent: Extent) -> SqlStr {
-    let (metadata, which) = match extent {
+    match extent {
         // Every row meets this condition. It makes SQLite use the primary key, which is ordered by observer.
-        Extent::Whole => ("metadata, paths", "observer >= ''"),
-        // Select an empty JSON object and list in place of the metadata and the paths. Of the pollster failures, only
-        // those of the storage check are included.
-        Extent::Brief => (
-            "'{}', '[]'",
+        Extent::Whole => states_query_where(DETAIL_COLUMNS, "observer >= ''"),
+        // Of the pollster failures, only those of the storage check are included.
+        Extent::Brief => states_query_where(
+            EMPTY_DETAIL_COLUMNS,
             "meter IN ('compute.heartbeat', 'storage_connectivity', 'pollster.failed') \
              AND (meter <> 'pollster.failed' OR resource LIKE '%/storage_connectivity')",
         ),
-    };
-    states_query_where(metadata, which)
+    }
 }
 
-/// The query for the rows of `ha_present` that match the condition `which`. `metadata` is the SQL for the last two
-/// columns, the metadata and the paths.
-fn states_query_where(metadata: &str, which: &str) -> SqlStr {
+/// The query for the rows of `ha_present` that match a condition.
+fn states_query_where(detail_columns: &str, condition: &str) -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT observer, meter, resource, epoch, seq, value, since, rounds, age, verdict, reason, place, \
-         cluster, quality, observed_at, confirmed_age, {metadata} FROM ha_present WHERE {which}"
+         cluster, quality, observed_at, confirmed_age, {detail_columns} FROM ha_present WHERE {condition}"
     ))
     .into_sql_str()
 }
@@ -275,6 +301,7 @@ impl FromRow for StateRow {
         let observer: String = row.read()?;
         let meter: String = row.read()?;
         let resource_id: String = row.read()?;
+        // `subject` and `table` identify the row in the error for a corrupt value.
         let subject = format!("{observer} {meter} {resource_id}");
         let table = "ha_state";
         Ok(StateRow {
@@ -284,17 +311,8 @@ impl FromRow for StateRow {
             since: UtcTime::from_unix_micros(row.read()?),
             rounds: row.read_count(table, &subject)?,
             age_seconds: row.read()?,
-            verdict: {
-                let verdict: String = row.read()?;
-                let reason: Option<String> = row.read()?;
-                let verdict = ReadingStatus::read(&verdict, reason.as_deref());
-                intact(table, &subject, verdict.ok_or(()))?
-            },
-            place: {
-                let place: Option<String> = row.read()?;
-                let place = place.map(|place| Place::read(&place).ok_or(()));
-                intact(table, &subject, place.transpose())?
-            },
+            verdict: read_verdict(row, &subject)?,
+            place: read_place(row, &subject)?,
             cluster: row.read()?,
             quality: row.read()?,
             observed_at: UtcTime::from_unix_micros(row.read()?),
@@ -306,6 +324,23 @@ impl FromRow for StateRow {
             resource_id,
         })
     }
+}
+
+/// Reads the columns `verdict` and `reason`. An unknown value means that the row is corrupt.
+fn read_verdict(row: &mut SqlRow<'_>, subject: &str) -> Result<ReadingStatus, StoreError> {
+    let verdict: String = row.read()?;
+    let reason: Option<String> = row.read()?;
+    let status = ReadingStatus::read(&verdict, reason.as_deref());
+    intact("ha_state", subject, status.ok_or(()))
+}
+
+/// Reads the column `place`, which shows whether an instance is still on its host. It is null for other states.
+fn read_place(row: &mut SqlRow<'_>, subject: &str) -> Result<Option<Place>, StoreError> {
+    let Some(text) = row.read::<Option<String>>()? else {
+        return Ok(None);
+    };
+    let place = intact("ha_state", subject, Place::read(&text).ok_or(()))?;
+    Ok(Some(place))
 }
 
 /// The SQL expression for how long a path stays fresh after its last delivery, in microseconds. That is the timeout of
@@ -355,12 +390,12 @@ impl FromRow for RoundRow {
     }
 }
 
-/// The query for every agent's record.
+/// The query for every agent's record. Its *rival* is a second agent that uses the same host name.
 fn observers_query() -> SqlStr {
-    let is_shared = is_shared();
+    let has_name_conflict = is_shared();
     AssertSqlSafe(format!(
         "SELECT agent.observer, agent.epoch, agent.seq, (clock.now - agent.received_at) / 1e6, \
-         (agent.received_at - agent.observed_at) / 1e6, CASE WHEN {is_shared} THEN agent.rival_epoch END, \
+         (agent.received_at - agent.observed_at) / 1e6, CASE WHEN {has_name_conflict} THEN agent.rival_epoch END, \
          (clock.now - agent.rival_at) / 1e6, agent.collector \
          FROM ha_clock AS clock CROSS JOIN ha_observer AS agent"
     ))
@@ -444,14 +479,18 @@ pub(crate) async fn clocks_in_history(
         .await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
     let engine = session.engine();
-    let behind = samples.into_iter().filter_map(|(host, taken, recorded)| {
-        let taken = engine.read_timestamp(&taken?)?;
-        let recorded = engine.read_timestamp(&recorded?)?;
-        let is_recent = now.seconds_since(recorded) < RECENT_SECONDS;
-        is_recent.then(|| (host, recorded.seconds_since(taken)))
-    });
-    // The rows are in ID order, so each host's newest sample wins.
-    Ok(behind.collect())
+    let parse_time = |text: Option<String>| engine.read_timestamp(&text?);
+    let mut seconds_behind = BTreeMap::new();
+    for (host, taken_at, recorded_at) in samples {
+        if let Some(taken_at) = parse_time(taken_at)
+            && let Some(recorded_at) = parse_time(recorded_at)
+            && now.seconds_since(recorded_at) < RECENT_SECONDS
+        {
+            // The rows are in ID order, so each host's newest sample wins.
+            seconds_behind.insert(host, recorded_at.seconds_since(taken_at));
+        }
+    }
+    Ok(seconds_behind)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::session::{DbSession, FromRow, SqlRow};
 
 /// How long after its last use a key still counts as in use, in seconds. This covers an agent that is down overnight
 /// and has not yet switched to a new key.
-const USED_SECONDS: f64 = 24.0 * 3600.0;
+const IN_USE_SECONDS: f64 = 24.0 * 3600.0;
 
 /// A record that a host authenticated with a key.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,18 +44,19 @@ pub(crate) async fn uses(session: &mut DbSession) -> Result<Vec<HostKeyUse>, Sto
         .await
 }
 
-/// Lists the hosts that need each key. A host needs only the newest key that it recently used.
+/// Lists the hosts that need each key. Of the keys that a host recently used, it needs only the newest, which has the
+/// highest number.
 pub fn users(uses: Vec<HostKeyUse>) -> BTreeMap<u32, Vec<String>> {
-    let mut newest: BTreeMap<String, u32> = BTreeMap::new();
+    let mut newest_key_by_host: BTreeMap<String, u32> = BTreeMap::new();
     for used in uses {
-        if used.last_seconds_ago < USED_SECONDS {
-            let number = newest.entry(used.host).or_default();
+        if used.last_seconds_ago < IN_USE_SECONDS {
+            let number = newest_key_by_host.entry(used.host).or_default();
             *number = used.number.max(*number);
         }
     }
-    let mut users: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-    for (host, number) in newest {
-        users.entry(number).or_default().push(host);
+    let mut hosts_by_key: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+    for (host, number) in newest_key_by_host {
+        hosts_by_key.entry(number).or_default().push(host);
     }
-    users
+    hosts_by_key
 }

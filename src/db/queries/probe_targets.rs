@@ -55,6 +55,7 @@ async fn read_host_metadata(
         .fetch_all("failed to read the hosts' addresses", text, vec![])
         .await?;
     let hosts = rows.into_iter().map(|(host, metadata)| {
+        // Unreadable metadata counts as empty, so that one host cannot fail the query for all.
         let metadata: HostMetadata = serde_json::from_str(&metadata).unwrap_or_default();
         (host, metadata)
     });
@@ -65,15 +66,16 @@ async fn keyed_controllers(session: &mut DbSession) -> Result<BTreeSet<String>, 
     let operation = "failed to read the collectors' hosts";
     let text = "SELECT collector FROM ha_collector";
     let collectors: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
+    // Key 0 is derived from the shared secret, so it is not a host key.
     let text = "SELECT observer FROM ha_host_key WHERE number > 0";
-    let keyed: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
+    let hosts_with_key: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
     // A collector's name is HOST or HOST:PORT.
-    let hosts: BTreeSet<&str> = collectors
+    let collector_hosts: BTreeSet<&str> = collectors
         .iter()
         .filter_map(|name| name.split(':').next())
         .collect();
-    Ok(keyed
+    Ok(hosts_with_key
         .into_iter()
-        .filter(|host| hosts.contains(host.as_str()))
+        .filter(|host| collector_hosts.contains(host.as_str()))
         .collect())
 }

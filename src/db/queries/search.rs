@@ -46,6 +46,21 @@ enum Position {
 }
 
 impl Position {
+    /// The SQL condition that selects the samples from this position on, with its parameters. None at the end.
+    fn condition(&self) -> Option<(&'static str, Vec<SqlValue>)> {
+        match self {
+            Position::Newest => Some(("sample.timestamp IS NOT NULL", Vec::new())),
+            Position::After(timestamp, id) => Some((
+                "sample.timestamp <= ? AND (sample.timestamp < ? OR sample.id < ?)",
+                values![timestamp, timestamp, *id],
+            )),
+            Position::Undated(id) => {
+                Some(("sample.timestamp IS NULL AND sample.id < ?", values![*id]))
+            }
+            Position::End => None,
+        }
+    }
+
     /// The position after a page that was not full, and so was the last of its kind. The samples without a timestamp
     /// follow those with one.
     fn after_short_page(&self) -> Position {
@@ -87,27 +102,19 @@ pub(crate) async fn samples(
     } else {
         "SELECT"
     };
-    while page.left > 0 {
+    // The loop repeats only if no sample with a timestamp is left, in order to continue with those that have none.
+    while page.left > 0
+        && let Some((from_position, position_values)) = page.position.condition()
+    {
         let (conditions, mut values) = filter_to_sql(filter, session.engine());
-        let after = match &page.position {
-            Position::Newest => "sample.timestamp IS NOT NULL",
-            Position::After(moment, id) => {
-                values.extend(values![moment, moment, *id]);
-                "sample.timestamp <= ? AND (sample.timestamp < ? OR sample.id < ?)"
-            }
-            Position::Undated(id) => {
-                values.push((*id).into());
-                "sample.timestamp IS NULL AND sample.id < ?"
-            }
-            Position::End => break,
-        };
+        values.extend(position_values);
         let size = page.left.min(SAMPLES_MAX);
         values.push(i64::try_from(size).unwrap_or(i64::MAX).into());
         let text = format!(
             "{select} sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
              sample.volume, meter.unit, sample.timestamp, sample.recorded_at, resource.user_id, \
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
-             {FROM_SAMPLES}{conditions} AND {after} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
+             {FROM_SAMPLES}{conditions} AND {from_position} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
         );
         let sample_rows: Vec<SampleRow> = session
             .fetch_all("failed to query samples", AssertSqlSafe(text), values)
@@ -127,6 +134,7 @@ pub(crate) async fn samples(
 
 struct SampleRow {
     id: i64,
+    /// The timestamp in the table's format, for the cursor. The query selects it a second time for the cells.
     timestamp: Option<String>,
     /// The cells, in the order of `ha_status::query::SAMPLES`.
     cells: Vec<Value>,
@@ -201,18 +209,23 @@ pub(crate) async fn meters(
         return Ok(None);
     };
     let (conditions, filter_values) = filter_to_sql(filter, session.engine());
-    // This query finds the newest sample of each (meter, resource) pair with one index lookup. With max(), or with an
+    // This finds the newest sample of a meter and a `resource` row with one index lookup. With max(), or with an
     // ORDER BY that omits the leading index columns, MySQL would read all of the pair's samples.
+    let newest_sample_id = "SELECT sample.id FROM sample WHERE sample.meter_id = meter.id \
+         AND sample.resource_id = resource.internal_id \
+         ORDER BY sample.meter_id DESC, sample.resource_id DESC, sample.id DESC LIMIT 1";
+    let pairs = format!(
+        "SELECT meter.id AS meter_id, resource.resource_id AS resource_id, ({newest_sample_id}) AS newest \
+         FROM resource CROSS JOIN meter WHERE resource.resource_id > ? AND resource.resource_id <= ?"
+    );
+    // A resource has one row for each version of its metadata. `nth = 1` picks the row with the newest sample.
+    let ranked = format!(
+        "SELECT newest, row_number() OVER (PARTITION BY meter_id, resource_id ORDER BY newest DESC) AS nth \
+         FROM ({pairs}) AS pairs WHERE newest IS NOT NULL"
+    );
     let text = format!(
         "SELECT meter.name, meter.type, meter.unit, resource.resource_id, \
-         resource.user_id, resource.project_id, resource.source_id FROM (\
-         SELECT newest, row_number() OVER (PARTITION BY meter_id, resource_id ORDER BY newest DESC) AS nth \
-         FROM (SELECT meter.id AS meter_id, resource.resource_id AS resource_id, \
-         (SELECT sample.id FROM sample WHERE sample.meter_id = meter.id \
-         AND sample.resource_id = resource.internal_id \
-         ORDER BY sample.meter_id DESC, sample.resource_id DESC, sample.id DESC LIMIT 1) AS newest \
-         FROM resource CROSS JOIN meter WHERE resource.resource_id > ? AND resource.resource_id <= ?\
-         ) AS pairs WHERE newest IS NOT NULL) AS ranked \
+         resource.user_id, resource.project_id, resource.source_id FROM ({ranked}) AS ranked \
          JOIN sample ON sample.id = ranked.newest JOIN meter ON meter.id = sample.meter_id \
          JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
          ORDER BY resource.resource_id, meter.name, meter.id"
@@ -241,29 +254,13 @@ pub(crate) async fn resources(
          AND resource.resource_id > ? AND resource.resource_id <= ? \
          GROUP BY resource.resource_id ORDER BY resource.resource_id"
     );
-    let operation = "failed to query resources";
     let time_ranges: Vec<(String, Option<String>, Option<String>)> = session
-        .fetch_all(operation, AssertSqlSafe(text), values)
+        .fetch_all("failed to query resources", AssertSqlSafe(text), values)
         .await?;
     let mut rows = Vec::with_capacity(time_ranges.len());
     for (resource, first, last) in time_ranges {
-        // Take the attributes from the resource's newest sample. Its samples may all lack a timestamp.
-        let timestamp_condition = if last.is_some() {
-            " AND sample.timestamp = ?"
-        } else {
-            ""
-        };
-        let text = format!(
-            "SELECT resource.source_id, resource.user_id, resource.project_id, \
-             resource.resource_metadata {FROM_SAMPLES} AND resource.resource_id = ?{timestamp_condition} \
-             ORDER BY sample.id DESC LIMIT 1"
-        );
-        let mut values = values![&resource];
-        values.extend(last.as_deref().map(SqlValue::from));
-        let newest: Vec<TextRow<4>> = session
-            .fetch_all(operation, AssertSqlSafe(text), values)
-            .await?;
-        let Some(TextRow([source, user, project, metadata])) = newest.into_iter().next() else {
+        let attributes = newest_attributes(session, &resource, last.as_deref()).await?;
+        let Some(TextRow([source, user, project, metadata])) = attributes else {
             continue;
         };
         let timestamp_cell =
@@ -280,6 +277,30 @@ pub(crate) async fn resources(
         ]);
     }
     Ok(Some(rows))
+}
+
+/// Reads the source, user, project and metadata of a resource's newest sample. `last_timestamp` is None if none of its
+/// samples has a timestamp. Returns None if the samples have been deleted meanwhile.
+async fn newest_attributes(
+    session: &mut DbSession,
+    resource: &str,
+    last_timestamp: Option<&str>,
+) -> Result<Option<TextRow<4>>, StoreError> {
+    let mut values = vec![SqlValue::from(resource)];
+    let mut timestamp_condition = "";
+    if let Some(timestamp) = last_timestamp {
+        timestamp_condition = " AND sample.timestamp = ?";
+        values.push(SqlValue::from(timestamp));
+    }
+    let text = format!(
+        "SELECT resource.source_id, resource.user_id, resource.project_id, \
+         resource.resource_metadata {FROM_SAMPLES} AND resource.resource_id = ?{timestamp_condition} \
+         ORDER BY sample.id DESC LIMIT 1"
+    );
+    let rows: Vec<TextRow<4>> = session
+        .fetch_all("failed to query resources", AssertSqlSafe(text), values)
+        .await?;
+    Ok(rows.into_iter().next())
 }
 
 /// The resource IDs of one page: those above `after`, up to and including `until`.
@@ -321,7 +342,6 @@ pub(crate) async fn statistics(
     period: Option<Duration>,
     groups: &[Field],
 ) -> Result<Vec<Row>, StoreError> {
-    let engine = session.engine();
     let mut periods = None;
     if let Some(length) = period {
         let length = i64::try_from(length.as_micros()).unwrap_or(i64::MAX).max(1);
@@ -333,13 +353,32 @@ pub(crate) async fn statistics(
             length,
         });
     }
+    let (text, values) = statistics_query(session.engine(), filter, periods, groups);
+    let found: Vec<GroupStatistics> = session
+        .fetch_all(
+            "failed to query sample statistics",
+            AssertSqlSafe(text),
+            values,
+        )
+        .await?;
+    let rows = found.into_iter().map(|group| group.cells(periods, groups));
+    Ok(rows.collect())
+}
+
+/// Builds the query whose rows are [`GroupStatistics`], and its parameters.
+fn statistics_query(
+    engine: Engine,
+    filter: &Filter,
+    periods: Option<Periods>,
+    groups: &[Field],
+) -> (String, Vec<SqlValue>) {
     let (conditions, filter_values) = filter_to_sql(filter, engine);
     // Without periods, all samples are in period 0, even those that have no timestamp.
-    let mut period = "0";
+    let mut period_number = "0";
     let mut only_dated = "";
     let mut values = Vec::new();
     if let Some(Periods { start, length }) = periods {
-        period = period_number_sql(engine);
+        period_number = period_number_sql(engine);
         only_dated = " AND sample.timestamp IS NOT NULL";
         values = values![start, length];
     }
@@ -354,7 +393,7 @@ pub(crate) async fn statistics(
     });
     // Groups without any volume are omitted.
     let text = format!(
-        "SELECT {period} AS nth, meter.unit AS unit, {resource} AS by_resource, {user} AS by_user, \
+        "SELECT {period_number} AS nth, meter.unit AS unit, {resource} AS by_resource, {user} AS by_user, \
          {project} AS by_project, {source} AS by_source, \
          max(sample.volume), min(sample.volume), avg(sample.volume), sum(sample.volume), \
          count(sample.volume), min(sample.timestamp), max(sample.timestamp) {FROM_SAMPLES}{conditions}{only_dated} \
@@ -362,15 +401,7 @@ pub(crate) async fn statistics(
          HAVING count(sample.volume) > 0 \
          ORDER BY nth, by_resource, by_user, by_project, by_source, unit"
     );
-    let found: Vec<GroupStatistics> = session
-        .fetch_all(
-            "failed to query sample statistics",
-            AssertSqlSafe(text),
-            values,
-        )
-        .await?;
-    let rows = found.into_iter().map(|group| group.cells(periods, groups));
-    Ok(rows.collect())
+    (text, values)
 }
 
 /// The SQL for the number of a sample's period: (timestamp - start) / length. Its two parameters are the start and the
@@ -419,10 +450,10 @@ async fn first_period_start(
 /// Statistics of a group in a period.
 struct GroupStatistics {
     /// The period's number, from 0.
-    nth: i64,
+    period_number: i64,
     unit: Value,
     /// The resource, user, project and source; empty for a field that is not grouped by.
-    by: [Value; 4],
+    group_values: [Value; 4],
     /// The maximum, minimum, average and sum of the volumes.
     volumes: [Option<f64>; 4],
     count: i64,
@@ -433,9 +464,9 @@ struct GroupStatistics {
 impl FromRow for GroupStatistics {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         Ok(GroupStatistics {
-            nth: row.read()?,
+            period_number: row.read()?,
             unit: read_text(row)?,
-            by: TextRow::from_row(row)?.0,
+            group_values: TextRow::from_row(row)?.0,
             volumes: [row.read()?, row.read()?, row.read()?, row.read()?],
             count: row.read()?,
             first: row.read_timestamp()?,
@@ -450,7 +481,7 @@ impl GroupStatistics {
         let GroupStatistics { first, last, .. } = self;
         let (period_seconds, start, end) = match periods {
             Some(Periods { start, length }) => {
-                let start = start.saturating_add(self.nth.saturating_mul(length));
+                let start = start.saturating_add(self.period_number.saturating_mul(length));
                 let end = start.saturating_add(length);
                 (
                     length / 1_000_000,
@@ -458,10 +489,11 @@ impl GroupStatistics {
                     Some(UtcTime::from_unix_micros(end)),
                 )
             }
+            // Without periods, one row spans all samples.
             None => (0, first, last),
         };
         let mut group = serde_json::Map::new();
-        for ((name, field), value) in GROUPS.into_iter().zip(self.by) {
+        for ((name, field), value) in GROUPS.into_iter().zip(self.group_values) {
             if groups.contains(&field) {
                 group.insert(name.to_owned(), value);
             }
@@ -515,28 +547,41 @@ fn filter_to_sql(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
                 values.push(engine.format_time(*at).into());
             }
             Condition::Metadata(key, comparison, value) => {
-                let (table, value): (_, Option<SqlValue>) = match value {
-                    Literal::None => ("metadata_text", None),
-                    Literal::Text(text) => ("metadata_text", Some(engine.text(text).into())),
-                    Literal::Truth(truth) => ("metadata_bool", Some((*truth).into())),
-                    Literal::Int(number) => ("metadata_int", Some((*number).into())),
-                    Literal::Float(number) => ("metadata_float", Some((*number).into())),
-                };
-                let (compares, placeholder) = match (&value, comparison) {
-                    (Some(_), _) => (sql_operator(*comparison), " ?"),
-                    (None, Comparison::Equal) => ("IS NULL", ""),
-                    (None, _) => ("IS NOT NULL", ""),
-                };
-                text.push_str(&format!(
-                    "EXISTS (SELECT 1 FROM {table} WHERE {table}.id = resource.internal_id \
-                     AND {table}.meta_key = ? AND {table}.value {compares}{placeholder})"
-                ));
+                let (sql, parameter) = metadata_condition(*comparison, value, engine);
+                text.push_str(&sql);
                 values.push(engine.text(key).into());
-                values.extend(value);
+                values.extend(parameter);
             }
         }
     }
     (text, values)
+}
+
+/// The SQL condition that compares a metadata key with a literal. Its first parameter is the key. The second is the
+/// returned value; there is none for a comparison with null.
+fn metadata_condition(
+    comparison: Comparison,
+    literal: &Literal,
+    engine: Engine,
+) -> (String, Option<SqlValue>) {
+    // Ceilometer has one metadata table for each type.
+    let (table, value): (_, Option<SqlValue>) = match literal {
+        Literal::None => ("metadata_text", None),
+        Literal::Text(text) => ("metadata_text", Some(engine.text(text).into())),
+        Literal::Truth(truth) => ("metadata_bool", Some((*truth).into())),
+        Literal::Int(number) => ("metadata_int", Some((*number).into())),
+        Literal::Float(number) => ("metadata_float", Some((*number).into())),
+    };
+    let test = match (&value, comparison) {
+        (Some(_), _) => format!("{} ?", sql_operator(comparison)),
+        (None, Comparison::Equal) => "IS NULL".to_owned(),
+        (None, _) => "IS NOT NULL".to_owned(),
+    };
+    let sql = format!(
+        "EXISTS (SELECT 1 FROM {table} WHERE {table}.id = resource.internal_id \
+         AND {table}.meta_key = ? AND {table}.value {test})"
+    );
+    (sql, value)
 }
 
 fn column_name(field: Field) -> &'static str {

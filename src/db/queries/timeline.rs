@@ -1,6 +1,7 @@
 //! Reads past state changes and gateway measurements for timelines and charts.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use ha_model::storage_probe::LOST_STORAGE;
 use ha_model::{ChangeRow, FigureRow, UtcTime, meters};
@@ -32,20 +33,30 @@ pub(crate) async fn read(
         Some(observer) => ("observer = ? AND ", values![observer]),
         None => ("", values![]),
     };
-    let begin = from.before(LOSS_LOOKBACK_SECONDS);
+    let lookback_start = from.before(LOSS_LOOKBACK_SECONDS);
     values.extend(values![
-        begin.unix_micros(),
+        lookback_start.unix_micros(),
         from.unix_micros(),
         to.unix_micros(),
         CHANGES_MAX
     ]);
+    // `before_volume` is the value before the change. It is null for the first reading of a state.
+    let is_new_state_or_instance_change =
+        "before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume";
+    // The following three kinds of change are also read from outside the range.
+    let is_host_event = format!("meter IN ('compute.heartbeat', '{CONFLICT}', '{LOST_STORAGE}')");
+    let is_connectivity_lost_or_regained = "meter IN ('storage_connectivity', 'hypervisor.connectivity') \
+         AND (volume = 0 OR before_volume = 0)";
+    // Unlike a connectivity, a gateway's status is 0 if all is well.
+    let is_gateway_failed_or_recovered =
+        "meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)";
     let text = format!(
         "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
          WHERE {observer_condition}since >= ? AND (since >= ? AND since < ? \
-         AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
-         OR meter IN ('compute.heartbeat', '{CONFLICT}', '{LOST_STORAGE}') \
-         OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
-         OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
+         AND ({is_new_state_or_instance_change}) \
+         OR {is_host_event} \
+         OR {is_connectivity_lost_or_regained} \
+         OR {is_gateway_failed_or_recovered}) \
          ORDER BY since DESC, id DESC LIMIT ?"
     );
     let mut changes: Vec<ChangeRow> = session
@@ -55,11 +66,15 @@ pub(crate) async fn read(
             values,
         )
         .await?;
+    // The query sorts in descending order, so that its limit keeps the newest changes.
     changes.reverse();
     Ok(drop_changes_during_conflicts(changes))
 }
 
-/// Removes the changes made while two agents used a host's name, since either may have caused them.
+/// Removes the changes made while two agents used a host's name, since either may have caused them. The rows that
+/// record these conflicts are removed too. Changes of the heartbeat are kept.
+///
+/// For example, a value goes from 1 to 0 during a conflict, and to 2 afterwards. The result is one change from 1 to 2.
 fn drop_changes_during_conflicts(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
     let conflicts: Vec<ChangeRow> = changes
         .extract_if(.., |row| row.meter == CONFLICT)
@@ -67,36 +82,45 @@ fn drop_changes_during_conflicts(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> 
     if conflicts.is_empty() {
         return changes;
     }
-    let mut periods: BTreeMap<String, Vec<_>> = BTreeMap::new();
-    for row in conflicts {
-        let until = row.before.map_or(row.since, |(_, until)| until);
-        let of_host = periods.entry(row.observer).or_default();
-        of_host.push(row.since..=until);
-    }
-    // Remember each state's value from before the conflict. It becomes the previous value of the state's next change.
-    let mut before_conflict = BTreeMap::new();
+    let periods_by_host = conflict_periods(conflicts);
+    let mut value_before_conflict = BTreeMap::new();
     let mut kept = Vec::with_capacity(changes.len());
     for mut row in changes {
-        let Some(periods) = periods.get(&row.observer) else {
+        let Some(periods) = periods_by_host.get(&row.observer) else {
             kept.push(row);
             continue;
         };
-        let state = (
+        let state_key = (
             row.observer.clone(),
             row.meter.clone(),
             row.resource_id.clone(),
         );
         let is_during_conflict = periods.iter().any(|period| period.contains(&row.since));
         if is_during_conflict && row.meter != meters::HEARTBEAT.name {
-            before_conflict.entry(state).or_insert(row.before);
+            // Drop the change. If it is the state's first in this conflict, remember the value that it replaced.
+            value_before_conflict.entry(state_key).or_insert(row.before);
             continue;
         }
-        if let Some(before) = before_conflict.remove(&state) {
+        if let Some(before) = value_before_conflict.remove(&state_key) {
             row.before = before;
         }
         kept.push(row);
     }
     kept
+}
+
+/// The periods of each host's name conflicts. A conflict's row has its start in `since`, and its end in `before`.
+fn conflict_periods(conflicts: Vec<ChangeRow>) -> BTreeMap<String, Vec<RangeInclusive<UtcTime>>> {
+    let mut periods_by_host: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for row in conflicts {
+        let ended_at = match row.before {
+            Some((_volume, until)) => until,
+            None => row.since,
+        };
+        let periods = periods_by_host.entry(row.observer).or_default();
+        periods.push(row.since..=ended_at);
+    }
+    periods_by_host
 }
 
 impl FromRow for ChangeRow {
@@ -133,7 +157,8 @@ pub(crate) async fn figures(
          FROM resource JOIN sample ON sample.resource_id = resource.internal_id JOIN meter ON meter.id = sample.meter_id \
          WHERE resource.resource_id >= ? AND resource.resource_id < ? AND meter.name IN (?, ?) \
          AND sample.timestamp >= ? AND sample.timestamp < ? AND sample.id % ? = 0 ORDER BY sample.timestamp LIMIT ?";
-    // `0` follows `/` in ASCII, so this range matches the prefix `HOST/`.
+    // A gateway's resource ID is `HOST/GATEWAY`. `0` follows `/` in ASCII, so the range from `HOST/` up to `HOST0`
+    // matches all gateways of the host.
     let values = values![
         format!("{host}/"),
         format!("{host}0"),

@@ -1,4 +1,6 @@
 //! Creates Ceilometer's history tables, or adopts those of an existing Ceilometer database.
+//!
+//! Ceilometer records its schema version in the table `migrate_version`. This project records its own in `ha_schema`.
 
 use super::versions::{Installed, SCHEMA_LOG, TAKEN_OVER, columns};
 use crate::error::StoreError;
@@ -29,26 +31,20 @@ pub(super) async fn create_or_adopt(
     session: &mut DbSession,
     installed: &Installed,
 ) -> Result<Option<String>, StoreError> {
-    let has = |name: &str| installed.has_table(name);
-    let mut versions: Vec<i64> = Vec::new();
-    if has("migrate_version") {
-        let text = "SELECT version FROM migrate_version WHERE repository_id = 'ceilometer'";
-        versions = session
-            .fetch_all("failed to read migrate_version", text, vec![])
-            .await?;
-    }
-    let has_any = has("migrate_version") || NEEDED_COLUMNS.iter().any(|(table, _)| has(table));
+    let migrate_version = read_migrate_version(session, installed).await?;
     // An earlier run was interrupted while creating Ceilometer's tables, which MySQL cannot roll back: `ha_schema`
-    // exists, but `migrate_version` has no row yet.
-    let was_interrupted = installed.version.is_none() && has("ha_schema") && versions.is_empty();
-    if !has_any || was_interrupted {
+    // exists, but neither it nor `migrate_version` has a row yet.
+    let was_interrupted = installed.has_table("ha_schema")
+        && installed.version.is_none()
+        && migrate_version.is_none();
+    if !has_any_ceilometer_table(installed) || was_interrupted {
         create_tables(session).await?;
         return Ok(Some(format!(
             "created Ceilometer's tables (migrate_version {MIGRATE_VERSION})"
         )));
     }
 
-    check_version(installed, versions.first().copied())?;
+    check_version(installed, migrate_version)?;
     check_columns(session).await?;
     if installed.version.is_some() {
         // An earlier run has created or adopted the tables.
@@ -60,6 +56,28 @@ pub(super) async fn create_or_adopt(
     );
     SCHEMA_LOG.record(session, TAKEN_OVER, &what).await?;
     Ok(Some(what))
+}
+
+/// Reads Ceilometer's own schema version. None if its table or its row is missing.
+async fn read_migrate_version(
+    session: &mut DbSession,
+    installed: &Installed,
+) -> Result<Option<i64>, StoreError> {
+    if !installed.has_table("migrate_version") {
+        return Ok(None);
+    }
+    let text = "SELECT version FROM migrate_version WHERE repository_id = 'ceilometer'";
+    let versions: Vec<i64> = session
+        .fetch_all("failed to read migrate_version", text, vec![])
+        .await?;
+    Ok(versions.first().copied())
+}
+
+fn has_any_ceilometer_table(installed: &Installed) -> bool {
+    installed.has_table("migrate_version")
+        || NEEDED_COLUMNS
+            .iter()
+            .any(|(table, _)| installed.has_table(table))
 }
 
 async fn create_tables(session: &mut DbSession) -> Result<(), StoreError> {

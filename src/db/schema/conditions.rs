@@ -7,6 +7,8 @@
 //! A *proof of silence* in `ha_liveness` says that a collector was listening for that long and still received nothing;
 //! see `plan::liveness::silence`.
 //!
+//! Times are in microseconds. The column `believed_for` is a reading's timeout, and an `epoch` is one run of an agent.
+//!
 //! Pure: no I/O and no clock.
 
 use crate::plan::liveness::silence::VALID_MICROS;
@@ -28,8 +30,8 @@ pub const JOINS: &str =
         AND heartbeat.epoch = agent.epoch
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
 
-/// Joins the host's collector. The `listener` columns are null if that collector runs a release that does not write
-/// `ha_liveness`.
+/// Joins the host's collector, and that collector's own row in `ha_listener`, which has an empty path. The `listener`
+/// columns are null if the collector runs a release that does not write `ha_liveness`.
 pub(super) const COLLECTOR_JOINS: &str =
     "LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector
     LEFT JOIN ha_listener AS listener ON listener.collector = collector.collector AND listener.path = ''
@@ -38,7 +40,7 @@ pub(super) const COLLECTOR_JOINS: &str =
 /// How long after its last reading a host is overdue.
 pub const TIMEOUT: &str = "coalesce(heartbeat.believed_for, agent.believed_for)";
 
-/// Whether two agents currently use the host name.
+/// Whether two agents currently use the host name. `rival_at` is when the second agent was last seen.
 pub fn is_shared() -> String {
     format!(
         "agent.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
@@ -50,12 +52,20 @@ pub(super) fn is_overdue() -> String {
     format!("agent.received_at < clock.now - {TIMEOUT}")
 }
 
-/// Whether a collector's proof of silence is still valid and no message has arrived since it began.
-pub(super) fn is_proven() -> String {
+/// Whether a collector's proof of silence is still valid and no message of any kind has arrived since it began.
+pub(super) fn is_silence_proven() -> String {
+    // The upper bound rejects a proof from before the database's clock was set back.
+    let is_proof_current = format!(
+        "liveness.silent_until BETWEEN clock.now AND clock.now + {HEARTBEAT_AGE_MICROS_MAX} + {FUTURE_MICROS_MAX}"
+    );
+    let no_reading_since = "liveness.silent_since >= agent.received_at";
+    // A message that was refused, delayed or wrongly dated still shows that the host is alive.
+    let no_unusable_message_since = "liveness.silent_since >= coalesce(liveness.unusable_at, 0)";
+    let no_misdated_message_since = "liveness.silent_since >= coalesce(agent.clock_off_at, 0)";
     format!(
-        "liveness.silent_until BETWEEN clock.now AND clock.now + {HEARTBEAT_AGE_MICROS_MAX} + {FUTURE_MICROS_MAX}
-                AND liveness.silent_since >= agent.received_at AND liveness.silent_since >= coalesce(liveness.unusable_at, 0)
-                AND liveness.silent_since >= coalesce(agent.clock_off_at, 0)"
+        "{is_proof_current}
+                AND {no_reading_since} AND {no_unusable_message_since}
+                AND {no_misdated_message_since}"
     )
 }
 
@@ -64,37 +74,41 @@ pub(super) fn is_collector_silent() -> String {
     format!("collector.sent_at < clock.now - {HEARTBEAT_AGE_MICROS_MAX}")
 }
 
-/// The SQL condition that the host's collector has been listening for at most `timeout` since the time `last`.
-pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
-    format!(
-        "collector.listened_until <= {timeout} + {}",
-        later("collector.listened_since", last)
-    )
+/// Whether the host's collector has listened for at most `timeout` since `last_arrival`, or since it began to listen if
+/// that was later. It may then have missed a reading. Both arguments are SQL expressions.
+pub(super) fn is_listening_too_briefly(last_arrival: &str, timeout: &str) -> String {
+    let waiting_since = later("collector.listened_since", last_arrival);
+    format!("collector.listened_until <= {timeout} + {waiting_since}")
 }
 
-/// The SQL expression for the reason why an overdue host's state is unknown. It evaluates to the argument `silent` if
-/// the host is silent. The last case preserves the rule of release 0.2 for hosts whose collector runs that release.
+/// The SQL expression that explains why a host is overdue. It evaluates to one of these:
 ///
-/// `collector_deaf` means that the collector is running, but has not shown that it could have received the host's
-/// readings. `clock_off` means that the host's readings arrive with wrong timestamps.
-pub(super) fn overdue_reason(silent: &str) -> String {
-    let is_proven = is_proven();
+/// - the argument `if_host_silent`, if the host itself has stopped sending;
+/// - `collector_silent`, if its collector is not running;
+/// - `collector_deaf`, if its collector is running, but has not shown that it could have received the readings;
+/// - `clock_off`, if its readings arrive with wrong timestamps;
+/// - `stale`, if its messages arrive, but are refused or delayed.
+pub(super) fn overdue_reason(if_host_silent: &str) -> String {
+    let is_silence_proven = is_silence_proven();
     let is_collector_silent = is_collector_silent();
     let is_listening_too_briefly = is_listening_too_briefly("agent.received_at", TIMEOUT);
-    let is_unusable = is_unusable();
+    let has_misdated_messages = format!("agent.clock_off_at >= clock.now - {TIMEOUT}");
+    let has_unusable_messages = has_unusable_messages();
+    // A collector of release 0.2 writes no proofs, so its hosts reach the `ELSE` and count as silent without one.
+    let collector_writes_proofs = "listener.collector IS NOT NULL";
     format!(
-        "CASE WHEN {is_proven} THEN {silent}
+        "CASE WHEN {is_silence_proven} THEN {if_host_silent}
                 WHEN {is_collector_silent} THEN 'collector_silent'
                 WHEN {is_listening_too_briefly} THEN 'collector_deaf'
-                WHEN agent.clock_off_at >= clock.now - {TIMEOUT} THEN 'clock_off'
-                WHEN {is_unusable} THEN 'stale'
-                WHEN listener.collector IS NOT NULL THEN 'collector_deaf'
-                ELSE {silent} END"
+                WHEN {has_misdated_messages} THEN 'clock_off'
+                WHEN {has_unusable_messages} THEN 'stale'
+                WHEN {collector_writes_proofs} THEN 'collector_deaf'
+                ELSE {if_host_silent} END"
     )
 }
 
 /// Whether the host recently sent messages that were refused or delayed.
-pub(super) fn is_unusable() -> String {
+pub(super) fn has_unusable_messages() -> String {
     format!("liveness.unusable_at >= clock.now - {TIMEOUT} - {HEARTBEAT_AGE_MICROS_MAX}")
 }
 

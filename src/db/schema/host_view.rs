@@ -8,8 +8,8 @@
 //! Pure: no I/O and no clock.
 
 use super::conditions::{
-    COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, is_overdue, is_proven, is_shared, is_unusable,
-    later, overdue_reason,
+    COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, has_unusable_messages, is_overdue, is_shared,
+    is_silence_proven, later, overdue_reason,
 };
 use crate::session::Engine;
 
@@ -33,12 +33,14 @@ const POWEROFF: i64 = 3;
 ///
 /// The inner query gathers the evidence about each host, and the outer one derives the host's state from it.
 pub(super) fn definition(engine: Engine, states: &str) -> String {
-    // A host that nobody pings has null for `answers`, and is therefore never dead.
+    // These are columns of the inner query. A host that nobody pings has null for `answers`, and is never dead.
     let is_dead =
         "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
     let dead_since = dead_since(engine);
     let evidence = evidence_columns(engine);
     let tables = joined_tables(engine, states);
+    // `compute-ha send-sample` reports under a name that contains `@`.
+    let is_real_host = "instr(agent.observer, '@') = 0";
     format!(
         "ha_host AS
 SELECT host,
@@ -50,7 +52,7 @@ SELECT host,
 FROM (
     SELECT {evidence}
     FROM {tables}
-    WHERE instr(agent.observer, '@') = 0
+    WHERE {is_real_host}
 ) AS classified;
 "
     )
@@ -73,48 +75,93 @@ fn dead_since(engine: Engine) -> String {
 
 /// The columns of the inner query.
 ///
-/// `reason` is null for a host that is up. `is_proven` shows that a collector was listening during the host's silence.
-/// `ignores_pings` marks a host that has kept reporting while its pings failed, so that failed pings say nothing about
-/// it.
+/// `is_proven` shows that a collector was listening during the host's silence. `unusable` is why the messages of an
+/// overdue host are refused or delayed, if any arrive. `answers`, `down_since` and `answered_at` describe its pings.
 fn evidence_columns(engine: Engine) -> String {
-    let has_name_conflict = is_shared();
+    let reason = reason_column();
+    let ignores_pings = ignores_pings_column();
+    let is_legacy = is_legacy_column();
+    let excuse = excuse_column(engine);
     let is_overdue = is_overdue();
-    let is_proven = is_proven();
-    let overdue_reason = overdue_reason("'silent'");
-    let is_unusable = is_unusable();
+    let is_proven = is_silence_proven();
+    let has_unusable_messages = has_unusable_messages();
+    let unusable = format!(
+        "CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} \
+         AND {has_unusable_messages} THEN liveness.unusable_reason END"
+    );
     // Without a proof, a silence is counted from the last reading, or from when the collector began to listen.
     let unproven_since = later("collector.listened_since", "agent.received_at");
     let integer = engine.choose("INTEGER", "SIGNED");
-    // The number of instances that were running when the host announced its shutdown.
-    let running = engine.choose(
-        "json_extract(shutdown_state.metadata, '$.running_instances')",
-        "(JSON_EXTRACT(shutdown_state.metadata, '$.running_instances') + 0)",
-    );
     format!(
         "agent.observer AS host,
         (clock.now - agent.received_at) / 1e6 AS age,
-        CASE WHEN {has_name_conflict} THEN 'identity_conflict'
-            WHEN agent.received_at > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
-            WHEN {is_overdue} AND collector.collector IS NULL AND NOT coalesce({is_proven}, FALSE) THEN 'stale'
-            WHEN {is_overdue} THEN {overdue_reason} END AS reason,
+        {reason} AS reason,
         CASE WHEN {is_proven} THEN 1 ELSE 0 END AS is_proven,
         CASE WHEN {is_proven} THEN liveness.silent_since ELSE {unproven_since} END AS silent_since,
-        CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} AND {is_unusable} THEN liveness.unusable_reason END AS unusable,
-        CASE WHEN agent.received_at > liveness.ping_failed_at + {IGNORING_MICROS}
-            OR probes.answers = 0 AND agent.received_at > probes.since + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
-        CASE WHEN heartbeat_state.quality = 'legacy' OR heartbeat_state.quality IS NOT NULL AND heartbeat_state.tags IS NULL THEN 1 ELSE 0 END AS is_legacy,
+        {unusable} AS unusable,
+        {ignores_pings} AS ignores_pings,
+        {is_legacy} AS is_legacy,
         probes.answers AS answers,
         probes.since AS down_since,
         CAST(clock.now - probes.answered_age * 1e6 AS {integer}) AS answered_at,
         ended_maintenance.expires_at AS maintenance_ended_at,
         CASE WHEN shutdown_state.volume = {REBOOT} THEN agent.received_at + {REBOOT_MICROS_MAX} END AS reboot_ended_at,
         CASE shutdown_state.volume WHEN {STOP} THEN 'stop' WHEN {REBOOT} THEN 'reboot' WHEN {POWEROFF} THEN 'poweroff' END AS announced,
-        CASE WHEN maintenance.observer IS NOT NULL THEN 'maintenance'
-            WHEN shutdown_state.volume = {REBOOT} AND agent.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
-            WHEN shutdown_state.volume = {POWEROFF} AND {running} = 0 THEN 'poweroff' END AS excuse,
+        {excuse} AS excuse,
         maintenance.expires_at AS maintenance_until,
         maintenance.reason AS maintenance_reason,
         maintenance.set_by AS maintenance_by"
+    )
+}
+
+/// Why a host is not up, or null if it is. Every reason except `silent` makes its state `unknown`.
+fn reason_column() -> String {
+    let has_name_conflict = is_shared();
+    let is_overdue = is_overdue();
+    let is_proven = is_silence_proven();
+    let overdue_reason = overdue_reason("'silent'");
+    let is_dated_in_future = format!("agent.received_at > clock.now + {FUTURE_MICROS_MAX}");
+    let has_no_collector = "collector.collector IS NULL";
+    format!(
+        "CASE WHEN {has_name_conflict} THEN 'identity_conflict'
+            WHEN {is_dated_in_future} THEN 'clock_went_back'
+            WHEN {is_overdue} AND {has_no_collector} AND NOT coalesce({is_proven}, FALSE) THEN 'stale'
+            WHEN {is_overdue} THEN {overdue_reason} END"
+    )
+}
+
+/// 1 if the host has kept reporting while its pings failed, so that failed pings say nothing about it.
+fn ignores_pings_column() -> String {
+    let reported_during_current_failure =
+        format!("probes.answers = 0 AND agent.received_at > probes.since + {IGNORING_MICROS}");
+    // A collector sets `ping_failed_at` when a host reports although all its pings fail, and clears it on a reply.
+    let reported_after_recorded_failure =
+        format!("agent.received_at > liveness.ping_failed_at + {IGNORING_MICROS}");
+    format!(
+        "CASE WHEN {reported_after_recorded_failure}
+            OR {reported_during_current_failure} THEN 1 ELSE 0 END"
+    )
+}
+
+/// 1 if the host's heartbeat is not trusted enough to declare it dead.
+fn is_legacy_column() -> String {
+    let is_from_legacy_agent = "heartbeat_state.quality = 'legacy'";
+    // Only the rows that were migrated from release 0.1 have no `tags`.
+    let is_migrated_row = "heartbeat_state.quality IS NOT NULL AND heartbeat_state.tags IS NULL";
+    format!("CASE WHEN {is_from_legacy_agent} OR {is_migrated_row} THEN 1 ELSE 0 END")
+}
+
+/// What explains the host's silence, or null if nothing does.
+fn excuse_column(engine: Engine) -> String {
+    // The number of instances that were running when the host announced its shutdown.
+    let running_instances = engine.choose(
+        "json_extract(shutdown_state.metadata, '$.running_instances')",
+        "(JSON_EXTRACT(shutdown_state.metadata, '$.running_instances') + 0)",
+    );
+    format!(
+        "CASE WHEN maintenance.observer IS NOT NULL THEN 'maintenance'
+            WHEN shutdown_state.volume = {REBOOT} AND agent.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
+            WHEN shutdown_state.volume = {POWEROFF} AND {running_instances} = 0 THEN 'poweroff' END"
     )
 }
 
@@ -139,25 +186,31 @@ fn joined_tables(engine: Engine, states: &str) -> String {
 /// Joins a row as `probes` that combines the pings of the host by all other hosts, under any of its names. `answers` is
 /// 1 if any valid ping was answered, 0 if none was, and null if there is no valid result.
 fn join_probes(engine: Engine) -> String {
-    // Whether a ping result counts. It must be current, or have been voided only just now by a failed poll. A result of
-    // "no answer" must also be fit for fencing.
-    let is_valid = format!(
-        "(probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})
-                AND (probe.value = 1 OR probe.fit_for_fencing = 1)"
+    // A ping result counts if it is current, or if a failed poll has voided it only just now.
+    let is_current = format!(
+        "probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS}"
     );
+    // Any answer counts, but a result of "no answer" must be reliable enough to fence a host.
+    let is_trusted = "probe.value = 1 OR probe.fit_for_fencing = 1";
+    let is_valid = format!(
+        "({is_current})
+                AND ({is_trusted})"
+    );
+    // A host may be pinged under an alias. Map that to the name under which its agent reports.
+    let host = "coalesce(alias.observer, probe.host)";
     // Hosts are joined to their probe results by a checksum as well as by name. MariaDB cannot index a derived table by
     // a column as wide as a name, and would otherwise compare every pair of hosts. SQLite needs no checksum.
     let checksum = engine.choose("", "crc32");
     format!(
         "LEFT JOIN (
-        SELECT coalesce(alias.observer, probe.host) AS host,
-            min({checksum}(coalesce(alias.observer, probe.host))) AS host_key,
+        SELECT {host} AS host,
+            min({checksum}({host})) AS host_key,
             max(CASE WHEN {is_valid} THEN probe.value END) AS answers,
             max(CASE WHEN {is_valid} THEN probe.since END) AS since,
             min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
         FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
-        WHERE probe.meter = 'host.connectivity' AND probe.observer <> coalesce(alias.observer, probe.host)
-        GROUP BY coalesce(alias.observer, probe.host)
+        WHERE probe.meter = 'host.connectivity' AND probe.observer <> {host}
+        GROUP BY {host}
     ) AS probes ON probes.host_key = {checksum}(agent.observer) AND probes.host = agent.observer"
     )
 }

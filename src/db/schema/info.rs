@@ -56,7 +56,9 @@ pub(crate) async fn is_taken_over(session: &mut DbSession) -> Result<bool, Store
 /// Usage of the `sample.id` range.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SampleIds {
+    /// The highest ID in use; 0 if there are no samples.
     pub(super) highest: i64,
+    /// The highest ID that the column's type can hold.
     limit: i64,
 }
 
@@ -67,6 +69,7 @@ impl SampleIds {
         (self.limit - self.highest) as f64 / self.limit as f64
     }
 
+    /// Whether the column has 64 bits.
     pub(crate) fn is_wide(self) -> bool {
         self.limit == i64::MAX
     }
@@ -74,6 +77,7 @@ impl SampleIds {
 
 /// Reads the usage of the `sample.id` range.
 pub(crate) async fn sample_ids(session: &mut DbSession) -> Result<SampleIds, StoreError> {
+    // The limits are `i64::MAX` and `i32::MAX`. SQLite's integers always have 64 bits.
     let text = session.engine().choose(
         "SELECT coalesce(max(id), 0), 9223372036854775807 FROM sample",
         "SELECT coalesce(max(id), 0), CASE (SELECT data_type FROM information_schema.columns \

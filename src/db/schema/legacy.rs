@@ -86,7 +86,9 @@ pub(crate) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreE
          WHERE EXISTS (SELECT 1 FROM ha_state WHERE ha_state.observer = legacy.observer)";
     let mut hosts: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
     if !hosts.is_empty() {
-        // Not a join: on MySQL the two tables have different collations.
+        // `keys_used_until` is the last use of any key before the migration, so a later use means that the host has
+        // authenticated since. Key 0 is the shared secret, whose use is never recorded for a legacy agent.
+        // This is not a join, because on MySQL the two tables have different collations.
         let text = "SELECT lower(observer) FROM ha_host_key \
              WHERE number = 0 OR last_used_at > (SELECT max(keys_used_until) FROM ha_legacy_host)";
         let upgraded: Vec<String> = session.fetch_all(operation, text, vec![]).await?;

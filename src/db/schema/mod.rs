@@ -29,6 +29,7 @@ use super::session::{Access, DbSession, DbTarget};
 /// Refuses a database whose compatibility version differs from this build's.
 pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<(), StoreError> {
     let known = SCHEMA_VERSION;
+    // `Installed::read` itself refuses a newer version.
     match Installed::read(session).await?.version {
         None => Err(StoreError::NoSchema(target.shown())),
         Some(found) if found < known => Err(StoreError::OlderSchema { found, known }),
@@ -46,9 +47,12 @@ pub async fn unless_outdated<T>(
         Ok(value) => return Ok(Some(value)),
         Err(error) => error,
     };
-    match is_migrated(session).await {
-        Ok(false) => Ok(None),
-        _ => Err(error),
+    // If the check fails too, the query's error is the one to report.
+    let is_migration_pending = matches!(is_migrated(session).await, Ok(false));
+    if is_migration_pending {
+        Ok(None)
+    } else {
+        Err(error)
     }
 }
 
@@ -60,27 +64,27 @@ pub(crate) async fn is_migrated(session: &mut DbSession) -> Result<bool, StoreEr
 
 /// Creates or migrates the schema. Returns one line per action taken.
 pub(crate) async fn dbsync(target: &DbTarget) -> Result<Vec<String>, StoreError> {
-    let mut done = Vec::new();
-    done.extend(target.create().await?);
+    let mut actions = Vec::new();
+    actions.extend(target.create().await?);
     let mut session = target.connect(Access::Migrate).await?;
     session.begin_write("failed to lock the schema").await?;
-    done.extend(migrate(&mut session).await?);
+    actions.extend(migrate(&mut session).await?);
     session.commit("failed to commit the migration").await?;
-    if done.is_empty() {
-        done.push(format!(
+    if actions.is_empty() {
+        actions.push(format!(
             "nothing to do: the schema is up to date (version {SCHEMA_VERSION}, Ceilometer version {MIGRATE_VERSION})"
         ));
     }
     let ids = sample_ids(&mut session).await?;
     if !ids.is_wide() {
-        done.push(format!(
+        actions.push(format!(
             "warning: sample.id is INT and has {:.1} % of its range left: \
              run ceilometer-collector-ha dbsync --widen to make it BIGINT",
             100.0 * ids.headroom()
         ));
     }
     session.close().await;
-    Ok(done)
+    Ok(actions)
 }
 
 /// Runs [`dbsync`] if the schema exists and is outdated. An up-to-date database is only read.
@@ -97,25 +101,27 @@ pub(super) async fn upgrade(target: &DbTarget) -> Result<Vec<String>, StoreError
     }
 }
 
+/// Brings a database to the current schema, from one of three starting points: the current compatibility version, the
+/// schema of release 0.1, or no `ha_*` tables at all. Returns one line per action taken.
 async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     let installed = Installed::read(session).await?;
-    let mut done = Vec::new();
-    done.extend(ceilometer::create_or_adopt(session, &installed).await?);
+    let mut actions = Vec::new();
+    actions.extend(ceilometer::create_or_adopt(session, &installed).await?);
     if installed.version == Some(SCHEMA_VERSION) {
-        done.extend(migrations::apply_pending(session, &installed).await?);
+        actions.extend(migrations::apply_pending(session, &installed).await?);
         if legacy::has_leftovers(&installed) {
             legacy::clean_up(session).await?;
-            done.push("removed the leftovers of release 0.1's schema".to_owned());
+            actions.push("removed the leftovers of release 0.1's schema".to_owned());
         }
     } else if let Some(version) = installed.legacy_version {
-        done.push(legacy::migrate(session, &installed, version).await?);
+        actions.push(legacy::migrate(session, &installed, version).await?);
     } else {
         migrations::create_schema(session, &installed).await?;
         let what = migrations::BASELINE.description;
         SCHEMA_LOG.record(session, SCHEMA_VERSION, what).await?;
-        done.push(format!("brought ha tables to version {SCHEMA_VERSION}"));
+        actions.push(format!("brought ha tables to version {SCHEMA_VERSION}"));
     }
-    Ok(done)
+    Ok(actions)
 }
 
 /// Converts `sample.id` to 64 bits if necessary, reporting progress.

@@ -1,12 +1,15 @@
-//! Defines how the watermarks extend the stored times, and the views that keep three released tables current.
+//! Defines the views `ha_state`, `ha_observer` and `ha_path` of the quiet layout.
 //!
-//! In the quiet layout, a frame that repeats stored readings is not written. A *registration* in `ha_steady` (alias
-//! `steady`) names the sequence numbers of those readings, and points to a *watermark* in `ha_watermark` (alias
-//! `mark`). The watermark records between which times, `oldest` and `newest`, the last repeats of all its registrations
-//! arrived. A registration that is late or closed has its own `received_at` instead.
+//! In that layout, a reading that only repeats the stored one is not written. The tables have the suffix `_stored`, and
+//! their arrival times fall behind. These views correct the times from two other tables:
 //!
-//! The *released* tables are `ha_state`, `ha_observer` and `ha_path`, which clients query by name. In this layout they
-//! have the suffix `_stored`, and views under the old names add the repeats.
+//! - `ha_watermark` (alias `mark`) has a row for many hosts at once. It says that the last repeat from each of them
+//!   arrived between the times `oldest` and `newest`.
+//! - `ha_steady` (alias `steady`) has the *registrations*. Each links a range of a host's stored readings to a
+//!   watermark. If the repeats are late or have ended, it has its own `received_at`, which overrides the watermark.
+//!
+//! For example, a reading was stored at 10:00, and is registered with a watermark whose `oldest` is 10:05. The view
+//! then shows that it was received at 10:05.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,15 +17,16 @@ use crate::plan::quiet::{BLOCK_READINGS, PATH_BLOCK};
 use crate::session::Engine;
 
 /// The earliest and the latest time at which the last repeat of a row of `ha_steady` can have arrived.
-pub(crate) const EARLIEST: &str = "coalesce(steady.received_at, mark.oldest)";
-pub(crate) const LATEST: &str = "coalesce(steady.received_at, mark.newest)";
+pub(crate) const LAST_REPEAT_EARLIEST: &str = "coalesce(steady.received_at, mark.oldest)";
+pub(crate) const LAST_REPEAT_LATEST: &str = "coalesce(steady.received_at, mark.newest)";
 /// A lower bound of the number of repeats. The watermark's count of polls is added only while the registration follows
 /// the watermark, that is, has no time of its own.
-pub(crate) const REPEATS: &str =
+pub(crate) const REPEAT_COUNT: &str =
     "steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END";
 
-/// Joins a state, under the alias `state`, to its shared round if that is newer than the state's own row.
-pub(crate) const SHARED_ROUND: &str =
+/// Joins a state, under the alias `state`, to its row in `ha_round` if that is newer than the state's own row. Such a
+/// row records the latest poll of several states. A state's sequence number in it is `first_seq + round_place`.
+pub(crate) const JOIN_SHARED_ROUND: &str =
     "LEFT JOIN ha_round AS shared_round ON shared_round.observer = state.observer AND shared_round.round = state.round
         AND (shared_round.epoch, shared_round.first_seq + state.round_place) > (state.epoch, state.seq)";
 /// The epoch and sequence number of the stored reading of such a state.
@@ -36,7 +40,8 @@ pub(crate) fn registration_rows(engine: Engine) -> String {
     format!("ha_steady AS steady {join} ha_watermark AS mark ON mark.id = steady.watermark")
 }
 
-/// The maximum of `value` over the repeats of a state's stored reading, or 0 if it has none.
+/// A subquery for the maximum of the SQL expression `value` over the registrations of a state's stored reading, or 0 if
+/// it has none.
 ///
 /// Several collectors and paths can each have a registration for the reading. A registration has a row for each block
 /// of [`BLOCK_READINGS`] sequence numbers that it touches, so the rows for one reading can be found by key.
@@ -51,9 +56,10 @@ pub(super) fn max_over_state_repeats(engine: Engine, value: &str) -> String {
     )
 }
 
-/// The maximum of `value` over the paths of the host and epoch in the row `alias`, or 0 if it has none.
+/// A subquery for the maximum of `value` over the paths of the host and epoch in the row `alias`, or 0 if it has none.
 ///
-/// It reads the registrations that cover a whole path instead of one frame, which have the block [`PATH_BLOCK`].
+/// It reads the registrations that cover a whole path instead of certain readings. They are marked by the special block
+/// number [`PATH_BLOCK`].
 pub(crate) fn max_over_host_paths(engine: Engine, value: &str, alias: &str) -> String {
     max_over_paths_where(engine, value, alias, "")
 }
@@ -73,43 +79,54 @@ pub(super) fn greatest(engine: Engine, first: &str, second: &str) -> String {
     format!("{}({first}, {second})", engine.choose("max", "GREATEST"))
 }
 
-/// The released name and the query of each view. They have the columns of the tables that they replace.
+/// The name and the query of each view. They have the columns of the tables that they replace.
 pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
+    [
+        ("ha_state", state_query(engine)),
+        ("ha_observer", observer_query(engine)),
+        ("ha_path", path_query(engine)),
+    ]
+}
+
+/// Each state, with the later of its stored arrival and its last repeat.
+fn state_query(engine: Engine) -> String {
     let stored_at = "coalesce(shared_round.received_at, state.received_at)";
-    let state_at = greatest(engine, stored_at, &max_over_state_repeats(engine, EARLIEST));
-    let agent_at = greatest(
-        engine,
-        "agent.received_at",
-        &max_over_host_paths(engine, EARLIEST, "agent"),
-    );
-    let on_path = max_over_paths_where(engine, EARLIEST, "route", " AND mark.path = route.path");
-    let path_at = greatest(engine, "route.received_at", &on_path);
+    let last_repeat_at = max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
+    let received_at = greatest(engine, stored_at, &last_repeat_at);
     // A repeat's own timestamp is not stored. `observed_at` is therefore moved forward by as much as the arrival time.
-    let state = format!(
+    format!(
         "SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
     state.since_epoch, state.since_seq, state.rounds,
-    coalesce(shared_round.observed_at, state.observed_at) + {state_at} - {stored_at} AS observed_at,
-    {state_at} AS received_at,
+    coalesce(shared_round.observed_at, state.observed_at) + {received_at} - {stored_at} AS observed_at,
+    {received_at} AS received_at,
     state.believed_for, state.confirmed_at, state.history_at, state.history_volume, state.round, state.round_place,
     state.round_before, state.tags, state.quality, state.cluster, state.metadata, state.paths
-FROM ha_state_stored AS state {SHARED_ROUND}"
-    );
-    let agent = format!(
+FROM ha_state_stored AS state {JOIN_SHARED_ROUND}"
+    )
+}
+
+/// Each agent, with the later of its stored arrival and its last repeat on any path.
+fn observer_query(engine: Engine) -> String {
+    let last_repeat_at = max_over_host_paths(engine, LAST_REPEAT_EARLIEST, "agent");
+    let received_at = greatest(engine, "agent.received_at", &last_repeat_at);
+    format!(
         "SELECT agent.observer, agent.epoch, agent.seq, agent.began_at,
-    agent.observed_at + {agent_at} - agent.received_at AS observed_at,
-    {agent_at} AS received_at,
+    agent.observed_at + {received_at} - agent.received_at AS observed_at,
+    {received_at} AS received_at,
     agent.believed_for, agent.collector, agent.rival_epoch, agent.rival_at, agent.clock_off_at
 FROM ha_observer_stored AS agent"
-    );
-    let path = format!(
-        "SELECT route.observer, route.path, route.epoch, route.seq, {path_at} AS received_at
+    )
+}
+
+/// Each path (publisher URL) of a host, with the later of its stored arrival and the last repeat on that path.
+fn path_query(engine: Engine) -> String {
+    let is_same_path = " AND mark.path = route.path";
+    let last_repeat_at = max_over_paths_where(engine, LAST_REPEAT_EARLIEST, "route", is_same_path);
+    let received_at = greatest(engine, "route.received_at", &last_repeat_at);
+    format!(
+        "SELECT route.observer, route.path, route.epoch, route.seq, {received_at} AS received_at
 FROM ha_path_stored AS route"
-    );
-    [
-        ("ha_state", state),
-        ("ha_observer", agent),
-        ("ha_path", path),
-    ]
+    )
 }
 
 /// The statement that creates or replaces one of these views under a name. Without `ALGORITHM`, MySQL would compute

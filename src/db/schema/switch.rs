@@ -10,14 +10,14 @@
 //! their *released* names, which clients query. During the exchange on MySQL, `NAME_next` is the view while it does not
 //! have the released name, and `NAME_spare` is an empty placeholder table that is about to be dropped.
 
-use super::layout::{Layout, RENAMED, UNFINISHED};
+use super::layout::{Layout, RENAMED_TABLES, UNFINISHED_SWITCH_MARKER};
 use super::versions::run_ddl;
 use super::{check, is_migrated, quiet_views, view};
 use crate::error::StoreError;
 use crate::session::{Access, DbSession, DbTarget, Engine, values};
 
 /// What a collector that can write the quiet layout stores in the column `hosts` of its own row in `ha_listener`.
-/// Earlier releases store 0, so a downgrade removes the mark.
+/// That column serves as a flag there. Earlier releases store 0, so a downgrade clears the flag.
 pub(crate) const WRITES_QUIETLY: i64 = 1;
 
 /// How long a stopped collector of an earlier release is expected to return: a day.
@@ -62,6 +62,7 @@ pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreE
         // A switch was interrupted, and must be completed.
         Layout::Renamed => Ok(SwitchState::Due),
         Layout::Quiet => {
+            // The tables are renamed, but the views may still need to be replaced.
             if has_plain_views(session).await? {
                 Ok(SwitchState::Due)
             } else {
@@ -76,7 +77,7 @@ async fn state_of_plain_layout(session: &mut DbSession) -> Result<SwitchState, S
     if !is_migrated(session).await? {
         return Ok(SwitchState::Outdated);
     }
-    // List the collectors that ran within the grace period, and whose latest heartbeat did not set the mark
+    // List the collectors that ran within the grace period, and whose latest heartbeat did not set the flag
     // `WRITES_QUIETLY`. A collector's own row in `ha_listener` is the one with an empty path.
     let text = "SELECT collector.collector FROM ha_collector AS collector \
          LEFT JOIN ha_listener AS own ON own.collector = collector.collector AND own.path = '' \
@@ -130,11 +131,12 @@ pub(crate) async fn reserve_names(target: &DbTarget) -> Result<(), StoreError> {
 
 /// Switches to the quiet layout if that is due. Returns the state that was found.
 pub(crate) async fn to_quiet(target: &DbTarget) -> Result<SwitchState, StoreError> {
-    // An unprivileged account must be able to learn that nothing is due.
+    // Check without the lock first, so that an account that may not alter tables can learn that nothing is due.
     let unlocked_state = inspect(target).await?;
     if unlocked_state != SwitchState::Due {
         return Ok(unlocked_state);
     }
+    // Check again under the lock, because another process may have switched meanwhile.
     let mut session = lock_schema(target).await?;
     let locked_state = state(&mut session).await?;
     if locked_state == SwitchState::Due {
@@ -172,39 +174,42 @@ async fn unlock_schema(mut session: DbSession) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Repeats a template for each renamed table, whose released name replaces `{}`.
+/// Repeats a template for each renamed table, whose released name replaces `{name}`.
 fn for_each_renamed_table(template: &str) -> String {
-    RENAMED
-        .map(|(name, _)| template.replace("{}", name))
+    RENAMED_TABLES
+        .map(|(name, _)| template.replace("{name}", name))
         .concat()
 }
 
 /// The statements that create empty tables under the `_stored` names.
 fn create_placeholder_tables() -> String {
-    for_each_renamed_table("CREATE TABLE IF NOT EXISTS {}_stored LIKE {};\n")
+    for_each_renamed_table("CREATE TABLE IF NOT EXISTS {name}_stored LIKE {name};\n")
 }
 
 /// The statements that lead back to the plain layout.
 fn statements_to_plain(engine: Engine) -> String {
     // The plain views ignore the watermarks. Create the table that marks an unfinished switch first, because collectors
     // store every frame while it exists.
-    let mut text = format!("CREATE TABLE IF NOT EXISTS {UNFINISHED} (id INTEGER PRIMARY KEY);\n");
+    let mut text = format!(
+        "CREATE TABLE IF NOT EXISTS {UNFINISHED_SWITCH_MARKER} (id INTEGER PRIMARY KEY);\n"
+    );
     text += &view::views(engine, Layout::Plain);
     match engine {
         Engine::Sqlite => {
             text += &for_each_renamed_table(
-                "DROP VIEW {};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {}_stored RENAME TO {};\n",
+                "DROP VIEW {name};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {name}_stored RENAME TO {name};\n",
             );
         }
         Engine::Mysql => {
-            let swaps = for_each_renamed_table("{} TO {}_next, {}_stored TO {}, ");
-            text += &for_each_renamed_table("DROP VIEW IF EXISTS {}_next;\n");
+            // Move each view aside and its table back in one atomic step, and then drop the views.
+            let swaps = for_each_renamed_table("{name} TO {name}_next, {name}_stored TO {name}, ");
+            text += &for_each_renamed_table("DROP VIEW IF EXISTS {name}_next;\n");
             text += &format!("RENAME TABLE {};\n", swaps.trim_end_matches(", "));
-            text += &for_each_renamed_table("DROP VIEW {}_next;\n");
+            text += &for_each_renamed_table("DROP VIEW {name}_next;\n");
         }
     }
     text += "DELETE FROM ha_steady;\nDELETE FROM ha_watermark;\n";
-    text += &format!("DROP TABLE {UNFINISHED};\n");
+    text += &format!("DROP TABLE {UNFINISHED_SWITCH_MARKER};\n");
     text
 }
 
@@ -216,28 +221,37 @@ fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
         // repeats of unchanged readings.
         (Engine::Sqlite, _) => {
             steps.push(for_each_renamed_table(
-                "PRAGMA legacy_alter_table = ON;\nALTER TABLE {} RENAME TO {}_stored;\n",
+                "PRAGMA legacy_alter_table = ON;\nALTER TABLE {name} RENAME TO {name}_stored;\n",
             ));
         }
-        (Engine::Mysql, Layout::Plain) => {
-            // A view is bound to the names of its tables, and they must exist when it is created.
-            steps.push(
-                for_each_renamed_table("DROP TABLE IF EXISTS {}_spare;\n")
-                    + &create_placeholder_tables(),
-            );
-            for (name, query) in quiet_views::queries(engine) {
-                steps.push(quiet_views::create(engine, &format!("{name}_next"), &query));
-            }
-            let swaps =
-                for_each_renamed_table("{}_stored TO {}_spare, {} TO {}_stored, {}_next TO {}, ");
-            steps.push(format!("RENAME TABLE {}", swaps.trim_end_matches(", ")));
-        }
+        (Engine::Mysql, Layout::Plain) => steps.extend(mysql_exchange_tables_for_views()),
+        // An earlier run has already renamed the tables.
         (Engine::Mysql, Layout::Renamed | Layout::Quiet) => {}
     }
     steps.push(view::views(engine, Layout::Quiet));
     // In reverse order, because `ha_state_spare` marks the switch as unfinished and must be dropped last.
-    for (name, _) in RENAMED.iter().rev() {
+    for (name, _) in RENAMED_TABLES.iter().rev() {
         steps.push(format!("DROP TABLE IF EXISTS {name}_spare"));
     }
+    steps
+}
+
+/// The statements that put a view in the place of each table on MySQL.
+fn mysql_exchange_tables_for_views() -> Vec<String> {
+    // 1. The views will read `NAME_stored`, which must exist when they are created. Create empty placeholders.
+    let drop_leftovers = for_each_renamed_table("DROP TABLE IF EXISTS {name}_spare;\n");
+    let mut steps = vec![drop_leftovers + &create_placeholder_tables()];
+
+    // 2. Create each view as `NAME_next`. It refers to its table by name, so it will read whichever table has it.
+    for (name, query) in quiet_views::queries(Engine::Mysql) {
+        let next_name = format!("{name}_next");
+        steps.push(quiet_views::create(Engine::Mysql, &next_name, &query));
+    }
+
+    // 3. In one atomic step, move the placeholder aside, the table into its place, and the view into the table's.
+    let swaps = for_each_renamed_table(
+        "{name}_stored TO {name}_spare, {name} TO {name}_stored, {name}_next TO {name}, ",
+    );
+    steps.push(format!("RENAME TABLE {}", swaps.trim_end_matches(", ")));
     steps
 }

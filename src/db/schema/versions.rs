@@ -1,4 +1,7 @@
 //! Reads and records which schema version a database has.
+//!
+//! The table `ha_schema` has a row for each compatibility version that the database has reached. It may also hold two
+//! other kinds of row: the marker [`TAKEN_OVER`], and the versions of release 0.1, which were numbered differently.
 
 use sqlx::AssertSqlSafe;
 
@@ -10,7 +13,11 @@ use crate::session::{DbSession, values};
 /// mistake 2 and 3 for its own versions.
 pub(super) const SCHEMA_VERSION: i64 = 1;
 
-/// The `ha_schema` row that marks an adopted database, whose history is by default neither downsampled nor expired.
+/// The compatibility version that stands for any schema of release 0.1.
+const RELEASE_0_1_VERSION: i64 = 0;
+
+/// The number of the `ha_schema` row that marks a database adopted from Ceilometer or release 0.1. By default, its
+/// history is neither downsampled nor expired.
 pub(super) const TAKEN_OVER: i64 = -1;
 
 /// The rows that release 0.1 wrote to `ha_schema`. Numbering restarted after that release, so only the descriptions
@@ -32,7 +39,7 @@ pub(super) const MIGRATION_LOG: VersionLog = VersionLog("ha_migration");
 /// The schema found in a database.
 pub(super) struct Installed {
     tables: Vec<String>,
-    /// The compatibility version: None without the `ha_*` tables, 0 for release 0.1.
+    /// The highest compatibility version. None if `ha_schema` is missing or empty.
     pub(super) version: Option<i64>,
     /// The highest version recorded by release 0.1. A current schema can also have such rows if that release's `dbsync`
     /// was run on it by mistake.
@@ -53,13 +60,16 @@ impl Installed {
         let mut version = None;
         let mut legacy_version = None;
         for (number, what) in rows {
-            if LEGACY_ROWS.contains(&(number, what.as_str())) {
+            let is_legacy_row = LEGACY_ROWS.contains(&(number, what.as_str()));
+            if is_legacy_row {
                 legacy_version = Some(number);
-                // A row of release 0.1 must not lower the version of a current schema.
-                version = version.max(Some(0));
-            } else {
-                version = Some(number);
             }
+            let row_version = if is_legacy_row {
+                RELEASE_0_1_VERSION
+            } else {
+                number
+            };
+            version = version.max(Some(row_version));
         }
         let known = SCHEMA_VERSION;
         match version {
@@ -113,6 +123,7 @@ pub(super) async fn run_ddl(
     operation: &'static str,
     text: &str,
 ) -> Result<(), StoreError> {
+    // The MySQL session replaces `OUR_COLLATION` with a collation that its server supports.
     let mysql = " ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=OUR_COLLATION";
     let text = text.replace(" TABLE_OPTIONS", session.engine().choose("", mysql));
     session.run_all(operation, &text).await

@@ -26,7 +26,7 @@ use super::conditions::{
 };
 use super::host_view;
 use super::layout::Layout;
-use super::quiet_views::{self, EARLIEST, REPEATS, SHARED_ROUND, greatest};
+use super::quiet_views::{self, JOIN_SHARED_ROUND, LAST_REPEAT_EARLIEST, REPEAT_COUNT, greatest};
 use crate::plan::state::identity::RIVAL_SLACK_MICROS;
 use crate::session::Engine;
 
@@ -37,13 +37,16 @@ const AFTER_FAILURE_MICROS: i64 = 500_000;
 /// The SQL condition that a state reports that its host has lost its storage.
 const IS_STORAGE_LOST: &str = "state.meter = 'storage_connectivity' AND state.volume = 0";
 
+/// The SQL condition that a state is the result of probing one network of another host. Its resource is `HOST/NETWORK`.
+const IS_NETWORK_PROBE: &str = "substr(state.meter, 1, 13) = 'host_network.'";
+
 /// The time from which a state's expiry is counted, not counting the watermarks. For an instance, it is the arrival of
 /// its host's newest instance poll, because the row of a removed instance is never updated.
 const STORED_SEEN_AT: &str =
     "coalesce(instance_poll.received_at, shared_round.received_at, state.received_at)";
 
 /// How long a state stays valid after that time.
-const BELIEVED_FOR: &str =
+const STATE_TIMEOUT: &str =
     "coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)";
 
 /// Returns the SQL that creates or replaces all views. Readers never find one missing: MySQL replaces a view
@@ -119,7 +122,7 @@ fn joined_tables(engine: Engine, layout: Layout) -> String {
     format!(
         "ha_clock AS clock
     CROSS JOIN {states} AS state
-    {SHARED_ROUND}
+    {JOIN_SHARED_ROUND}
     LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
     {JOINS}
     {COLLECTOR_JOINS}
@@ -188,10 +191,11 @@ fn failure_resource(engine: Engine) -> String {
     let gateway = "substr(state.resource_id, instr(state.resource_id, '/'))";
     let of_gateway = concat(engine, &["'storage_gateway'", gateway]);
     let of_network = concat(engine, &["'host_network/'", "state.resource_id"]);
+    let is_gateway_meter = "substr(state.meter, 1, 16) = 'storage_gateway.'";
     let pollster = format!(
         "CASE WHEN state.meter = 'instance.state' THEN 'instance.round'
-            WHEN substr(state.meter, 1, 16) = 'storage_gateway.' THEN {of_gateway}
-            WHEN substr(state.meter, 1, 13) = 'host_network.' THEN {of_network}
+            WHEN {is_gateway_meter} THEN {of_gateway}
+            WHEN {IS_NETWORK_PROBE} THEN {of_network}
             ELSE state.meter END"
     );
     concat(engine, &["state.observer", "'/'", &pollster])
@@ -199,9 +203,8 @@ fn failure_resource(engine: Engine) -> String {
 
 /// The columns of the inner query.
 ///
-/// `is_switch` marks a meter whose only valid values are 1 for up and 0 for down. `fit_for_fencing` is false for a
-/// legacy agent's reading, for a row migrated from release 0.1 (only those have no `tags`), and for a loss of storage
-/// that has a `contradiction`.
+/// `is_switch` marks a meter whose only valid values are 1 for up and 0 for down. `fit_for_fencing` marks a reading
+/// that is reliable enough to fence a host.
 fn state_columns(engine: Engine, layout: Layout) -> String {
     let host = subject_host();
     let measured = changed_measurement(engine);
@@ -213,6 +216,10 @@ fn state_columns(engine: Engine, layout: Layout) -> String {
     let seq = newest_seq();
     let observed_at = newest_observed_at(engine, layout);
     let poll_repeated_at = repeated_poll_column("received_at");
+    let is_not_from_legacy_agent = "state.quality <> 'legacy'";
+    // Only the rows that were migrated from release 0.1 have no `tags`.
+    let is_not_migrated = "state.tags IS NOT NULL";
+    let is_not_contradicted = "contradiction.observer IS NULL";
     format!(
         "state.observer AS observer,
         {host} AS host,
@@ -233,7 +240,7 @@ fn state_columns(engine: Engine, layout: Layout) -> String {
         (clock.now - coalesce({poll_repeated_at}, state.confirmed_at)) / 1e6 AS confirmed_age,
         state.metadata AS metadata,
         coalesce(shared_round.paths, state.paths) AS paths,
-        state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing"
+        {is_not_from_legacy_agent} AND {is_not_migrated} AND {is_not_contradicted} AS fit_for_fencing"
     )
 }
 
@@ -242,7 +249,7 @@ fn subject_host() -> String {
     let host_probes = meter_properties::sql_list(|meter| meter.resource == Resource::ProbedHost);
     format!(
         "CASE WHEN state.meter IN ({host_probes}) THEN state.resource_id
-            WHEN substr(state.meter, 1, 13) = 'host_network.'
+            WHEN {IS_NETWORK_PROBE}
                 THEN substr(state.resource_id, 1, instr(state.resource_id, '/') - 1)
             ELSE state.observer END"
     )
@@ -277,7 +284,7 @@ fn polls_with_this_value(engine: Engine, layout: Layout) -> String {
     }
     // Add the repeats that only a watermark has counted. A volatile meter has none, because its value differs in every
     // poll even if its frame counts as unchanged.
-    let counted = quiet_views::max_over_state_repeats(engine, REPEATS);
+    let counted = quiet_views::max_over_state_repeats(engine, REPEAT_COUNT);
     let unstored_polls = greatest(engine, "0", &counted);
     let volatile = meter_properties::sql_list(|meter| meter.is_volatile);
     format!(
@@ -301,7 +308,7 @@ fn reason_for_unknown(engine: Engine, layout: Layout) -> String {
     let has_name_conflict = conditions::is_shared();
     // A host is overdue if none of its readings has arrived within its timeout.
     let is_overdue = conditions::is_overdue();
-    let is_silence_proven = conditions::is_proven();
+    let is_silence_proven = conditions::is_silence_proven();
     let is_collector_silent = conditions::is_collector_silent();
     // Both expressions explain why a host is overdue, for example because its collector was not listening. The argument
     // is the reason to report if the host itself is silent.
@@ -310,20 +317,26 @@ fn reason_for_unknown(engine: Engine, layout: Layout) -> String {
     let has_poll_failed = has_poll_failed(engine, layout);
     let seen_at = including_watermarks(engine, layout, STORED_SEEN_AT);
     // Whether the collector has not listened for long enough to be sure that it missed no newer reading.
-    let is_state_unmonitored = is_listening_too_briefly(&seen_at, BELIEVED_FOR);
+    let is_state_unmonitored = is_listening_too_briefly(&seen_at, STATE_TIMEOUT);
     let may_be_from_clone = loss_may_come_from_clone();
     let is_boolean = is_boolean_meter();
+    let sends_heartbeats = "heartbeat.observer IS NOT NULL";
+    let predates_agent_restart =
+        "coalesce(instance_poll.epoch, shared_round.epoch, state.epoch) < agent.epoch";
+    let is_dated_in_future = format!("{STORED_SEEN_AT} > clock.now + {FUTURE_MICROS_MAX}");
+    let has_expired = format!("{seen_at} < clock.now - {STATE_TIMEOUT}");
+    let has_misdated_messages = format!("agent.clock_off_at >= clock.now - {STATE_TIMEOUT}");
     format!(
         "CASE WHEN {has_name_conflict} THEN 'identity_conflict'
-            WHEN {is_overdue} AND heartbeat.observer IS NOT NULL THEN {silent_reason}
+            WHEN {is_overdue} AND {sends_heartbeats} THEN {silent_reason}
             WHEN {is_collector_silent} AND NOT coalesce({is_silence_proven}, FALSE) THEN 'collector_silent'
             WHEN {has_poll_failed} THEN 'probe_failed'
-            WHEN coalesce(instance_poll.epoch, shared_round.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
-            WHEN {STORED_SEEN_AT} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
-            WHEN {seen_at} < clock.now - {BELIEVED_FOR}
+            WHEN {predates_agent_restart} THEN 'earlier_life'
+            WHEN {is_dated_in_future} THEN 'clock_went_back'
+            WHEN {has_expired}
                 THEN CASE WHEN {is_overdue} THEN {stale_reason}
                     WHEN {is_state_unmonitored} THEN 'collector_deaf'
-                    WHEN agent.clock_off_at >= clock.now - {BELIEVED_FOR} THEN 'clock_off' ELSE 'stale' END
+                    WHEN {has_misdated_messages} THEN 'clock_off' ELSE 'stale' END
             WHEN {may_be_from_clone} THEN 'earlier_life'
             WHEN {is_boolean} AND state.volume NOT IN (0, 1) THEN 'strange_value' END"
     )
@@ -336,7 +349,7 @@ fn has_poll_failed(engine: Engine, layout: Layout) -> String {
         return is_recent.to_owned();
     }
     // An unchanged frame that has arrived clearly later than the failure shows that the poll works again.
-    let last_repeat_at = quiet_views::max_over_state_repeats(engine, EARLIEST);
+    let last_repeat_at = quiet_views::max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
     format!("{is_recent} AND failure.received_at + {AFTER_FAILURE_MICROS} > {last_repeat_at}")
 }
 
@@ -347,9 +360,14 @@ fn has_poll_failed(engine: Engine, layout: Layout) -> String {
 /// either restarted or been joined by a clone. Only a further reading of the older epoch would reveal the clone, so the
 /// condition holds until that reading has had time to arrive.
 fn loss_may_come_from_clone() -> String {
+    let began_in_current_epoch = "state.since >= agent.began_at";
+    let is_epoch_new = format!("clock.now < agent.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2");
+    // `replaced` and `shutdown_state` are joined only for a loss of storage, so other states never meet this condition.
+    let previous_epoch_was_reporting = format!("replaced.seen_at > agent.began_at - {TIMEOUT}");
+    let no_shutdown_announced = "shutdown_state.epoch IS NULL";
     format!(
-        "state.since >= agent.began_at AND clock.now < agent.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
-                AND replaced.seen_at > agent.began_at - {TIMEOUT} AND shutdown_state.epoch IS NULL"
+        "{began_in_current_epoch} AND {is_epoch_new}
+                AND {previous_epoch_was_reporting} AND {no_shutdown_announced}"
     )
 }
 
@@ -394,19 +412,21 @@ fn including_watermarks(engine: Engine, layout: Layout, stored_at: &str) -> Stri
     if layout == Layout::Plain {
         return stored_at.to_owned();
     }
-    let last_repeat_at = quiet_views::max_over_state_repeats(engine, EARLIEST);
+    let last_repeat_at = quiet_views::max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
     greatest(engine, stored_at, &last_repeat_at)
 }
 
 /// The SQL expression for a column of the host's `instance.round` row, if that row records repeats of the poll that
 /// reported this instance. It is null for all other states.
-///
-/// `round_place` is set only if there are repeats. The row's `volume` is the number of instances, whose readings have
-/// the sequence numbers just before the row's own.
 fn repeated_poll_column(column: &str) -> String {
+    let has_repeats = "instance_poll.round_place IS NOT NULL";
+    let is_same_epoch = "state.epoch = instance_poll.epoch";
+    // The row's `volume` is the number of instances, whose readings have the sequence numbers just before its own.
+    let is_in_poll =
+        "state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq";
     format!(
-        "CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.{column} END"
+        "CASE WHEN {has_repeats} AND {is_same_epoch}
+                AND {is_in_poll} THEN instance_poll.{column} END"
     )
 }
 

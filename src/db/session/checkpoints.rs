@@ -22,7 +22,7 @@ pub(super) const AUTOMATIC_PAGES: &str = "65536";
 pub(super) const LOG_BYTES_KEPT: &str = "134217728";
 
 /// Copies the log pages that no reader needs, without waiting for any lock.
-const COPY: &str = "PRAGMA wal_checkpoint(PASSIVE)";
+const CHECKPOINT: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 
 /// The checkpoints of one writer.
 #[derive(Debug)]
@@ -44,25 +44,31 @@ impl Checkpoints {
     /// Starts or completes a checkpoint if one is due. Errors are ignored, as in SQLite's own
     /// checkpoints: the data stays in the log, and a later commit tries again.
     pub(super) async fn after_commit(&mut self, writer: &mut SqliteConnection) {
-        if let Some(task) = &self.running {
-            if task.is_finished() {
+        match &self.running {
+            None => self.start_if_due(writer).await,
+            Some(task) if task.is_finished() => {
                 self.running = None;
                 // Copy what was committed during the checkpoint, so that SQLite can restart the log.
-                let _ = sqlx::raw_sql(COPY).execute(writer).await;
+                let _ = sqlx::raw_sql(CHECKPOINT).execute(writer).await;
             }
+            Some(_still_running) => {}
+        }
+    }
+
+    /// Starts a checkpoint on a new connection if the log is long enough.
+    async fn start_if_due(&mut self, writer: &mut SqliteConnection) {
+        let Ok(pages) = log_pages(writer).await else {
+            return;
+        };
+        if pages < self.start_at_pages {
             return;
         }
-        let is_due = log_pages(writer)
-            .await
-            .is_ok_and(|pages| pages >= self.start_at_pages);
-        if is_due {
-            let options = self.options.clone();
-            self.running = Some(tokio::spawn(async move {
-                let mut connection = options.connect().await?;
-                sqlx::raw_sql(COPY).execute(&mut connection).await?;
-                connection.close().await
-            }));
-        }
+        let options = self.options.clone();
+        self.running = Some(tokio::spawn(async move {
+            let mut connection = options.connect().await?;
+            sqlx::raw_sql(CHECKPOINT).execute(&mut connection).await?;
+            connection.close().await
+        }));
     }
 
     /// Waits for a running checkpoint.
@@ -73,6 +79,7 @@ impl Checkpoints {
     }
 }
 
+/// The length of the log in pages. The mode `NOOP` only reports it, and copies nothing.
 async fn log_pages(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
     let query = sqlx::query_as("PRAGMA wal_checkpoint(NOOP)");
     let (_is_busy, pages, _copied): (bool, i64, i64) = query.fetch_one(connection).await?;

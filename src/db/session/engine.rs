@@ -47,6 +47,7 @@ impl Engine {
             return UtcTime::parse(text).ok();
         }
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
+        // Pad or cut the fraction to six digits and drop the point, so that "7.25" becomes "7250000".
         let micros = format!("{seconds}{fraction:0<6.6}");
         micros.parse().ok().map(UtcTime::from_unix_micros)
     }
@@ -54,9 +55,9 @@ impl Engine {
     /// Makes a string storable in Ceilometer's tables. On MySQL they use three-byte UTF-8, so four-byte characters
     /// become U+FFFD.
     pub(crate) fn text(self, text: &str) -> Cow<'_, str> {
-        let is_wide = |c: char| c > '\u{ffff}';
-        if self == Engine::Mysql && text.contains(is_wide) {
-            Cow::Owned(text.replace(is_wide, "\u{fffd}"))
+        let needs_four_bytes = |c: char| c > '\u{ffff}';
+        if self == Engine::Mysql && text.contains(needs_four_bytes) {
+            Cow::Owned(text.replace(needs_four_bytes, "\u{fffd}"))
         } else {
             Cow::Borrowed(text)
         }

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 /// Device and inode.
 type FileId = (u64, u64);
 
-/// The suffixes of SQLite's log and index files, which it finds by name alone.
+/// The suffixes of SQLite's write-ahead log and of that log's index, which it finds by name alone.
 const LOG: &str = "-wal";
 const INDEX: &str = "-shm";
 /// The suffix appended to the log of a database file that was replaced.
@@ -40,12 +40,17 @@ impl OpenFile {
         run_blocking(inspect).await
     }
 
-    /// Whether the path still refers to the open file. If not, the old log is renamed, because SQLite would apply it to
-    /// the new file and undo the restore.
-    pub(super) async fn is_in_place(&mut self) -> bool {
+    /// Returns whether the path still refers to the open file, and updates the bookkeeping for either case.
+    pub(super) async fn check_not_replaced(&mut self) -> bool {
+        // The blocking thread needs a copy that it owns.
         let mut file = self.clone();
         let (file, is_in_place) = run_blocking(move || {
-            let is_in_place = file.check_or_clean_up();
+            let is_in_place = is_same_file(&file.path, file.database);
+            if is_in_place {
+                file.record_log_and_index();
+            } else {
+                file.discard_old_log_and_index();
+            }
             (file, is_in_place)
         })
         .await;
@@ -62,16 +67,17 @@ impl OpenFile {
         tokio::task::spawn_blocking(move || fs::File::open(log)?.sync_data())
     }
 
-    /// Returns whether the path still refers to the open file. If it does, records the identity of the log and the
-    /// index. Otherwise renames the old log and removes the old index.
-    fn check_or_clean_up(&mut self) -> bool {
+    /// Records which log and index belong to the open file. SQLite creates them only after the file was opened.
+    fn record_log_and_index(&mut self) {
+        self.log = file_id(&self.with_suffix(LOG));
+        self.index = file_id(&self.with_suffix(INDEX));
+    }
+
+    /// Renames the log of a replaced file, and removes its index. SQLite would otherwise apply that log to the new file
+    /// and undo the restore.
+    fn discard_old_log_and_index(&self) {
         let log = self.with_suffix(LOG);
         let index = self.with_suffix(INDEX);
-        if is_same_file(&self.path, self.database) {
-            self.log = file_id(&log);
-            self.index = file_id(&index);
-            return true;
-        }
         // Compare inodes first: another connection may have cleaned up already, and these names may belong to the new
         // database.
         if is_same_file(&log, self.log) {
@@ -80,7 +86,6 @@ impl OpenFile {
         if is_same_file(&index, self.index) {
             let _ = fs::remove_file(&index);
         }
-        false
     }
 
     fn with_suffix(&self, suffix: &str) -> PathBuf {

@@ -150,8 +150,9 @@ impl DbSession {
         matches!(self, DbSession::Mysql(session) if session.is_on_galera)
     }
 
-    /// Whether the session can be reused: its file was not replaced, or its server has not closed it.
-    pub(crate) async fn is_in_place(&mut self) -> bool {
+    /// Returns whether the session can be reused: its file was not replaced, or its server has not closed it. On
+    /// SQLite, this also cleans up after a replaced file.
+    pub(crate) async fn check_usable(&mut self) -> bool {
         match self {
             DbSession::Sqlite(session) => session.is_in_place().await,
             DbSession::Mysql(session) => session.is_alive().await,
@@ -312,22 +313,17 @@ impl DbSession {
         R::IntoIter: Send + 's,
     {
         let engine = self.engine();
-        let text = move |row: &[SqlColumn], count| insert(engine, table, row, count);
+        let build_sql = move |row: &[SqlColumn], count| insert(engine, table, row, count);
         let mut rows = rows.into_iter();
+        // Returns no statements once all rows are used up.
         let mut build_next = move || {
             let chunk = rows.by_ref().take(ROWS_PER_STATEMENT).collect();
-            statements(chunk, ROWS_PER_STATEMENT, table.padding(), text)
+            statements(chunk, ROWS_PER_STATEMENT, table.padding(), build_sql)
         };
         async move {
             let mut current = build_next();
             while !current.is_empty() {
-                let run_current = async {
-                    for (text, values) in current {
-                        let text = AssertSqlSafe(text);
-                        self.run(table.operation, text, values).await?;
-                    }
-                    Ok(())
-                };
+                let run_current = self.run_statements(table.operation, current);
                 // `join` polls in order, so the next statements are built once the first one waits for the engine.
                 let (result, next) = join(run_current, async { build_next() }).await;
                 result?;
@@ -335,6 +331,18 @@ impl DbSession {
             }
             Ok(())
         }
+    }
+
+    /// Runs statements in order, each with its parameters, and stops at the first error.
+    async fn run_statements(
+        &mut self,
+        operation: &'static str,
+        statements: Vec<(String, Vec<SqlValue>)>,
+    ) -> Result<(), StoreError> {
+        for (text, values) in statements {
+            self.run(operation, AssertSqlSafe(text), values).await?;
+        }
+        Ok(())
     }
 
     /// Looks up rows of an `ha_*` table by key, many keys per statement. Returns each row with its key.
@@ -361,14 +369,14 @@ impl DbSession {
         key: impl Fn(&K) -> Vec<SqlColumn>,
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
         let engine = self.engine();
-        let text = |key: &[SqlColumn], count| {
+        let build_sql = |key: &[SqlColumn], count| {
             lookup(engine, table.name, columns, key, count) + " WHERE " + condition
         };
         let statements = statements(
             number_keys(keys, key),
             ROWS_PER_STATEMENT,
             PAD_WITH_UNUSED_KEY,
-            text,
+            build_sql,
         );
         self.fetch_keyed(
             "failed to look up existing rows for a batch of readings",
@@ -391,7 +399,7 @@ impl DbSession {
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
         // Each key gets a copy of the query, whose first column `n` returns the key's index.
         let query = format!("SELECT CAST(? AS SIGNED) AS n, {query}");
-        let text = |_: &[SqlColumn], count| vec![query.as_str(); count].join(" UNION ALL ");
+        let build_sql = |_: &[SqlColumn], count| vec![query.as_str(); count].join(" UNION ALL ");
         // The column names stay empty, because `query` already has its placeholders.
         let key_columns = |key: &K| {
             key_values(key)
@@ -403,7 +411,7 @@ impl DbSession {
             number_keys(keys, key_columns),
             UNION_QUERIES_MAX,
             PAD_WITH_UNUSED_KEY,
-            text,
+            build_sql,
         );
         self.fetch_keyed(operation, keys, statements).await
     }
@@ -417,14 +425,17 @@ impl DbSession {
     ) -> Result<Vec<(&'k K, T)>, StoreError> {
         let mut all = Vec::new();
         for (text, values) in queries {
-            let rows = self
+            let rows: Vec<Numbered<T>> = self
                 .fetch_all(operation, AssertSqlSafe(text), values)
                 .await?;
-            // The rows of a padding key have the index -1, and are dropped here.
-            all.extend(rows.into_iter().filter_map(|Numbered(index, row)| {
-                let key = keys.get(usize::try_from(index).ok()?)?;
-                Some((key, row))
-            }));
+            for Numbered(index, row) in rows {
+                // The conversion fails for `PADDING_INDEX`, which drops the rows of a padding key.
+                if let Ok(index) = usize::try_from(index)
+                    && let Some(key) = keys.get(index)
+                {
+                    all.push((key, row));
+                }
+            }
         }
         Ok(all)
     }
@@ -437,12 +448,9 @@ impl DbSession {
         keys: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
         let engine = self.engine();
-        let text = |key: &[SqlColumn], count| change(engine, table, clauses, key, count);
-        for (text, values) in statements(keys, ROWS_PER_STATEMENT, REPEAT_ROW, text) {
-            self.run(table.operation, AssertSqlSafe(text), values)
-                .await?;
-        }
-        Ok(())
+        let build_sql = |key: &[SqlColumn], count| change(engine, table, clauses, key, count);
+        let updates = statements(keys, ROWS_PER_STATEMENT, REPEAT_ROW, build_sql);
+        self.run_statements(table.operation, updates).await
     }
 
     /// Runs a query in which `(*)` stands for a list of names. The `leading` values are bound before them.
@@ -491,11 +499,11 @@ fn expand_value_lists<V: Copy + Into<SqlValue>>(
     values: &[V],
 ) -> Vec<(String, Vec<SqlValue>)> {
     let rows = values.iter().map(|value| vec![("", (*value).into())]);
-    let text = |_: &[SqlColumn], count| {
-        let marks = format!("({})", vec!["?"; count].join(","));
-        text.replace("(*)", &marks)
+    let build_sql = |_: &[SqlColumn], count| {
+        let placeholders = format!("({})", vec!["?"; count].join(","));
+        text.replace("(*)", &placeholders)
     };
-    statements(rows.collect(), ROWS_PER_STATEMENT, REPEAT_ROW, text)
+    statements(rows.collect(), ROWS_PER_STATEMENT, REPEAT_ROW, build_sql)
 }
 
 /// The maximum number of queries combined with `UNION ALL`. SQLite allows 500, but prepares short statements faster.
@@ -510,10 +518,13 @@ impl<T: FromRow> FromRow for Numbered<T> {
     }
 }
 
-/// Fills a lookup up to a power of two keys; see `statements`. The filler repeats the last key, but with the index -1,
-/// so that its result rows are discarded instead of being returned twice.
+/// The index of a key that only pads a statement.
+const PADDING_INDEX: i64 = -1;
+
+/// Pads a lookup to a power of two keys, so that few distinct statements have to be prepared. The filler repeats the
+/// last key, but with [`PADDING_INDEX`], so that its result rows are discarded instead of being returned twice.
 const PAD_WITH_UNUSED_KEY: Padding = |row| {
-    let index = ("n", SqlValue::Int(-1));
+    let index = ("n", SqlValue::Int(PADDING_INDEX));
     let key_columns = row.iter().skip(1).cloned();
     Some(iter::once(index).chain(key_columns).collect())
 };

@@ -131,7 +131,7 @@ impl SqliteSession {
     }
 
     pub(super) async fn is_in_place(&mut self) -> bool {
-        self.file.is_in_place().await
+        self.file.check_not_replaced().await
     }
 
     pub(super) async fn set_durability(&mut self, wanted: Durability) -> Result<(), sqlx::Error> {
@@ -194,7 +194,7 @@ impl SqliteSession {
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         self.run_all("COMMIT").await?;
-        if !self.file.is_in_place().await {
+        if !self.file.check_not_replaced().await {
             return Err(file_replaced_error());
         }
         let is_syncing = self
@@ -254,7 +254,7 @@ impl SqliteSession {
         }
         let _ = self.conn.close().await;
         // If the file was replaced, clean up its log now; this may be the last connection to it.
-        self.file.is_in_place().await;
+        self.file.check_not_replaced().await;
     }
 }
 

@@ -17,7 +17,7 @@ use ha_model::{Received, ReceivedMeter};
 use crate::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateKey};
 use crate::plan::instance_lists::InstanceList;
 use crate::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
-use crate::plan::rows::ResourceOf;
+use crate::plan::rows::ResourceFields;
 use crate::plan::state::identity::ObserverEpoch;
 use crate::schema::layout::Layout;
 
@@ -104,7 +104,11 @@ impl Observer {
     /// Counts the states in each round. The heartbeat's round is always included.
     pub(crate) fn members(&self) -> BTreeMap<i64, usize> {
         let mut members = BTreeMap::from([(HEARTBEAT_ROUND, 0)]);
-        for at in self.states.iter().filter_map(|(_, state)| state.place) {
+        for at in self
+            .states
+            .iter()
+            .filter_map(|(_, state)| state.round_position)
+        {
             *members.entry(at.round).or_default() += 1;
         }
         members
@@ -192,7 +196,7 @@ impl WriterCache {
             let runs: usize = removed
                 .windows
                 .values()
-                .map(|window| window.seen.weight())
+                .map(|window| window.seen.size_in_ranges())
                 .sum();
             let bytes = removed.states.len() * ENTRY_BYTES + runs * RUN_BYTES;
             self.bytes = self.bytes.saturating_sub(bytes);
@@ -229,7 +233,7 @@ impl WriterCache {
 
     /// The cache key of a message's resource.
     pub(crate) fn resource_hash(&self, received: &Received) -> ResourceHash {
-        self.hasher.hash_one(ResourceOf(received))
+        self.hasher.hash_one(ResourceFields(received))
     }
 
     /// The cached data of an observer.
@@ -282,9 +286,10 @@ impl WriterCache {
     /// Caches the deduplication record of an epoch.
     pub(crate) fn set_window(&mut self, key: EpochKey<'_>, window: EpochWindow) {
         let (observer, epoch) = key;
-        let runs = window.seen.weight();
+        let runs = window.seen.size_in_ranges();
         let before = self.observer_mut(observer).windows.insert(epoch, window);
-        let added_runs = runs.saturating_sub(before.map_or(0, |before| before.seen.weight()));
+        let added_runs =
+            runs.saturating_sub(before.map_or(0, |before| before.seen.size_in_ranges()));
         self.bytes += added_runs * RUN_BYTES;
     }
 }

@@ -231,7 +231,7 @@ impl Transaction {
         &mut self,
         readings: &[Arc<Received>],
     ) -> Result<u64, StoreError> {
-        let mut rows = rows::states_of(readings);
+        let mut rows = rows::state_rows_of(readings);
         if self.engine == Engine::Mysql {
             let mut ignored_refusals = Vec::new();
             rows::retain_finite(&mut rows, &mut ignored_refusals);

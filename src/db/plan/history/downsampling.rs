@@ -263,7 +263,7 @@ mod tests {
             received_at: 0,
             unbroken_since: None,
             interval: interval.map(|seconds| seconds * SECOND),
-            believed_for: 3 * SECOND,
+            timeout_micros: 3 * SECOND,
         }
     }
 

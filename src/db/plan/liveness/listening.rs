@@ -241,7 +241,7 @@ impl Receptions {
     pub(crate) fn record(&mut self, path: &str, reading: &AgentReading<'_>, now: i64) {
         let host = reading.observer;
         let at = reading.received_at;
-        let timeout = reading.believed_for;
+        let timeout = reading.timeout_micros;
         let Some(own_host) = &self.own_host else {
             return;
         };

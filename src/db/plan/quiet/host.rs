@@ -52,7 +52,7 @@ impl Arrival {
             received_at: self.received_at,
             unbroken_since: None,
             interval: self.timing.interval,
-            believed_for: self.timing.timeout,
+            timeout_micros: self.timing.timeout,
         }
     }
 }

@@ -451,6 +451,6 @@ impl QuietFrames {
         };
         host.followed_watermarks(reading.order.epoch)
             .filter_map(|id| self.watermarks.get(id))
-            .any(|watermark| watermark.path == path && watermark.timeout < reading.believed_for)
+            .any(|watermark| watermark.path == path && watermark.timeout < reading.timeout_micros)
     }
 }

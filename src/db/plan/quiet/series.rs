@@ -107,7 +107,7 @@ impl Shape {
         Some(Shape {
             timing: Timing {
                 interval: first.interval,
-                timeout: first.believed_for,
+                timeout: first.timeout_micros,
             },
             is_volatile: readings
                 .iter()

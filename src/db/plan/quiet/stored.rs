@@ -84,7 +84,7 @@ impl StoredRegistration {
     /// the same timeout, and is otherwise estimated.
     fn polling_interval(&self, reading: &AgentReading<'_>) -> i64 {
         match reading.interval {
-            Some(interval) if reading.believed_for == self.timeout => interval,
+            Some(interval) if reading.timeout_micros == self.timeout => interval,
             _ => self.timeout / INTERVALS_PER_TIMEOUT,
         }
     }
@@ -165,7 +165,7 @@ impl StoredHost {
         // After the host's clock was set back, the stored offset predicts nothing.
         let observed_at = reading.observed_at.unix_micros();
         let is_set_back =
-            reading.order.seq > self.seq && observed_at < self.observed_at - reading.believed_for;
+            reading.order.seq > self.seq && observed_at < self.observed_at - reading.timeout_micros;
         if is_set_back {
             return None;
         }
@@ -271,7 +271,7 @@ impl Repeated {
 
 /// A reading's polling interval in microseconds, or its timeout if it declares no interval.
 fn interval_or_timeout(reading: &AgentReading<'_>) -> i64 {
-    reading.interval.unwrap_or(reading.believed_for)
+    reading.interval.unwrap_or(reading.timeout_micros)
 }
 
 /// The repeats of a stored reading, according to these registrations.

@@ -2,8 +2,8 @@
 //!
 //! Each start of an agent begins an *epoch* with a higher number. An *observer* is the name under which it reports.
 //!
-//! A conflict is detected when an older epoch keeps reporting after a newer one has begun. Only arrival times are used,
-//! because either agent's clock may be wrong.
+//! After a normal restart, the older epoch falls silent. If it keeps reporting, it must belong to a second agent, the
+//! *rival*. Only arrival times are compared, because either agent's clock may be wrong.
 //!
 //! Pure: no I/O and no clock.
 
@@ -70,32 +70,47 @@ pub(crate) fn by_observer<'a>(
 
 /// Computes an observer's current epoch and any conflict from its stored epoch and new readings. None if there are no
 /// readings.
-pub(crate) fn after_readings<'a>(
+pub(crate) fn observer_change<'a>(
     stored: Option<ObserverEpoch>,
     new: &[AgentReading<'a>],
 ) -> Option<ObserverChange<'a>> {
     let newest = new.iter().max_by_key(|reading| reading.order).copied()?;
-    let still_current = stored.filter(|stored| stored.epoch >= newest.order.epoch);
-    let epoch = still_current.map_or(newest.order.epoch, |stored| stored.epoch);
-    let of_epoch = new.iter().filter(|reading| reading.order.epoch == epoch);
-    let arrivals = of_epoch.map(|reading| reading.received_at);
-    let current_epoch = match still_current {
-        Some(still_current) => ObserverEpoch {
-            last_seen_at: arrivals.fold(still_current.last_seen_at, i64::max),
-            ..still_current
-        },
-        None => ObserverEpoch {
-            epoch,
-            began_at: arrivals.clone().min().unwrap_or(newest.received_at),
-            last_seen_at: arrivals.max().unwrap_or(newest.received_at),
-        },
+    let current_epoch = match stored {
+        Some(stored) if stored.epoch >= newest.order.epoch => continue_epoch(stored, new),
+        // The observer is new, or its agent has restarted.
+        _ => begin_epoch(&newest, new),
     };
-
     Some(ObserverChange {
         current_epoch,
         newest,
         rival: find_rival(current_epoch, stored, new),
     })
+}
+
+/// The stored epoch, with the arrivals of its new readings added.
+fn continue_epoch(mut current: ObserverEpoch, new: &[AgentReading<'_>]) -> ObserverEpoch {
+    for reading in new {
+        if reading.order.epoch == current.epoch {
+            current.last_seen_at = current.last_seen_at.max(reading.received_at);
+        }
+    }
+    current
+}
+
+/// The epoch of the `newest` reading, from its earliest to its latest arrival in the batch.
+fn begin_epoch(newest: &AgentReading<'_>, new: &[AgentReading<'_>]) -> ObserverEpoch {
+    let mut current = ObserverEpoch {
+        epoch: newest.order.epoch,
+        began_at: newest.received_at,
+        last_seen_at: newest.received_at,
+    };
+    for reading in new {
+        if reading.order.epoch == current.epoch {
+            current.began_at = current.began_at.min(reading.received_at);
+            current.last_seen_at = current.last_seen_at.max(reading.received_at);
+        }
+    }
+    current
 }
 
 /// The latest sighting of the highest older epoch that has kept reporting since the current one began.
@@ -108,7 +123,8 @@ fn find_rival(
         epoch: reading.order.epoch,
         seen_at: reading.received_at,
     });
-    // The stored epoch can be the rival too, if its late readings were stored before the new epoch's first.
+    // The stored epoch can be the rival too. For example, epoch 8's first reading arrived at 37 s but is stored only
+    // now, after a reading of epoch 7 that arrived at 40 s.
     let in_database = stored.map(|stored| Sighting {
         epoch: stored.epoch,
         seen_at: stored.last_seen_at,
@@ -139,7 +155,7 @@ mod tests {
             received_at: seconds * SECOND,
             unbroken_since: None,
             interval: None,
-            believed_for: 0,
+            timeout_micros: 0,
         }
     }
 
@@ -188,7 +204,7 @@ mod tests {
                 Some(7),
             ),
         ] {
-            let change = after_readings(Some(STORED), &new).unwrap();
+            let change = observer_change(Some(STORED), &new).unwrap();
             assert_eq!(change.rival.map(|rival| rival.epoch), rival, "{case}");
         }
     }
@@ -196,7 +212,7 @@ mod tests {
     #[test]
     fn epoch_start_time_is_the_arrival_of_its_first_reading() {
         let current_epoch =
-            |stored, new: &[AgentReading<'_>]| after_readings(stored, new).unwrap().current_epoch;
+            |stored, new: &[AgentReading<'_>]| observer_change(stored, new).unwrap().current_epoch;
         let new = [seen(8, 3, 1053), seen(8, 2, 1051), seen(7, 99, 1049)];
         let expected = ObserverEpoch {
             epoch: 8,
@@ -207,7 +223,7 @@ mod tests {
         assert_eq!(current_epoch(Some(STORED), &new), expected);
         assert_eq!(current_epoch(Some(STORED), &[seen(7, 1, 990)]), STORED);
         assert_eq!(current_epoch(Some(STORED), &[seen(6, 1, 1090)]), STORED);
-        assert_eq!(after_readings(Some(STORED), &[]), None);
+        assert_eq!(observer_change(Some(STORED), &[]), None);
     }
 
     #[test]
@@ -217,7 +233,7 @@ mod tests {
             last_seen_at: i64::MAX,
             ..STORED
         };
-        let change = after_readings(Some(current_epoch), &[seen(6, 1, 0)]).unwrap();
+        let change = observer_change(Some(current_epoch), &[seen(6, 1, 0)]).unwrap();
         assert_eq!(change.rival, None);
     }
 }

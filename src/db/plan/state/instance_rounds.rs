@@ -1,7 +1,10 @@
 //! Tracks which instance polling rounds have been received completely.
 //!
-//! A round ends with an `instance.round` reading. If that reading has sequence number R and reports N instances, the
-//! round is complete once readings R − N to R − 1 of the same epoch are stored. They may arrive in any order.
+//! In each round, a host's agent (the *observer*) sends one reading per instance, and then an `instance.round` reading
+//! with their number. For example, if that reading has sequence number 10 and reports 3 instances, the round is
+//! complete once readings 7, 8 and 9 of the same agent run (*epoch*) are stored. They may arrive in any order.
+//!
+//! Only a complete round shows that an instance that it does not list has left the host.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,7 +18,7 @@ use crate::plan::seq_set::SeqSet;
 
 /// The maximum number of incomplete rounds kept per observer. A reading that is still missing four rounds later was
 /// lost on all paths. Once a round is dropped, it can no longer confirm when a deleted instance was last seen.
-const ROUNDS_WAITING_MAX: usize = 4;
+const INCOMPLETE_ROUNDS_MAX: usize = 4;
 
 /// One instance polling round of an observer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,90 +34,113 @@ pub(crate) struct InstanceRound {
 }
 
 /// An observer's rounds after a batch.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct SettledRounds {
-    /// The rounds to keep: the newest complete one and the newest incomplete ones.
-    pub(crate) kept: Vec<InstanceRound>,
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UpdatedRounds {
+    /// The rounds that replace the stored ones: the newest complete round and the newest incomplete ones.
+    pub(crate) to_store: Vec<InstanceRound>,
     /// The rounds that this batch completed.
     pub(crate) completed: Vec<InstanceRound>,
 }
 
-/// The observers that have instance readings in the batch, each with its new rounds. Delayed readings can complete a
-/// known round but never add one.
+/// The observers that have instance readings in the batch, each with its new rounds. An observer without new rounds is
+/// listed too, because its readings may complete a stored round.
 pub(crate) fn by_observer<'a>(
     deduplicated: &Deduplicated<'a>,
 ) -> BTreeMap<&'a str, Vec<InstanceRound>> {
-    let mut rounds: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+    let mut by_observer: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
     for row in &deduplicated.new {
         let meter = row.received.meter.name.as_str();
-        if meter == meters::INSTANCE_ROUND.name {
-            if let Some((observer, round)) = parse_round(row) {
-                let rounds = rounds.entry(observer).or_default();
-                if row.live().is_some() {
-                    rounds.push(round);
-                }
-            }
-        } else if meter == meters::INSTANCE_STATE.name
+        if meter == meters::INSTANCE_STATE.name
             && let Some(reading) = row.reading
         {
-            rounds.entry(reading.observer).or_default();
+            by_observer.entry(reading.observer).or_default();
+        }
+        if meter == meters::INSTANCE_ROUND.name
+            && let Some((observer, round)) = parse_round(row)
+        {
+            let new_rounds = by_observer.entry(observer).or_default();
+            // A reading that is stored only as history, such as a delayed one, must not add a round.
+            let updates_current_state = row.live().is_some();
+            if updates_current_state {
+                new_rounds.push(round);
+            }
         }
     }
-    rounds
+    by_observer
 }
 
-/// Merges an observer's stored and new rounds, and determines which are complete and which to keep.
-pub(crate) fn settle(
+/// Merges an observer's stored and new rounds, and determines which are complete and which to store. `windows` has
+/// the sequence numbers that have been received in each epoch.
+pub(crate) fn update_rounds(
     observer: &str,
     stored: &[InstanceRound],
     new: &[InstanceRound],
     windows: &Windows<'_>,
-) -> SettledRounds {
-    // A stored round replaces a new copy of it, and so keeps its count of missing readings.
-    let all: BTreeMap<ReadingOrder, InstanceRound> = new
-        .iter()
-        .chain(stored)
-        .map(|round| (round.order, *round))
-        .collect();
-    let mut settled = SettledRounds::default();
+) -> UpdatedRounds {
+    let mut oldest_first: BTreeMap<ReadingOrder, InstanceRound> = BTreeMap::new();
+    // A stored round is inserted last, so that it replaces a new copy and keeps its count of missing readings.
+    for round in new.iter().chain(stored) {
+        oldest_first.insert(round.order, *round);
+    }
+
+    let mut completed = Vec::new();
     let mut newest_complete = None;
-    let mut waiting = Vec::new();
-    for mut round in all.into_values() {
-        let window = windows.get(&(observer, round.order.epoch));
-        if let Some(Some(window)) = window
-            && round.missing > 0
+    let mut incomplete = Vec::new();
+    for mut round in oldest_first.into_values() {
+        if !round.is_complete()
+            && let Some(seen) = received_seqs(windows, observer, round.order.epoch)
         {
-            // An earlier transaction may have counted readings that are not marked as seen yet.
-            round.missing = count_missing(&window.seen, &round).min(round.missing);
-            if round.missing == 0 {
-                settled.completed.push(round);
+            // Never raise the count: an earlier transaction may have counted readings that `seen` still lacks.
+            round.missing = count_missing(seen, &round).min(round.missing);
+            if round.is_complete() {
+                completed.push(round);
             }
         }
-        if round.missing == 0 {
+        if round.is_complete() {
             newest_complete = Some(round);
         } else {
-            waiting.push(round);
+            incomplete.push(round);
         }
     }
-    let excess = waiting.len().saturating_sub(ROUNDS_WAITING_MAX);
-    settled.kept = waiting.split_off(excess);
-    settled.kept.extend(newest_complete);
-    settled.kept.sort_unstable_by_key(|round| round.order);
-    settled
+
+    let oldest_to_drop = incomplete.len().saturating_sub(INCOMPLETE_ROUNDS_MAX);
+    let mut to_store = incomplete.split_off(oldest_to_drop);
+    to_store.extend(newest_complete);
+    to_store.sort_unstable_by_key(|round| round.order);
+    UpdatedRounds {
+        to_store,
+        completed,
+    }
 }
 
 impl InstanceRound {
     /// The sequence number of the round's first reading.
-    pub(crate) fn first(&self) -> i64 {
+    pub(crate) fn first_seq(&self) -> i64 {
         self.order.seq - self.instances
     }
+
+    fn is_complete(&self) -> bool {
+        self.missing == 0
+    }
+}
+
+/// The sequence numbers received in an epoch. None if its record is not loaded, or was deleted because of its age.
+fn received_seqs<'w>(
+    windows: &'w Windows<'w>,
+    observer: &'w str,
+    epoch: i64,
+) -> Option<&'w SeqSet> {
+    let window = windows.get(&(observer, epoch))?.as_ref()?;
+    Some(&window.seen)
 }
 
 /// Counts the round's instance readings that are not known to have arrived.
 fn count_missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
-    let first = round.first().unsigned_abs();
-    let last = round.order.seq.unsigned_abs().saturating_sub(1);
-    let arrived = i64::try_from(seen.count_within(first, last)).unwrap_or(i64::MAX);
+    // Sequence numbers are never negative, so `unsigned_abs` only converts the type.
+    let first_instance_seq = round.first_seq().unsigned_abs();
+    let last_instance_seq = round.order.seq.unsigned_abs().saturating_sub(1);
+    let arrived = seen.count_within(first_instance_seq, last_instance_seq);
+    let arrived = i64::try_from(arrived).unwrap_or(i64::MAX);
     round.instances - arrived.min(round.instances)
 }
 
@@ -124,7 +150,9 @@ fn parse_round<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
     let reading = row.reading?;
     let instances = i64::from(as_count(reading.volume)?);
     let is_about_observer = row.received.resource_id == reading.observer;
-    if !is_about_observer || instances > reading.order.seq {
+    // The instances' readings precede this one, so there cannot be more of them than its sequence number.
+    let is_count_possible = instances <= reading.order.seq;
+    if !is_about_observer || !is_count_possible {
         return None;
     }
     let round = InstanceRound {
@@ -172,8 +200,8 @@ mod tests {
         }
         let mut windows = Windows::default();
         windows.insert(("n", 7), window(set));
-        let settled = settle("n", stored, new, &windows);
-        (seqs(&settled.kept), seqs(&settled.completed))
+        let settled = update_rounds("n", stored, new, &windows);
+        (seqs(&settled.to_store), seqs(&settled.completed))
     }
 
     #[test]
@@ -261,7 +289,7 @@ mod tests {
             ..round(3, 2, 2)
         };
         for new in [round(3, 2, 2), other_epoch] {
-            assert_eq!(settle("n", &[], &[new], &windows).completed, []);
+            assert_eq!(update_rounds("n", &[], &[new], &windows).completed, []);
         }
     }
 }

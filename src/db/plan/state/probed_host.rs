@@ -1,5 +1,8 @@
 //! Determines which host an external probe's state refers to.
 //!
+//! In an external probe, one host (the *observer*) checks another, for example by pinging it. The result is stored
+//! under the observer's name, and the probed host appears only in the resource ID.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::meter_properties::{self, Resource};
@@ -16,21 +19,27 @@ pub(crate) fn meter_condition() -> String {
     format!("meter IN ({probes}, '{}')", meters::POLLSTER_FAILED.name)
 }
 
-/// The probed host, if this state is the result of an external probe.
+/// The probed host, if this state is the result of an external probe. The resource ID has one of three forms:
+///
+/// - `HOST` for a probe of the whole host;
+/// - `HOST/NETWORK` for a probe of one of its networks;
+/// - `OBSERVER/host_network/HOST/NETWORK` if the observer failed to run such a network probe.
 pub(crate) fn host_of<'r>(observer: &str, meter: &str, resource_id: &'r str) -> Option<&'r str> {
-    let resource = meter_properties::listed(meter)?.resource;
-    if resource == Resource::ProbedHost {
-        return Some(resource_id);
+    match meter_properties::listed(meter)?.resource {
+        Resource::ProbedHost => Some(resource_id),
+        Resource::ProbedNetwork => host_of_network(resource_id),
+        _ if meter == meters::POLLSTER_FAILED.name => {
+            let pollster = resource_id.strip_prefix(observer)?;
+            let host_and_network = pollster.strip_prefix("/host_network/")?;
+            host_of_network(host_and_network)
+        }
+        _ => None,
     }
-    let place = if resource == Resource::ProbedNetwork {
-        resource_id
-    } else if meter == meters::POLLSTER_FAILED.name {
-        let pollster = resource_id.strip_prefix(observer)?;
-        pollster.strip_prefix("/host_network/")?
-    } else {
-        return None;
-    };
-    place.split_once('/').map(|(host, _)| host)
+}
+
+fn host_of_network(host_and_network: &str) -> Option<&str> {
+    let (host, _network) = host_and_network.split_once('/')?;
+    Some(host)
 }
 
 #[cfg(test)]

@@ -44,14 +44,10 @@ pub(super) enum MigrationLock {
 
 impl MysqlSession {
     pub(super) async fn lock_migration(&mut self) -> Result<(), sqlx::Error> {
-        let lock = match with_timeout(STATEMENT_LIMIT, self.take_named_lock()).await {
-            Err(error)
-                if error_number(&error).is_some_and(|number| PROHIBITED.contains(&number)) =>
-            {
-                with_timeout(STATEMENT_LIMIT, self.take_row_lock()).await
-            }
-            result => result,
-        };
+        let mut lock = with_timeout(STATEMENT_LIMIT, self.take_named_lock()).await;
+        if lock.as_ref().is_err_and(is_get_lock_prohibited) {
+            lock = with_timeout(STATEMENT_LIMIT, self.take_row_lock()).await;
+        }
         self.migration_lock = Some(self.record_result(lock)?);
         Ok(())
     }
@@ -80,6 +76,7 @@ impl MysqlSession {
         let row = raw_sql(AssertSqlSafe(text))
             .fetch_one(&mut self.conn)
             .await?;
+        // `GET_LOCK` returns 1 if it took the lock, 0 after a timeout, and null after an error.
         match row.try_get_unchecked::<Option<i64>, _>(0)? {
             Some(1) => Ok(MigrationLock::Named(name)),
             _ => Err(lock_busy_error()),
@@ -88,6 +85,7 @@ impl MysqlSession {
 
     async fn take_row_lock(&mut self) -> Result<MigrationLock, sqlx::Error> {
         let mut conn = self.servers.log_in(&self.endpoint).await?;
+        // This connection is idle during the migration. `wait_timeout` keeps the server from closing it too early.
         let settings = format!(
             "SET SESSION innodb_lock_wait_timeout = {WAIT_SECONDS}, wait_timeout = {}",
             MIGRATION_LIMIT.as_secs()
@@ -95,7 +93,10 @@ impl MysqlSession {
         raw_sql(AssertSqlSafe(settings)).execute(&mut conn).await?;
         let mut locked = raw_sql(LOCK_ROW).execute(&mut conn).await;
         // Create the table only if it is missing, because on Galera any DDL aborts the transactions that use the table.
-        if locked.as_ref().err().and_then(error_number) == Some(NO_SUCH_TABLE) {
+        let is_table_missing = locked
+            .as_ref()
+            .is_err_and(|error| error_number(error) == Some(NO_SUCH_TABLE));
+        if is_table_missing {
             let texts = format!("{CREATE_TABLE}; {LOCK_ROW}");
             locked = raw_sql(AssertSqlSafe(texts)).execute(&mut conn).await;
         }
@@ -105,6 +106,10 @@ impl MysqlSession {
             Err(error) => Err(error),
         }
     }
+}
+
+fn is_get_lock_prohibited(error: &sqlx::Error) -> bool {
+    error_number(error).is_some_and(|number| PROHIBITED.contains(&number))
 }
 
 fn lock_busy_error() -> sqlx::Error {

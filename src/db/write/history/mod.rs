@@ -159,7 +159,7 @@ impl Transaction {
         let mut seen = HashSet::new();
         for (row, &hash) in new.iter().zip(hashes) {
             if !self.cache.resources.contains_key(&hash) && seen.insert(hash) {
-                let (key, metadata) = rows::resource_of(row.received);
+                let (key, metadata) = rows::resource_key_and_metadata(row.received);
                 uncached.push(UncachedResource {
                     hash,
                     received: row.received,

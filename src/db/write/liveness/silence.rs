@@ -10,7 +10,7 @@ use crate::plan::liveness::listening::Period;
 use crate::plan::liveness::silence::{OverdueHost, Silence};
 use crate::schema::conditions::{JOINS, TIMEOUT};
 use crate::schema::layout::Layout;
-use crate::schema::quiet_views::{self, LATEST};
+use crate::schema::quiet_views::{self, LAST_REPEAT_LATEST};
 use crate::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
 use crate::write::transaction::Transaction;
 
@@ -81,7 +81,9 @@ pub(crate) async fn overdue_hosts(
     // A watermark records a range of arrival times for unchanged frames. The oldest time decides whether a host is
     // overdue. The host's silence, however, can only have begun after the newest time.
     let latest = match search.prepare(session, now).await? {
-        Layout::Quiet => quiet_views::max_over_host_paths(session.engine(), LATEST, "agent"),
+        Layout::Quiet => {
+            quiet_views::max_over_host_paths(session.engine(), LAST_REPEAT_LATEST, "agent")
+        }
         Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
     };
     // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.

@@ -15,7 +15,8 @@ use crate::plan::quiet::{
 use crate::plan::rounds;
 use crate::plan::rows::ReadingOrder;
 use crate::schema::quiet_views::{
-    EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, registration_rows,
+    JOIN_SHARED_ROUND, LAST_REPEAT_EARLIEST, LAST_REPEAT_LATEST, REPEAT_COUNT, STORED_EPOCH,
+    STORED_SEQ, registration_rows,
 };
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
 use crate::write::transaction::Transaction;
@@ -65,7 +66,7 @@ impl Transaction {
         // A registration has one row per block of sequence numbers. The rows agree, so only the first one is read.
         let text = format!(
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
-             mark.path, mark.believed_for, {EARLIEST}, {LATEST}, {REPEATS} FROM {} \
+             mark.path, mark.believed_for, {LAST_REPEAT_EARLIEST}, {LAST_REPEAT_LATEST}, {REPEAT_COUNT} FROM {} \
              WHERE steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
             registration_rows(self.engine)
         );
@@ -87,7 +88,7 @@ impl Transaction {
     ) -> Result<HashMap<String, StoredReadings>, StoreError> {
         let text = format!(
             "SELECT state.observer, {STORED_EPOCH}, {STORED_SEQ}, coalesce(shared_round.received_at, state.received_at) \
-             FROM ha_state_stored AS state {SHARED_ROUND} WHERE state.observer IN (*) AND {}",
+             FROM ha_state_stored AS state {JOIN_SHARED_ROUND} WHERE state.observer IN (*) AND {}",
             rounds::may_share_condition()
         );
         let rows: Vec<(String, i64, i64, i64)> = self

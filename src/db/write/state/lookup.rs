@@ -10,7 +10,7 @@ use super::state_rows::observer_key;
 use super::{SHARED_ROUNDS, STATES};
 use crate::error::StoreError;
 use crate::json;
-use crate::plan::batch::{KnownState, RoundPlace, StateKey, grouped};
+use crate::plan::batch::{KnownState, RoundPosition, StateKey, grouped};
 use crate::plan::history::downsampling::NewestSample;
 use crate::plan::instance_lists::{InstanceList, ListedState, StoredRepeats, concerns_list};
 use crate::plan::rounds::{self, SharedRound};
@@ -99,7 +99,9 @@ impl Transaction {
         for (observer, OwnRow(meter, resource_id, row_state)) in state_rows {
             // A state's round may be newer than its own row.
             let cached = self.cache.observer(observer);
-            let round = row_state.place.and_then(|at| cached?.rounds.get(&at.round));
+            let round = row_state
+                .round_position
+                .and_then(|at| cached?.rounds.get(&at.round));
             let state = round
                 .and_then(|round| round.apply_to(&row_state))
                 .unwrap_or(row_state);
@@ -170,11 +172,11 @@ impl FromRow for KnownState {
         let round: Option<i64> = row.read()?;
         let round_place: Option<i64> = row.read()?;
         let round_before: Option<i64> = row.read()?;
-        let place = match (round, round_place, round_before) {
-            (Some(round), Some(place), Some(before)) => Some(RoundPlace {
+        let round_position = match (round, round_place, round_before) {
+            (Some(round), Some(offset), Some(polls_before_value)) => Some(RoundPosition {
                 round,
-                place,
-                before,
+                offset,
+                polls_before_value,
                 began: run.began,
             }),
             _ => None,
@@ -186,7 +188,7 @@ impl FromRow for KnownState {
             run,
             paths: paths.unwrap_or_default().into_iter().collect(),
             in_history,
-            place,
+            round_position,
             tags: tags.unwrap_or(0).cast_unsigned(),
         })
     }
@@ -199,11 +201,11 @@ impl FromRow for NumberedRound {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let number: i64 = row.read()?;
         let round = SharedRound {
-            first: ReadingOrder::from_row(row)?,
+            base: ReadingOrder::from_row(row)?,
             observed_at: row.read()?,
             received_at: row.read()?,
-            believed_for: row.read()?,
-            count: row.read()?,
+            timeout_micros: row.read()?,
+            poll_count: row.read()?,
             // The next poll overwrites corrupt values.
             paths: json::read_texts(&row.read::<String>()?)
                 .unwrap_or_default()

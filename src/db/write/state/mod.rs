@@ -32,7 +32,7 @@ use crate::plan::batch::{
     Windows, distinct,
 };
 use crate::plan::instance_lists::{self, RepeatDetection};
-use crate::plan::rounds::{self, InRound, UpdatedState};
+use crate::plan::rounds::{self, StoredIn, UpdatedState};
 use crate::plan::rows::AgentReading;
 use crate::plan::state::identity::{
     self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch, Sighting,
@@ -191,7 +191,7 @@ impl Transaction {
                 // The readings of one poll mostly arrive together.
                 let arrival = (
                     reading.received_at,
-                    reading.believed_for,
+                    reading.timeout_micros,
                     reading.observer,
                     path,
                 );
@@ -302,7 +302,7 @@ impl Transaction {
             }
             let mut state = change.state;
             match in_round {
-                Some(InRound::Carried(shown)) => {
+                Some(StoredIn::SharedRow(shown)) => {
                     // The round represents the state, so its own row needs at most a new history sample.
                     let cached_sample = self.cache.state(key).and_then(|cached| cached.in_history);
                     if cached_sample != shown.in_history || changes.advanced.contains(&key) {
@@ -311,7 +311,7 @@ impl Transaction {
                     self.cache.set_state(key, shown);
                     continue;
                 }
-                Some(InRound::Placed(place)) => state.place = Some(place),
+                Some(StoredIn::OwnRow(position)) => state.round_position = Some(position),
                 None => {}
             }
             match &change.shown {
@@ -328,7 +328,7 @@ impl Transaction {
                 // A late reading showed that the value has held for less time than recorded.
                 None => {
                     self.detach_from_round(key, &state).await?;
-                    state.place = None;
+                    state.round_position = None;
                 }
             }
             self.cache.set_state(key, state);
@@ -347,7 +347,7 @@ impl Transaction {
     async fn put_shared_rounds(
         &mut self,
         changes: &[(StateKey<'_>, StateChange<'_, '_>)],
-    ) -> Result<Vec<Option<InRound>>, StoreError> {
+    ) -> Result<Vec<Option<StoredIn>>, StoreError> {
         let mut in_rounds = Vec::with_capacity(changes.len());
         let mut rows = Vec::new();
         for observer_changes in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
@@ -414,14 +414,14 @@ impl Transaction {
             run,
             paths,
             in_history,
-            place,
+            round_position,
             tags: _,
         } = state;
         let known = self.cache.observer(observer);
-        let round = place.and_then(|at| {
+        let round = round_position.and_then(|at| {
             let round = known?.rounds.get(&at.round)?;
             // If the two differ, the state's own row is newer than the round, and the round is ignored.
-            (round.order(at.place) == run.order).then_some(round)
+            (round.order_at(at.offset) == run.order).then_some(round)
         });
         let text = AssertSqlSafe(format!(
             "UPDATE {} SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
@@ -443,7 +443,7 @@ impl Transaction {
             in_history.map(|sample| sample.at),
             in_history.map(|sample| sample.volume),
             round.map(|round| round.observed_at),
-            round.map(|round| round.believed_for),
+            round.map(|round| round.timeout_micros),
             observer,
             meter,
             resource_id
@@ -489,7 +489,7 @@ impl Transaction {
         // the same host name.
         let mut rivals = Vec::new();
         for (observer, new) in identity::by_observer(deduplicated) {
-            let Some(change) = identity::after_readings(self.current_epoch(observer), &new) else {
+            let Some(change) = identity::observer_change(self.current_epoch(observer), &new) else {
                 continue;
             };
             rows.push(observer_row(&change, &self.collector));
@@ -654,17 +654,22 @@ impl Transaction {
         for (observer, new) in &new {
             let mut stored = stored_by_observer.remove(observer).unwrap_or_default();
             stored.sort_unstable_by_key(|round| round.order);
-            let settled = instance_rounds::settle(observer, &stored, new, windows);
+            let updated = instance_rounds::update_rounds(observer, &stored, new, windows);
             // For a repeated poll, `ha_present` takes the confirmation from the host's `instance.round` row.
             let is_repeat = repeated.binary_search(observer).is_ok();
             if !is_repeat {
-                for round in &settled.completed {
+                for round in &updated.completed {
                     completed.push(confirmation_row(observer, round));
                 }
             }
-            if settled.kept != stored {
+            if updated.to_store != stored {
                 changed.push(*observer);
-                rows.extend(settled.kept.iter().map(|round| round_row(observer, round)));
+                rows.extend(
+                    updated
+                        .to_store
+                        .iter()
+                        .map(|round| round_row(observer, round)),
+                );
             }
         }
         self.session

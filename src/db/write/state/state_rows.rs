@@ -33,7 +33,7 @@ pub(crate) fn state_row(
         run,
         paths,
         in_history,
-        place,
+        round_position,
         tags,
     } = state;
     let quality = match received.evidence.proof.into() {
@@ -55,15 +55,18 @@ pub(crate) fn state_row(
         ("rounds", run.rounds.into()),
         ("observed_at", reading.observed_at.unix_micros().into()),
         ("received_at", run.received_at.into()),
-        ("believed_for", reading.believed_for.into()),
+        ("believed_for", reading.timeout_micros.into()),
         ("history_at", in_history.map(|sample| sample.at).into()),
         (
             "history_volume",
             in_history.map(|sample| sample.volume).into(),
         ),
-        ("round", place.map(|at| at.round).into()),
-        ("round_place", place.map(|at| at.place).into()),
-        ("round_before", place.map(|at| at.before).into()),
+        ("round", round_position.map(|at| at.round).into()),
+        ("round_place", round_position.map(|at| at.offset).into()),
+        (
+            "round_before",
+            round_position.map(|at| at.polls_before_value).into(),
+        ),
         ("tags", tags.cast_signed().into()),
         ("quality", quality.into()),
         ("cluster", rows::cluster(received).into()),
@@ -99,7 +102,7 @@ pub(crate) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<
         ("began_at", change.current_epoch.began_at.into()),
         ("observed_at", newest.observed_at.unix_micros().into()),
         ("received_at", newest.received_at.into()),
-        ("believed_for", newest.believed_for.into()),
+        ("believed_for", newest.timeout_micros.into()),
         ("collector", collector.into()),
     ]
 }
@@ -157,11 +160,11 @@ pub(crate) fn change_row(
 /// A row of `ha_round`.
 pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
     let SharedRound {
-        first,
+        base,
         observed_at,
         received_at,
-        believed_for,
-        count,
+        timeout_micros,
+        poll_count,
         paths,
         volumes,
     } = row;
@@ -169,12 +172,12 @@ pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
     vec![
         ("observer", observer.into()),
         ("round", round.into()),
-        ("epoch", first.epoch.into()),
-        ("first_seq", first.seq.into()),
+        ("epoch", base.epoch.into()),
+        ("first_seq", base.seq.into()),
         ("observed_at", (*observed_at).into()),
         ("received_at", (*received_at).into()),
-        ("believed_for", (*believed_for).into()),
-        ("count", (*count).into()),
+        ("believed_for", (*timeout_micros).into()),
+        ("count", (*poll_count).into()),
         ("paths", json::write_texts(&**paths).into()),
         ("volumes", volumes.into()),
     ]
@@ -185,7 +188,7 @@ pub(crate) fn confirmation_row(observer: &str, round: &InstanceRound) -> Vec<Sql
     vec![
         ("key_observer", observer.into()),
         ("key_epoch", round.order.epoch.into()),
-        ("first", round.first().into()),
+        ("first", round.first_seq().into()),
         ("last", round.order.seq.into()),
         ("at", round.received_at.into()),
     ]
