@@ -80,7 +80,8 @@ impl Cloud {
                 booted.push(name.clone());
             }
         }
-        self.nova.lose_shutdowns(&self.machines);
+        self.nova
+            .relax_intents_after_unreported_shutdowns(&self.machines);
         let nova_outages = [CloudFault::NovaDown, CloudFault::ConductorDown];
         if !self.faults.has_any(&nova_outages) {
             self.nova.tick(&mut self.machines, before, self.now);
@@ -398,7 +399,7 @@ impl Cloud {
 
     /// Reports the free resources of each host. Every guest takes one CPU and 1 GiB.
     fn measure_room(&self) -> Outcome {
-        let claims = self.nova.claims();
+        let claims = self.nova.claimed_hosts();
         let free_resources = |(name, machine): (&String, &Machine)| {
             let slots = if machine.faults.has(HostFault::Full) {
                 0

@@ -1,6 +1,8 @@
-//! Models what Neutron, Cinder and Placement hold for an instance. All its volumes are in the same state.
+//! Models what Neutron, Cinder and Placement hold for an instance: its port bindings, volume attachments and
+//! allocations. For simplicity, all volumes of one instance share one state.
 //!
-//! Nova changes these one after the other during a move, and undoes nothing if the move is interrupted.
+//! An evacuation or migration points these to the new host one after the other. If it is interrupted, Nova undoes
+//! nothing, so the ports can be bound to one host while the volumes are still attached to another.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,11 @@ use ha_decider_core::{
 use super::faults::{CloudFault, Faults, InstanceFault};
 use super::nova::{Instance, Nova, not_found, refused};
 
-/// The records of one instance outside Nova.
+/// The answer to a call that the credential's access rules do not allow.
+const UNAUTHORIZED: &str = "401 Unauthorized";
+const SERVICE_UNAVAILABLE: &str = "503 Service Unavailable";
+
+/// What Neutron, Cinder and Placement hold for one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Records {
     /// The host to which the ports are bound; None if the binding has failed.
@@ -30,6 +36,7 @@ pub struct Records {
 }
 
 impl Records {
+    /// Returns the records of an instance whose ports, volumes and allocation are all on `host`.
     pub(super) fn on(host: &str) -> Records {
         Records {
             bound_to: Some(host.to_owned()),
@@ -61,9 +68,9 @@ impl Instance {
         !self.server.has_ports || self.records.bound_to.as_deref() == Some(host)
     }
 
-    /// Whether the volumes are prepared for this host.
+    /// Whether a guest on this host could use its volumes.
     pub fn has_volumes_on(&self, host: &str) -> bool {
-        self.server.volumes.is_empty() || self.records.attachment == attached_to(host)
+        !self.has_volumes() || self.records.attachment == attached_to(host)
     }
 
     /// Cinder's status of the volumes.
@@ -83,11 +90,53 @@ impl Instance {
 
     /// Whether Cinder would refuse the attachment that an evacuation creates.
     pub fn is_volume_busy(&self) -> bool {
-        !self.server.volumes.is_empty() && !["in-use", "reserved"].contains(&self.volume_status())
+        let accepts_attachment = matches!(self.volume_status(), "in-use" | "reserved");
+        self.has_volumes() && !accepts_attachment
+    }
+
+    fn has_volumes(&self) -> bool {
+        !self.server.volumes.is_empty()
+    }
+
+    /// Returns Neutron's answer about the ports.
+    fn look_up_ports(
+        &self,
+        query: &ConnectionQuery,
+        faults: &Faults<CloudFault>,
+    ) -> Lookup<Vec<Port>> {
+        if !query.has_ports {
+            return Lookup::Found(Vec::new());
+        }
+        if faults.has(CloudFault::OldAccessRules) {
+            return Lookup::Hidden(UNAUTHORIZED.to_owned());
+        }
+        if faults.has(CloudFault::NeutronDown) {
+            return Lookup::Unavailable(SERVICE_UNAVAILABLE.to_owned());
+        }
+        Lookup::Found(vec![Port {
+            id: format!("port-of-{}", query.instance),
+            host: self.records.bound_to.clone(),
+            is_passthrough: self.faults.has(InstanceFault::Passthrough),
+        }])
+    }
+
+    /// Returns the answer of a working Cinder about the volume attachments.
+    fn look_up_attachments(&self, faults: &Faults<CloudFault>) -> Lookup<Vec<Attachment>> {
+        if self.has_volumes() && faults.has(CloudFault::OldAccessRules) {
+            return Lookup::Hidden(UNAUTHORIZED.to_owned());
+        }
+        let records = &self.records;
+        let attachments = self.server.volumes.iter().map(|volume| Attachment {
+            volume: volume.clone(),
+            state: records.attachment.clone(),
+            has_unused_siblings: records.reservations > 0 || records.has_second_host,
+        });
+        Lookup::Found(attachments.collect())
     }
 }
 
 impl Nova {
+    /// Answers the decider's query about an instance's ports and volumes, subject to the cloud's faults.
     pub(super) fn connections(
         &self,
         query: &ConnectionQuery,
@@ -96,50 +145,27 @@ impl Nova {
         let Some(instance) = self.instances.get(&query.instance) else {
             return Connections::unavailable("404 Instance could not be found");
         };
-        let records = &instance.records;
-        let is_hidden = faults.has(CloudFault::OldAccessRules);
-        let hidden_message = || "401 Unauthorized".to_owned();
-        let down_message = || "503 Service Unavailable".to_owned();
-
-        let ports = if !query.has_ports {
-            Lookup::Found(Vec::new())
-        } else if is_hidden {
-            Lookup::Hidden(hidden_message())
-        } else if faults.has(CloudFault::NeutronDown) {
-            Lookup::Unavailable(down_message())
-        } else {
-            Lookup::Found(vec![Port {
-                id: format!("port-of-{}", query.instance),
-                host: records.bound_to.clone(),
-                is_passthrough: instance.faults.has(InstanceFault::Passthrough),
-            }])
-        };
-
-        let volumes = &instance.server.volumes;
-        if !volumes.is_empty() && faults.has(CloudFault::CinderDown) {
+        let ports = instance.look_up_ports(query, faults);
+        if instance.has_volumes() && faults.has(CloudFault::CinderDown) {
             return Connections {
                 ports,
-                ..Connections::unavailable(&down_message())
+                ..Connections::unavailable(SERVICE_UNAVAILABLE)
             };
         }
-        let attachment = |volume: &String| Attachment {
-            volume: volume.clone(),
-            state: records.attachment.clone(),
-            has_unused_siblings: records.reservations > 0 || records.has_second_host,
-        };
-        let attachments = if is_hidden && !volumes.is_empty() {
-            Lookup::Hidden(hidden_message())
-        } else {
-            Lookup::Found(volumes.iter().map(attachment).collect())
-        };
-        let status = |volume: &String| (volume.clone(), instance.volume_status().to_owned());
+        let volume_statuses = instance
+            .server
+            .volumes
+            .iter()
+            .map(|volume| (volume.clone(), instance.volume_status().to_owned()))
+            .collect();
         Connections {
             ports,
-            attachments,
-            volume_statuses: Ok(volumes.iter().map(status).collect()),
+            attachments: instance.look_up_attachments(faults),
+            volume_statuses: Ok(volume_statuses),
         }
     }
 
+    /// Binds the instance's ports to `host`, unless Nova has the instance elsewhere or is working on it.
     pub fn bind_ports(&mut self, id: &str, host: &str) -> Result<(), Failure> {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         if instance.host() != host || instance.server.task_state.is_some() {
@@ -149,7 +175,8 @@ impl Nova {
         Ok(())
     }
 
-    /// Does what `Action::RemoveLeftovers` asks for. Only the role `service` may undo a live migration's records.
+    /// Cleans up after an interrupted evacuation or migration: deletes the unused attachments and the allocations on
+    /// other hosts, and completes a half-made attachment.
     pub fn remove_leftovers(
         &mut self,
         id: &str,
@@ -161,13 +188,15 @@ impl Nova {
         let records = &mut instance.records;
         records.reservations = 0;
         if is_running {
+            // Deleting anything but a reserved attachment could disconnect the running guest.
             return Ok(());
         }
+        // Only a credential with the role `service` may undo what a live migration has set up on its target.
         if has_service_role {
             records.has_second_host = false;
         }
         if records.attachment == AttachmentState::Attaching {
-            // The ports move first, so their host is the one for which the volumes were exported.
+            // An evacuation binds the ports before it attaches the volumes, so the ports show which host was attaching.
             records.attachment = AttachmentState::Attached {
                 host: records.bound_to.clone(),
             };

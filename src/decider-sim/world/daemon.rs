@@ -1,14 +1,15 @@
-//! Models the decider's daemon and its tables: read the evidence, step, commit under the lease, then act.
+//! Models one decider process, and the database tables that all deciders share.
 //!
-//! The *lease* is a lock in the database that expires unless it is renewed, and its holder is the leader. Each new
-//! holder gets the next *token*, by which a former leader notices that it has been replaced. The *core* is
-//! `ha_decider_core`, whose `step` makes the decisions.
+//! Every second, a daemon renews or acquires the leader's lease ([`Daemon::renew`]) and reads the hosts' evidence
+//! ([`Daemon::read`]). The leader then passes these facts to `ha_decider_core::step`, commits the step's report, and
+//! sends its actions. Each new leader gets a higher fencing token, by which the previous one notices its replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use ha_decider_core::{
-    Command, Decider, Facts, Lease, POWER_OFF_PERIOD, Policy, Report, Request, State, Stored,
+    Command, Decider, Devices, Facts, Host, Lease, POWER_OFF_PERIOD, Policy, Report, Request,
+    State, Stored,
 };
 use ha_model::UtcTime;
 
@@ -25,19 +26,21 @@ pub struct Database {
     pub stored: Stored,
     /// The commands that have not been answered.
     pub commands: Vec<Command>,
+    /// The ID of the newest command.
     pub last_command: u64,
+    /// The copy of `stored` that the script line `cloud backup` has saved.
     pub backup: Option<Stored>,
     /// The token of the newest lease; 0 if no lease has been acquired yet.
     pub token: u64,
     pub expires_at: Seconds,
-    /// When no effect of the previous leader can be under way any longer.
+    /// The time by which every request of the previous leader, such as a power-off, has finished or timed out.
     pub settled_at: Seconds,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Daemon {
     pub facts: Facts,
-    /// The core's state; None until it has been loaded from the database.
+    /// The state that each step passes to the next; None until it has been loaded from the database.
     pub state: Option<State>,
     /// Incremented whenever the state is discarded. Replies to requests from an earlier generation are dropped.
     pub generation: u32,
@@ -48,7 +51,7 @@ pub struct Daemon {
     pub idle_until: Seconds,
     /// After a hand-over, the daemon does not acquire the lease until this time.
     pub abstains_until: Seconds,
-    /// The hosts whose evidence the core's last step relied on. They are read again even if they have not changed.
+    /// The hosts whose evidence the last step relied on. They are read again even if they have not changed.
     pub relied_on: BTreeSet<String>,
     /// When this process last powered each host off.
     pub powered_off: BTreeMap<String, Seconds>,
@@ -82,9 +85,10 @@ impl Pending {
 
     /// Whether the step has anything to commit.
     pub fn is_journalled(&self) -> bool {
-        self.report.as_ref().is_some_and(|report| {
-            !report.events.is_empty() || !report.writes.is_empty() || !report.answers.is_empty()
-        })
+        let Some(report) = &self.report else {
+            return false;
+        };
+        !report.events.is_empty() || !report.writes.is_empty() || !report.answers.is_empty()
     }
 }
 
@@ -151,7 +155,7 @@ impl Daemon {
         cloud.now >= self.idle_until && has_database && cloud.machines[self.host()].is_connected()
     }
 
-    /// Crashes the daemon, which loses all its in-memory state.
+    /// Crashes the daemon, which loses all its in-memory state and restarts at `until`.
     pub fn crash(&mut self, until: Seconds) {
         self.discard();
         self.powered_off.clear();
@@ -160,13 +164,21 @@ impl Daemon {
         self.idle_until = until;
     }
 
-    /// Drops the core's state and everything that depends on it. The next step loads the state from the database.
+    /// Drops `state` and everything that depends on it. The next step loads the state from the database.
     pub fn discard(&mut self) {
         self.generation += 1;
         self.state = None;
         self.pending = None;
         self.facts.replies.clear();
         self.relied_on.clear();
+    }
+
+    /// Makes the daemon a standby, which keeps neither a token nor a state.
+    pub(super) fn step_down(&mut self) {
+        self.token = None;
+        if self.state.is_some() {
+            self.discard();
+        }
     }
 
     /// Advances the time of the last read, so that skipped time does not look like a gap in the evidence.
@@ -178,91 +190,118 @@ impl Daemon {
 
     /// Renews the lease, or acquires it if it is free. Returns whether it was newly acquired.
     pub fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
-        let is_replaced = self.token != Some(database.token);
-        if is_replaced {
-            self.token = None;
-        }
-        let is_acquiring =
-            self.token.is_none() && now >= database.expires_at.max(self.abstains_until);
-        if is_acquiring {
-            // An effect of the previous leader may still be under way after its lease has expired.
-            let had_leader = database.token > 0;
-            if had_leader {
-                database.settled_at = database.expires_at + seconds(policy.longest_effect());
-            }
-            database.token += 1;
-            self.token = Some(database.token);
-            self.discard();
-        }
-        if self.token.is_some() {
+        if self.token == Some(database.token) {
             database.expires_at = now + LEASE_TIME;
+            return false;
         }
-        is_acquiring
+        // Any token that the daemon still has belongs to an older lease.
+        self.token = None;
+        let may_acquire = now >= database.expires_at && now >= self.abstains_until;
+        if may_acquire {
+            self.acquire_lease(database, policy, now);
+        }
+        may_acquire
     }
 
-    /// Updates the facts. Like the real daemon, it reads only the hosts that changed or that the core relies on.
+    fn acquire_lease(&mut self, database: &mut Database, policy: &Policy, now: Seconds) {
+        let had_leader = database.token > 0;
+        if had_leader {
+            // The previous leader may have sent its slowest request just before its lease expired.
+            database.settled_at = database.expires_at + seconds(policy.longest_effect());
+        }
+        database.token += 1;
+        database.expires_at = now + LEASE_TIME;
+        self.token = Some(database.token);
+        // Another leader may have changed the database since this daemon loaded its state.
+        self.discard();
+    }
+
+    /// Updates `facts`, the input of the next step.
     pub fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
-        let now = cloud.now;
-        let offset = cloud.collector.clock_offset;
-        let clock = utc(now + offset);
-        let decider = &mut self.facts.decider;
-        let settled_at = utc(database.settled_at + offset);
-        decider.lease = self.token.map(|token| Lease { token, settled_at });
-        decider.standbys = standbys;
         self.powered_off
-            .retain(|_, at| now - *at < seconds(POWER_OFF_PERIOD));
-        decider.powered_off = self.powered_off.keys().cloned().collect();
-        decider.is_stopped = cloud.faults.has(CloudFault::StopFile);
-        decider.has_nova = !cloud.faults.has(CloudFault::NoCredentials);
-        decider.continuous_since = decider.continuous_since.min(clock);
+            .retain(|_, at| cloud.now - *at < seconds(POWER_OFF_PERIOD));
+        self.update_own_status(cloud, database, standbys);
+
+        // Only the leader answers the operators' commands.
         self.facts.commands.clear();
         if self.token.is_some() {
             self.facts.commands.clone_from(&database.commands);
         }
-        if cloud.faults.has(CloudFault::EvidenceLags) {
-            return;
+
+        if !cloud.faults.has(CloudFault::EvidenceLags) {
+            self.read_evidence(cloud);
         }
-        // A missed second or a jump of the clock ends the continuous evidence.
-        let is_continuous = self
-            .last_read
-            .is_some_and(|read| read.at == now - 1 && read.clock_offset == offset);
-        if !is_continuous {
-            decider.continuous_since = clock;
-            self.facts.hosts.clear();
-        }
-        decider.read_at = clock;
-        self.last_read = Some(EvidenceRead {
-            at: now,
-            clock_offset: offset,
-        });
-        self.read_hosts(cloud, clock);
     }
 
-    /// Copies each host's evidence into the facts. `read_at` advances only for the hosts that count as read.
-    fn read_hosts(&mut self, cloud: &Cloud, clock: UtcTime) {
+    /// Updates the facts about this decider itself.
+    fn update_own_status(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
+        let clock_offset = cloud.collector.clock_offset;
+        let settled_at = utc(database.settled_at + clock_offset);
+        let decider = &mut self.facts.decider;
+        decider.lease = self.token.map(|token| Lease { token, settled_at });
+        decider.standbys = standbys;
+        decider.powered_off = self.powered_off.keys().cloned().collect();
+        decider.is_stopped = cloud.faults.has(CloudFault::StopFile);
+        decider.has_nova = !cloud.faults.has(CloudFault::NoCredentials);
+        // If the database's clock was set back, `continuous_since` must not lie in the future.
+        let database_time = utc(cloud.now + clock_offset);
+        decider.continuous_since = decider.continuous_since.min(database_time);
+    }
+
+    /// Updates the cached evidence of all hosts. After a missed second or a jump of the clock, it is read afresh.
+    fn read_evidence(&mut self, cloud: &Cloud) {
+        let clock_offset = cloud.collector.clock_offset;
+        let database_time = utc(cloud.now + clock_offset);
+        let is_continuous = self
+            .last_read
+            .is_some_and(|read| read.at == cloud.now - 1 && read.clock_offset == clock_offset);
+        if !is_continuous {
+            self.facts.decider.continuous_since = database_time;
+            self.facts.hosts.clear();
+        }
+        self.facts.decider.read_at = database_time;
+        self.last_read = Some(EvidenceRead {
+            at: cloud.now,
+            clock_offset,
+        });
+
         for (name, record) in &cloud.collector.hosts {
+            let machine = &cloud.machines[name];
             let Some(cached) = self.facts.hosts.get_mut(name) else {
-                let mut host = record.evidence.clone();
-                host.read_at = clock;
-                self.facts.hosts.insert(name.clone(), host);
-                let devices = &cloud.machines[name].devices;
-                if !devices.levels.is_empty() || devices.storage.is_some() {
-                    self.facts.devices.insert(name.clone(), devices.clone());
-                }
+                self.add_host(name, &record.evidence, &machine.devices, database_time);
                 continue;
             };
-            if cloud.machines[name].faults.has(HostFault::NotRead) {
+            if machine.faults.has(HostFault::NotRead) {
                 continue;
             }
-            // The comparison must ignore `read_at`, so both sides get the same value first. The old value is put back
-            // below, unless the host counts as read again.
-            let read_at = std::mem::replace(&mut cached.read_at, record.evidence.read_at);
-            let has_changed = *cached != record.evidence;
-            if has_changed {
-                cached.clone_from(&record.evidence);
+            // Like the real daemon, read a host again only if it has changed or the last step relied on it.
+            let has_changed = copy_if_changed(cached, &record.evidence);
+            if has_changed || self.relied_on.contains(name) {
+                cached.read_at = database_time;
             }
-            let is_read = has_changed || self.relied_on.contains(name);
-            cached.read_at = if is_read { clock } else { read_at };
         }
     }
+
+    /// Adds a host to the facts, with its fence devices if it has any.
+    fn add_host(&mut self, name: &str, evidence: &Host, devices: &Devices, read_at: UtcTime) {
+        let mut host = evidence.clone();
+        host.read_at = read_at;
+        self.facts.hosts.insert(name.to_owned(), host);
+        if !devices.levels.is_empty() || devices.storage.is_some() {
+            self.facts.devices.insert(name.to_owned(), devices.clone());
+        }
+    }
+}
+
+/// Makes `cached` equal to `current` in every field but `read_at`. Returns whether any of those fields differed.
+fn copy_if_changed(cached: &mut Host, current: &Host) -> bool {
+    let original_read_at = cached.read_at;
+    // With the same `read_at` on both sides, `!=` compares only the other fields.
+    cached.read_at = current.read_at;
+    let has_changed = *cached != *current;
+    if has_changed {
+        cached.clone_from(current);
+    }
+    cached.read_at = original_read_at;
+    has_changed
 }

@@ -1,14 +1,14 @@
 //! Models an evacuation stage by stage, as nova-conductor and the nova-compute of the new host (the *target*) run it.
 //!
 //! A request can fail or be lost at each stage, and Nova accepts several requests for one instance at once. Its only
-//! protection against two of them launching the guest is the instance's `task_state`, here called its *task*. A request
-//! checks at several stages that the task has the value that it expects, and fails otherwise.
+//! protection against two of them launching the guest is the instance's `task_state`, its task for short. A request
+//! advances the task by compare-and-swap, and fails if another request has changed it first.
 //!
 //! `tests/cloud/long/contract.rs` compares this model with the real Nova.
 
 use std::collections::BTreeSet;
 
-use ha_decider_core::{AttachmentState, Failure, GuestState};
+use ha_decider_core::{AttachmentState, Failure, Group, GuestState};
 
 use super::connections::attached_to;
 use super::faults::{HostFault, InstanceFault};
@@ -29,13 +29,23 @@ pub(super) struct Evacuation {
     requested_host: Option<String>,
     /// The index of the request's record in `Nova::migrations`. nova-conductor may switch to the record of an earlier
     /// request for the same instance (see `run_conductor`).
-    row: usize,
-    /// The host that the scheduler has chosen; empty until then.
-    host: String,
+    record_index: usize,
+    /// The host that the scheduler has chosen; None in the stage `Accepted`.
+    chosen_host: Option<String>,
     stage: Stage,
 }
 
 impl Evacuation {
+    /// Returns the host that rebuilds the instance. Panics if the scheduler has not chosen it yet.
+    fn target(&self) -> &str {
+        self.chosen_host.as_deref().unwrap()
+    }
+
+    /// Whether the request was sent to this host, or names it as the only one allowed.
+    fn goes_to(&self, host: &str) -> bool {
+        self.chosen_host.as_deref() == Some(host) || self.requested_host.as_deref() == Some(host)
+    }
+
     /// Whether the target has taken the request, and has not yet launched the guest.
     fn is_being_rebuilt(&self) -> bool {
         (Stage::Claimed..Stage::Launched).contains(&self.stage)
@@ -51,10 +61,12 @@ enum Stage {
     Scheduled,
     /// The target has taken the request, and has changed the migration to `pre-migrating`.
     Claimed,
+    /// Neutron has bound the ports to the target.
     PortsBound,
-    /// The old attachments are gone, and the request has won the instance's task. No other can launch the guest now,
-    /// unless a further request sets that task again.
+    /// The old attachments are gone, and the request has advanced the task beyond `rebuilding`. Any competing request
+    /// now fails its check, unless a further request resets the task to `rebuilding`.
     Attaching,
+    /// Cinder has attached the volumes to the target.
     Attached,
     /// The guest runs and the migration is `done`, but the instance still has its old host.
     Launched,
@@ -94,18 +106,20 @@ impl Nova {
                 "400 Compute service of {host} is still in use"
             )));
         }
-        instance.owner.lose_request(now);
+        instance.owner.drop_pending_request(now);
         instance.server.task_state = Some(REBUILDING.to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
         instance.server.evacuation_error = None;
         self.add_migration(id, "evacuation", "accepted");
-        let row = self.migrations.len() - 1;
-        self.migrations[row].destination.clone_from(&target);
+        let record_index = self.migrations.len() - 1;
+        self.migrations[record_index]
+            .destination
+            .clone_from(&target);
         self.evacuations.push(Evacuation {
             instance: id.to_owned(),
             requested_host: target,
-            row,
-            host: String::new(),
+            record_index,
+            chosen_host: None,
             stage: Stage::Accepted,
         });
         Ok(())
@@ -132,30 +146,37 @@ impl Nova {
     /// Whether a new request to evacuate the instance to `target` could launch its guest while a request in progress
     /// launches it too. That cannot happen if both go to the same host, or if the task checks stop one of them.
     pub(super) fn could_launch_twice(&self, id: &str, target: Option<&String>) -> bool {
+        let goes_elsewhere = |job: &Evacuation| target.is_none_or(|host| !job.goes_to(host));
+        self.evacuations_of(id).any(goes_elsewhere) && !self.would_task_check_stop_one(id)
+    }
+
+    /// Whether only one of a new request and the request in progress could pass the check of the instance's task.
+    fn would_task_check_stop_one(&self, id: &str) -> bool {
+        // A request that fails its check sets a task again. Among three requests, that can let a second one through.
+        if self.evacuations_of(id).count() != 1 {
+            return false;
+        }
+        // The new request sets the cleared task to `rebuilding`, and only the first request to get there can swap it.
         let has_task = self
             .instances
             .get(id)
             .is_some_and(|instance| instance.server.task_state.is_some());
-        let is_alone = self.evacuations_of(id).count() == 1;
-        self.evacuations_of(id).any(|job| {
-            let has_same_host = target
-                .is_some_and(|host| *host == job.host || Some(host) == job.requested_host.as_ref());
-            // A request up to `PortsBound` has yet to pass its task check. If the instance has no task now, the new
-            // request sets it, and only one of the two requests can pass. With several earlier requests that is not
-            // enough, because a request that fails its check sets a task again, which can let a third one through.
-            let is_held_back = is_alone && !has_task && job.stage <= Stage::PortsBound;
-            !has_same_host && !is_held_back
-        })
+        let is_before_swap = self
+            .evacuations_of(id)
+            .all(|job| job.stage < Stage::Attaching);
+        !has_task && is_before_swap
     }
 
     /// Returns the hosts on which Placement holds room for a guest that has not been launched yet, once for each such
     /// guest. The room of a lost evacuation stays claimed until someone deletes its allocation.
-    pub(super) fn claims(&self) -> Vec<&str> {
+    pub(super) fn claimed_hosts(&self) -> Vec<&str> {
         let arriving = self
             .evacuations
             .iter()
             .filter(|job| job.stage < Stage::Launched);
-        let mut hosts: Vec<&str> = arriving.map(|job| job.host.as_str()).collect();
+        let mut hosts: Vec<&str> = arriving
+            .filter_map(|job| job.chosen_host.as_deref())
+            .collect();
         for (id, instance) in &self.instances {
             if instance.lost_at.is_some() && !self.is_moving(id) {
                 let allocated = instance.records.allocations.iter().map(String::as_str);
@@ -167,7 +188,7 @@ impl Nova {
 
     /// Drops the requests that a host's nova-compute had taken. Those in its queue survive.
     pub(super) fn lose_rebuilds_on(&mut self, host: &str) {
-        let is_lost = |job: &mut Evacuation| job.host == host && job.is_being_rebuilt();
+        let is_lost = |job: &mut Evacuation| job.is_being_rebuilt() && job.target() == host;
         let lost: Vec<Evacuation> = self.evacuations.extract_if(.., is_lost).collect();
         for job in lost {
             if let Some(instance) = self.instances.get_mut(&job.instance) {
@@ -176,8 +197,9 @@ impl Nova {
         }
     }
 
-    /// Advances each evacuation by a stage.
+    /// Advances each evacuation by a stage, and removes those that have ended.
     pub(super) fn advance_evacuations(&mut self, machines: &mut Machines) {
+        // The list stays in place and each job is cloned, because the stages read the list, as the scheduler does.
         let mut index = 0;
         while let Some(mut job) = self.evacuations.get(index).cloned() {
             let progress = self.advance_evacuation(&mut job, machines);
@@ -204,6 +226,7 @@ impl Nova {
             self.set_status(job, "error");
             return Progress::Ended;
         }
+        // A request that nova-conductor passes on reaches its target within the same second.
         if job.stage == Stage::Accepted {
             let progress = self.run_conductor(job, machines);
             let has_reached_target =
@@ -212,15 +235,19 @@ impl Nova {
                 return progress;
             }
         }
-        let machine = machines.get_mut(&job.host).unwrap();
-        let is_queued = job.stage == Stage::Scheduled;
+        let machine = machines.get_mut(job.target()).unwrap();
+        self.run_target(job, machine)
+    }
+
+    /// Does the next stage of the target's part. `machine` is the target.
+    fn run_target(&mut self, job: &mut Evacuation, machine: &mut Machine) -> Progress {
         // Once the target has taken the request from its queue, it exists only in that host's nova-compute.
         let is_host_up = matches!(machine.run, Run::Up { .. });
         if job.is_being_rebuilt() && !is_host_up {
             return Progress::Lost;
         }
-        let needs_target = is_queued || job.is_being_rebuilt();
-        if needs_target && !machine.takes_requests() {
+        let waits_for_target = job.stage < Stage::Launched && !machine.takes_requests();
+        if waits_for_target {
             return Progress::Continues;
         }
         match job.stage {
@@ -252,9 +279,13 @@ impl Nova {
             return Progress::Continues;
         }
         // nova-conductor uses the oldest `accepted` record, even if it belongs to an earlier request.
-        let mut rows = self.migrations.iter();
-        let oldest = rows.position(|row| row.instance == job.instance && row.status == "accepted");
-        job.row = oldest.unwrap_or(job.row);
+        let oldest_accepted = self
+            .migrations
+            .iter()
+            .position(|record| record.instance == job.instance && record.status == "accepted");
+        if let Some(index) = oldest_accepted {
+            job.record_index = index;
+        }
         let source = self.instances[&job.instance].host();
         let Some(host) = self.schedule(source, job.requested_host.as_ref(), machines) else {
             self.set_status(job, "error");
@@ -265,7 +296,7 @@ impl Nova {
             .records
             .allocations
             .insert(host.clone());
-        job.host = host;
+        job.chosen_host = Some(host);
         job.stage = Stage::Scheduled;
         if faults.has(InstanceFault::LostAfterScheduling) {
             return Progress::Lost;
@@ -275,9 +306,9 @@ impl Nova {
 
     /// The target takes the request from its queue, and records that it has begun the rebuild.
     fn claim_on_target(&mut self, job: &mut Evacuation) -> Progress {
-        self.migrations[job.row].destination = Some(job.host.clone());
+        self.migrations[job.record_index].destination = Some(job.target().to_owned());
         self.set_status(job, "pre-migrating");
-        let begun = (job.host.clone(), self.now);
+        let begun = (job.target().to_owned(), self.now);
         self.instance_mut(job).open_rebuilds.push(begun);
         job.stage = Stage::Claimed;
         Progress::Continues
@@ -298,7 +329,8 @@ impl Nova {
             instance.records.bound_to = None;
             return Progress::Failed;
         }
-        instance.records.bound_to = Some(job.host.clone());
+        instance.records.bound_to = Some(job.target().to_owned());
+        // The rebuild fails on the ports and volumes that an interrupted live migration has left on a second host.
         if instance.records.has_second_host {
             return Progress::Failed;
         }
@@ -328,12 +360,13 @@ impl Nova {
         Progress::Continues
     }
 
+    /// Cinder finishes attaching the volumes to the target.
     fn complete_attachments(&mut self, job: &mut Evacuation) -> Progress {
         let instance = self.instance_mut(job);
         if instance.faults.has(InstanceFault::LostWhileAttaching) {
             return Progress::Lost;
         }
-        instance.records.attachment = attached_to(&job.host);
+        instance.records.attachment = attached_to(job.target());
         if !instance.change_task(MAPPING_DEVICES, SPAWNING) {
             return Progress::UnexpectedTask(SPAWNING);
         }
@@ -344,7 +377,6 @@ impl Nova {
     /// The target launches the guest. As in Nova, the task is checked only afterwards, so a request that fails this
     /// check leaves a running guest behind.
     fn spawn_guest(&mut self, job: &mut Evacuation, machine: &mut Machine) -> Progress {
-        let now = self.now;
         let instance = self.instance_mut(job);
         if instance.faults.has(InstanceFault::FailsAfterVolumes) {
             return Progress::Failed;
@@ -372,25 +404,38 @@ impl Nova {
             GuestState::Running
         };
         machine.guests.insert(id, state);
+        self.record_launch(job, state);
+        self.record_storage_on_target(job, machine);
+        self.set_status(job, "done");
+        job.stage = Stage::Launched;
+        Progress::Continues
+    }
+
+    fn record_launch(&mut self, job: &Evacuation, state: GuestState) {
+        let now = self.now;
+        let instance = self.instance_mut(job);
         instance.owner.launched_at = Some(now);
         if state != GuestState::Stopped {
-            // A stop that the evacuation has replaced does not explain a later one.
+            // The guest runs again, so an earlier stop by its user must not be taken as the cause of the next stop.
             instance.server.is_stopped_by_user = None;
         }
+    }
+
+    /// Records which storage the launched guest uses on `machine`, its target.
+    fn record_storage_on_target(&mut self, job: &Evacuation, machine: &mut Machine) {
+        let instance = self.instance_mut(job);
         // A target that lacks the instance's storage gives it a new disk.
         let stores = &machine.hosting.nova_storage;
         let mut disks = instance.disks.iter().flatten();
-        if !stores.is_empty() && disks.any(|disk| !stores.contains(disk)) {
-            instance.rebuilt_on = Some(job.host.clone());
+        let lacks_storage = !stores.is_empty() && disks.any(|disk| !stores.contains(disk));
+        if lacks_storage {
+            instance.rebuilt_on = Some(job.target().to_owned());
         }
         if instance.is_in_shared_directory() {
             // A host whose storage the test has not described is taken to have every instance's storage. From now on,
             // its agent reports that.
             machine.inferred_storage = self.storage_of_all_instances();
         }
-        self.set_status(job, "done");
-        job.stage = Stage::Launched;
-        Progress::Continues
     }
 
     fn storage_of_all_instances(&self) -> Vec<String> {
@@ -405,7 +450,7 @@ impl Nova {
     /// Records the instance on its new host.
     fn finish_evacuation(&mut self, job: &Evacuation) -> Progress {
         let instance = self.instance_mut(job);
-        instance.server.host = Some(job.host.clone());
+        instance.server.host = Some(job.target().to_owned());
         instance.server.task_state = None;
         if instance.server.vm_state == "error" {
             instance.server.vm_state = "active".to_owned();
@@ -421,9 +466,9 @@ impl Nova {
         self.set_status(job, "failed");
         let instance = self.instance_mut(job);
         instance.fail_with("the rebuild has failed");
-        instance.records.allocations.remove(&job.host);
+        instance.records.allocations.remove(job.target());
         let mut rebuilds = instance.open_rebuilds.iter();
-        if let Some(index) = rebuilds.rposition(|(host, _)| *host == job.host) {
+        if let Some(index) = rebuilds.rposition(|(host, _)| host == job.target()) {
             instance.open_rebuilds.remove(index);
         }
     }
@@ -431,10 +476,18 @@ impl Nova {
     /// Whether another member of the instance's server group is being built. If so, the target host's late check of the
     /// group policy fails.
     fn is_group_member_building(&self, id: &str) -> bool {
-        let group = |id: &str| self.instances.get(id)?.group.as_ref();
-        let mut building = self.evacuations.iter().filter(|job| job.is_being_rebuilt());
-        group(id).is_some()
-            && building.any(|job| job.instance != id && group(&job.instance) == group(id))
+        let Some(group) = self.group_of(id) else {
+            return false;
+        };
+        self.evacuations.iter().any(|job| {
+            job.is_being_rebuilt()
+                && job.instance != id
+                && self.group_of(&job.instance) == Some(group)
+        })
+    }
+
+    fn group_of(&self, id: &str) -> Option<&Group> {
+        self.instances.get(id)?.group.as_ref()
     }
 
     fn evacuations_of(&self, id: &str) -> impl Iterator<Item = &Evacuation> {
@@ -448,9 +501,9 @@ impl Nova {
     }
 
     fn set_status(&mut self, job: &Evacuation, status: &str) {
-        let row = &mut self.migrations[job.row];
-        row.status = status.to_owned();
-        row.updated_at = Some(utc(self.now));
+        let record = &mut self.migrations[job.record_index];
+        record.status = status.to_owned();
+        record.updated_at = Some(utc(self.now));
     }
 }
 

@@ -9,6 +9,10 @@ use super::Seconds;
 
 /// The log overwrites its oldest entry when it has this many.
 const CAPACITY: usize = 8;
+/// The highest record ID, after which IDs start again at 1. IPMI reserves 0 and 0xffff.
+const RECORD_ID_MAX: u16 = 0xfffe;
+/// What the BMC's clock shows at time 0. It is large, so that a test can set the clock back.
+const CLOCK_START: Seconds = 1_000_000;
 
 // The fields that are the same in every simulated record.
 const SYSTEM_EVENT_RECORD: u8 = 2;
@@ -33,6 +37,14 @@ const THRESHOLD: u8 = 0x01;
 const ASSERTED: u8 = 0x6f;
 const DEASSERTED: u8 = 0xef;
 
+// Event data: which of the sensor's conditions a record reports.
+const KERNEL_PANIC: u8 = 0xa1;
+const WATCHDOG_RESET: u8 = 0xc1;
+const WATCHDOG_WARNING: u8 = 0xc8;
+const POWER_UP: u8 = 0x00;
+const HARD_RESET: u8 = 0x01;
+const CRITICALLY_LOW: u8 = 0x52;
+
 /// The fields of a record that differ from event to event.
 struct Event {
     generator: u8,
@@ -52,15 +64,15 @@ impl Event {
             data,
         };
         match name {
-            "panic" => event(OPERATING_SYSTEM, OS_STOP, ASSERTED, 0xa1),
-            "watchdog" => event(BMC, WATCHDOG, ASSERTED, 0xc1),
-            "reset" => event(BIOS, SYSTEM_RESTART, ASSERTED, 0x01),
-            "watchdog-warning" => event(BMC, WATCHDOG, ASSERTED, 0xc8),
-            "power-up" => event(BMC, SYSTEM_RESTART, ASSERTED, 0x00),
-            "deasserted-panic" => event(OPERATING_SYSTEM, OS_STOP, DEASSERTED, 0xa1),
-            "console-panic" => event(REMOTE_CONSOLE, OS_STOP, ASSERTED, 0xa1),
-            "enclosure-reset" => event(ENCLOSURE, SYSTEM_RESTART, ASSERTED, 0x01),
-            "fan" => event(BMC, FAN, THRESHOLD, 0x52),
+            "panic" => event(OPERATING_SYSTEM, OS_STOP, ASSERTED, KERNEL_PANIC),
+            "watchdog" => event(BMC, WATCHDOG, ASSERTED, WATCHDOG_RESET),
+            "reset" => event(BIOS, SYSTEM_RESTART, ASSERTED, HARD_RESET),
+            "watchdog-warning" => event(BMC, WATCHDOG, ASSERTED, WATCHDOG_WARNING),
+            "power-up" => event(BMC, SYSTEM_RESTART, ASSERTED, POWER_UP),
+            "deasserted-panic" => event(OPERATING_SYSTEM, OS_STOP, DEASSERTED, KERNEL_PANIC),
+            "console-panic" => event(REMOTE_CONSOLE, OS_STOP, ASSERTED, KERNEL_PANIC),
+            "enclosure-reset" => event(ENCLOSURE, SYSTEM_RESTART, ASSERTED, HARD_RESET),
+            "fan" => event(BMC, FAN, THRESHOLD, CRITICALLY_LOW),
             _ => panic!("unknown event {name}"),
         }
     }
@@ -84,6 +96,7 @@ impl EventLog {
                 self.entries.clear();
                 self.last_id = 0;
             }
+            // Harmless events overwrite all earlier entries.
             ["wraps"] => {
                 for _ in 0..CAPACITY {
                     self.add("fan", now);
@@ -97,15 +110,16 @@ impl EventLog {
         }
     }
 
+    /// Returns what the BMC's clock shows, in seconds.
     fn clock(&self, now: Seconds) -> u32 {
-        u32::try_from(1_000_000 + self.stopped_at.unwrap_or(now) + self.clock_offset).unwrap()
+        let elapsed = self.stopped_at.unwrap_or(now);
+        u32::try_from(CLOCK_START + elapsed + self.clock_offset).unwrap()
     }
 
     /// Appends a 16-byte IPMI system event record for the named event.
     fn add(&mut self, name: &str, now: Seconds) {
         let event = Event::named(name);
-        // The record IDs 0 and 0xffff are reserved.
-        self.last_id = self.last_id % 0xfffe + 1;
+        self.last_id = self.last_id % RECORD_ID_MAX + 1;
         let mut record = [0; 16];
         record[0..2].copy_from_slice(&self.last_id.to_le_bytes());
         record[2] = SYSTEM_EVENT_RECORD;
@@ -129,9 +143,13 @@ impl EventLog {
             LogEntry::LAST => self.entries.len().checked_sub(1),
             id => self.entries.iter().position(|entry| entry.id() == id),
         };
+        let entries = match start {
+            Some(start) => self.entries[start..].to_vec(),
+            None => Vec::new(),
+        };
         BmcLog::Events {
             clock: self.clock(now),
-            entries: start.map_or(Vec::new(), |start| self.entries[start..].to_vec()),
+            entries,
         }
     }
 }

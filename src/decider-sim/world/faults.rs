@@ -58,7 +58,9 @@ faults! {
         NovaRefusesForceDown = "nova-refuses-force-down",
         /// Searches for queued requests are refused.
         NovaHidesActions = "nova-hides-actions",
+        /// Nova is older than the release Xena, and lacks API version 2.89.
         NovaBeforeXena = "nova-before-xena",
+        /// The decider's credential lacks the Keystone role `service`.
         NoServiceRole = "no-service-role",
         /// The credential has the access rules of release 0.6, which allow no call to Neutron or Cinder.
         OldAccessRules = "old-access-rules",
@@ -80,6 +82,7 @@ faults! {
         /// lease.
         CommitsFail = "commits-fail",
         NoCredentials = "no-credentials",
+        /// The file exists with which an operator forbids the deciders to act.
         StopFile = "stop-file",
     }
 }
@@ -91,6 +94,7 @@ faults! {
         ManagementCut = "management-cut",
         /// Storage works and carries the agent's readings, but the gateway drops its pings.
         GatewayFiltersPings = "gateway-filters-pings",
+        /// The agent reports the state of its storage as unknown.
         StorageUnmeasured = "storage-unmeasured",
         /// A firewall drops the observers' pings, and the collector has not noticed that.
         ProbesBlocked = "probes-blocked",
@@ -154,7 +158,7 @@ faults! {
 }
 
 faults! {
-    /// A fault that affects the evacuations of one instance.
+    /// A fault of one instance. Most affect its evacuation or migration to another host, the target.
     InstanceFault {
         /// Nova answers 409.
         Refused = "request-refused",
@@ -178,6 +182,7 @@ faults! {
         FailsAfterVolumes = "fails-after-volumes",
         /// nova-conductor is killed while it has the request.
         LostBeforeScheduling = "lost-before-scheduling",
+        /// The request is lost after a target was chosen, and before it reaches that host.
         LostAfterScheduling = "lost-after-scheduling",
         /// The target's nova-compute is killed while it has the request.
         LostAfterPorts = "lost-after-ports",
@@ -229,17 +234,18 @@ impl<F: Copy + Ord> Faults<F> {
         self.0.iter().any(|fault| faults.contains(fault))
     }
 
+    /// Adds one activation of the fault, or ends one if `is_active` is false.
     pub fn set(&mut self, fault: F, is_active: bool) {
-        // The list stays sorted, so that equal sets of faults compare and hash as equal.
-        let position = self.0.binary_search(&fault);
         if is_active {
-            let (Ok(index) | Err(index)) = position;
-            self.0.insert(index, fault);
-        } else if let Ok(index) = position {
+            self.0.push(fault);
+            // The list stays sorted, so that equal sets of faults compare and hash as equal.
+            self.0.sort_unstable();
+        } else if let Ok(index) = self.0.binary_search(&fault) {
             self.0.remove(index);
         }
     }
 
+    /// Ends every activation of these faults.
     pub fn clear(&mut self, faults: &[F]) {
         self.0.retain(|fault| !faults.contains(fault));
     }

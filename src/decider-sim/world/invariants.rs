@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use ha_decider_core::{
     Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
-    Migration, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
+    Lease, Migration, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
 };
 use ha_model::UtcTime;
 use serde::Serialize;
@@ -58,11 +58,11 @@ pub enum Rule {
 pub struct Auditor {
     pub violations: BTreeMap<Rule, String>,
     /// The latest evacuation request of each instance.
-    requested: BTreeMap<String, SentEvacuation>,
+    latest_evacuations: BTreeMap<String, SentEvacuation>,
     /// The lease token under which each incident was opened.
-    opened_under: BTreeMap<u64, u64>,
+    incident_tokens: BTreeMap<u64, u64>,
     /// Each host's boot counter when it was first blocklisted.
-    blocklisted_in: BTreeMap<String, u32>,
+    boots_at_blocklisting: BTreeMap<String, u32>,
     /// The instances of which the test itself started a second copy.
     pub duplicated: BTreeSet<String>,
     /// The instances that run on a different host than the one recorded in Nova.
@@ -91,11 +91,11 @@ impl Auditor {
         }
     }
 
-    /// Forgets what cannot outlast the repair of the cloud: the test's own copies, and the requests that never reached
-    /// Nova.
+    /// Prepares for the next round of faults after the test has repaired the cloud. The second copies that the test
+    /// started are then gone, and no earlier evacuation request can still reach Nova.
     pub(crate) fn end_episode(&mut self) {
         self.duplicated.clear();
-        self.requested.clear();
+        self.latest_evacuations.clear();
     }
 
     /// Checks a step's result against its input.
@@ -112,7 +112,7 @@ impl Auditor {
                 && let Some(incident) = event.incident
                 && let Some(lease) = facts.decider.lease
             {
-                self.opened_under.insert(incident, lease.token);
+                self.incident_tokens.insert(incident, lease.token);
             }
         }
         for request in effects(actions) {
@@ -121,6 +121,15 @@ impl Auditor {
         }
         self.check_replay(report);
         self.check_answers(facts, report);
+
+        // With an approval, the operator takes responsibility for repeating unanswered evacuation requests.
+        let has_approval = facts
+            .commands
+            .iter()
+            .any(|command| matches!(command.order, Order::Approve { .. }));
+        if has_approval {
+            self.latest_evacuations.clear();
+        }
     }
 
     /// Checks that an effect is allowed by the lease, the stop file and the mode, and does not fence the decider's
@@ -133,21 +142,9 @@ impl Auditor {
         request: &Request,
     ) {
         let decider = &facts.decider;
-        let returns_host = matches!(
-            request.action,
-            Action::PowerOn { .. }
-                | Action::Unblocklist { .. }
-                | Action::Enable { .. }
-                | Action::ForceDown { is_down: false, .. }
-        );
-        // After a change of leader, the previous one may still have a power-off under way until `lease.settled_at`.
-        // Until then, no host may be returned to service. An incident that was opened under the current lease is
-        // exempt, because the previous leader never knew of it.
-        let opened_under = request.incident.and_then(|id| self.opened_under.get(&id));
-        let has_valid_lease = decider.lease.is_some_and(|lease| {
-            let is_own_incident = opened_under.is_none_or(|token| *token == lease.token);
-            lease.settled_at <= now || is_own_incident || !returns_host
-        });
+        let has_valid_lease = decider
+            .lease
+            .is_some_and(|lease| !self.could_race_previous_leader(lease, request, now));
         let mode = policy.mode_of(&facts.hosts[&request.host].cluster);
         let is_allowed = has_valid_lease && !decider.is_stopped && mode != Mode::Observe;
         self.require(is_allowed, Rule::Permission, || {
@@ -162,6 +159,24 @@ impl Auditor {
         self.require(!fences_itself, Rule::Harm, || {
             format!("{} fences itself", request.host)
         });
+    }
+
+    /// Whether the request returns a host to service while the previous leader may still be fencing that host.
+    fn could_race_previous_leader(&self, lease: Lease, request: &Request, now: UtcTime) -> bool {
+        let returns_host = matches!(
+            request.action,
+            Action::PowerOn { .. }
+                | Action::Unblocklist { .. }
+                | Action::Enable { .. }
+                | Action::ForceDown { is_down: false, .. }
+        );
+        let may_previous_leader_act = now < lease.settled_at;
+        // The previous leader never knew of an incident that was opened under the current lease.
+        let opening_token = request
+            .incident
+            .and_then(|id| self.incident_tokens.get(&id));
+        let is_inherited_incident = opening_token.is_some_and(|token| *token != lease.token);
+        returns_host && may_previous_leader_act && is_inherited_incident
     }
 
     /// Checks that the request's host and incident have at least as many journal entries as effects in this step.
@@ -180,7 +195,7 @@ impl Auditor {
         });
     }
 
-    /// Checks that the basis of each journal entry survives storage as JSON, and then yields the same assessment.
+    /// Checks that the evidence in each journal entry survives storage as JSON, and then yields the same assessment.
     fn check_replay(&mut self, report: &Report) {
         for event in &report.events {
             let Some(basis) = event.basis.as_deref() else {
@@ -197,16 +212,12 @@ impl Auditor {
     /// Checks that each command is answered exactly once, unless it may wait.
     fn check_answers(&mut self, facts: &Facts, report: &Report) {
         for command in &facts.commands {
-            // With an approval, the operator takes responsibility for repeating unanswered requests.
-            if matches!(command.order, Order::Approve { .. }) {
-                self.requested.clear();
-            }
             let answers = report
                 .answers
                 .iter()
                 .filter(|answer| answer.id == command.id)
                 .count();
-            // An explanation may wait for a survey.
+            // An explanation may wait for data from Nova, and a decider without the lease need not answer.
             let may_wait =
                 matches!(command.order, Order::Explain { .. }) || facts.decider.lease.is_none();
             let is_answered = answers == 1 || (answers == 0 && may_wait);
@@ -228,11 +239,11 @@ impl Auditor {
         let mut without_lease = facts.clone();
         without_lease.decider.lease = None;
 
-        // A lease is unsettled while the previous leader may still act. Moving `settled_at` just past now simulates
-        // that.
-        let mut unsettled = facts.clone();
-        if let Some(lease) = &mut unsettled.decider.lease {
-            // The core waits for a previous leader only for a limited time, in case the clock was set back.
+        // Pretend that a request of the previous leader is still under way, by moving `settled_at` just past now.
+        let mut after_takeover = facts.clone();
+        if let Some(lease) = &mut after_takeover.decider.lease {
+            // The decider waits for a previous leader only for a limited time. Once that is over, the pretence would
+            // look like a clock that was set back, and the decider would rightly act.
             let has_waited =
                 now.seconds_since(lease.settled_at) > policy.longest_effect().as_secs_f64();
             if !has_waited {
@@ -240,8 +251,8 @@ impl Auditor {
             }
         }
 
-        let mut stopped = facts.clone();
-        stopped.decider.is_stopped = true;
+        let mut with_stop_file = facts.clone();
+        with_stop_file.decider.is_stopped = true;
 
         let observing = Policy {
             mode: Mode::Observe,
@@ -251,8 +262,8 @@ impl Auditor {
 
         let cases = [
             (policy, &without_lease),
-            (policy, &unsettled),
-            (policy, &stopped),
+            (policy, &after_takeover),
+            (policy, &with_stop_file),
             (&observing, facts),
         ];
         for (policy, facts) in cases {
@@ -261,42 +272,50 @@ impl Auditor {
         }
     }
 
-    /// Checks an effect when the executor sends it.
+    /// Checks an effect when the executor sends it. By then the database must show that it may have been sent.
     pub fn sending(&mut self, policy: &Policy, cloud: &Cloud, stored: &Stored, request: &Request) {
-        let record = stored.hosts.get(&request.host);
-        if let Action::SetMaintenance { is_on } = request.action {
-            let is_recorded = record.is_some_and(|record| record.has_maintenance);
-            self.require(is_recorded, Rule::Journal, || {
-                format!("{request:?} is not in the host's record")
-            });
-            if !is_on {
-                return;
-            }
-        }
-        // The repairs after the restart of a crashed guest belong to no incident.
-        let is_repair = matches!(
-            request.action,
-            Action::BindPorts { .. }
-                | Action::RemoveLeftovers {
-                    is_running: true,
-                    ..
+        let host_record = stored.hosts.get(&request.host);
+        match &request.action {
+            Action::SetMaintenance { is_on } => {
+                let is_recorded = host_record.is_some_and(|record| record.has_maintenance);
+                self.require_in_host_record(is_recorded, request);
+                // A maintenance begins as part of a drain's incident, but may end without one.
+                if *is_on {
+                    self.check_incident_effect(policy, cloud, stored, request);
                 }
-        );
-        if is_repair {
-            return;
+            }
+            // The restart of a crashed guest belongs to no incident, and is journalled in its host's record.
+            Action::Reboot { instance } | Action::Start { instance }
+                if request.incident.is_none() =>
+            {
+                let mut crashes = host_record.into_iter().flat_map(|record| &record.crashes);
+                let is_recorded =
+                    crashes.any(|crash| crash.instance == *instance && crash.is_restarted);
+                self.require_in_host_record(is_recorded, request);
+            }
+            // These repairs can follow such a restart, so they need no incident either.
+            Action::BindPorts { .. }
+            | Action::RemoveLeftovers {
+                is_running: true, ..
+            } => {}
+            _ => self.check_incident_effect(policy, cloud, stored, request),
         }
-        // The restart of a crashed guest is journalled in its host's record.
-        if let Action::Reboot { instance } | Action::Start { instance } = &request.action
-            && request.incident.is_none()
-        {
-            let mut crashes = record.into_iter().flat_map(|record| &record.crashes);
-            let is_recorded =
-                crashes.any(|crash| crash.instance == *instance && crash.is_restarted);
-            self.require(is_recorded, Rule::Journal, || {
-                format!("{request:?} is not in the host's record")
-            });
-            return;
-        }
+    }
+
+    fn require_in_host_record(&mut self, is_recorded: bool, request: &Request) {
+        self.require(is_recorded, Rule::Journal, || {
+            format!("{request:?} is not in the host's record")
+        });
+    }
+
+    /// Checks that the effect is recorded in a stored incident, and that it is safe.
+    fn check_incident_effect(
+        &mut self,
+        policy: &Policy,
+        cloud: &Cloud,
+        stored: &Stored,
+        request: &Request,
+    ) {
         let incident = stored.incidents.get(&request.host);
         let Some(incident) = incident.filter(|incident| Some(incident.id) == request.incident)
         else {
@@ -308,11 +327,11 @@ impl Auditor {
         self.require(is_recorded_in(incident, request), Rule::Journal, || {
             format!("{request:?} is not in the stored incident")
         });
-        self.check_effect(policy, cloud, incident, request);
+        self.check_against_cloud(policy, cloud, incident, request);
     }
 
     /// Checks an effect of an incident against the true state of the cloud.
-    fn check_effect(
+    fn check_against_cloud(
         &mut self,
         policy: &Policy,
         cloud: &Cloud,
@@ -321,6 +340,7 @@ impl Auditor {
     ) {
         match &request.action {
             Action::PowerOff { .. } if policy.mode_of(&incident.cluster) == Mode::Approve => {
+                // An operator has approved the fence or ordered a drill, or the host was fenced and forced down before.
                 let is_approved = incident.approval.is_some()
                     || incident.drill.is_some()
                     || incident.has_forced_down;
@@ -421,15 +441,18 @@ impl Auditor {
         let worked_for = cloud.now - machine.troubled_at;
         let is_unhealthy =
             worked_for < HEALTHY_AFTER || machine.is_lost_and_idle() || cloud.is_blocklisted(host);
-        // A request that cannot reach its device does no harm.
-        if is_unhealthy || machine.power_at(level).is_none() {
+        let is_device_unreachable = machine.power_at(level).is_none();
+        if is_unhealthy || is_device_unreachable {
             return;
         }
+        // The request switches off a healthy host. That is right only to stop a guest that belongs elsewhere, or at an
+        // operator's order.
         let holds_foreign_guest = machine
             .guests
             .keys()
-            .any(|id| is_evacuated_from(cloud, host, id) || is_harmful_stray(cloud, host, id));
+            .any(|id| is_evacuated_from(cloud, host, id) || runs_misplaced_guest(cloud, host, id));
         let is_ordered = stored.incidents.get(host).is_some_and(|incident| {
+            // An approval covers only the incident's first fence.
             let is_approved = incident.approval.is_some() && incident.fenced_at.is_none();
             incident.drill.is_some() || is_approved
         });
@@ -438,13 +461,14 @@ impl Auditor {
         });
     }
 
-    /// Records the true result of an action, whether or not the decider receives it.
+    /// Takes note of an action's true result, whether or not the decider receives it. An evacuation request that has
+    /// certainly failed cannot launch a guest later, so it is forgotten.
     pub fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
         if let Action::Evacuate { instance, .. } = &request.action
             && let Err(failure) = result
             && failure.kind != FailureKind::Unknown
         {
-            self.requested.remove(instance);
+            self.latest_evacuations.remove(instance);
         }
     }
 
@@ -473,15 +497,15 @@ impl Auditor {
     /// Checks that a host whose maintenance begins runs no guest.
     fn check_maintenance(&mut self, cloud: &Cloud, host: &str) {
         let machine = &cloud.machines[host];
-        // An owner can also start a guest just after the maintenance, which the decider then ends.
-        let is_new = |id: &String| {
+        // A guest that its owner has only just started is exempt, because the decider cannot know of it yet.
+        let is_just_started = |id: &String| {
             let instance = cloud.nova.instances.get(id);
             instance.is_some_and(|instance| instance.owner.has_just_started(cloud.now))
         };
         let guest = machine
             .guests
             .keys()
-            .find(|id| machine.may_run(id) && !is_new(id));
+            .find(|id| machine.may_run(id) && !is_just_started(id));
         self.require(guest.is_none(), Rule::Harm, || {
             format!("{guest:?} is left on a host in maintenance")
         });
@@ -490,12 +514,13 @@ impl Auditor {
     /// Checks that the incident has a fence, and that this fence really is in effect.
     fn check_fenced(&mut self, cloud: &Cloud, incident: &Incident, request: &Request) {
         let machine = &cloud.machines[&incident.host];
-        let delay = if machine.faults.has(HostFault::BmcSlow) {
+        // The answer of a slow BMC is already old when it arrives.
+        let bmc_delay = if machine.faults.has(HostFault::BmcSlow) {
             SLOW_BMC
         } else {
             0
         };
-        let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
+        let is_fenced = match incident.fence.as_ref().map(|fence| &fence.by) {
             None => false,
             // Without a fence device, the decider cannot detect that power has returned until the host responds. So
             // require only that no guest runs.
@@ -503,9 +528,9 @@ impl Auditor {
             Some(FencedBy::Storage(_)) => cloud.is_blocklisted(&incident.host),
             Some(FencedBy::Level(_)) => machine
                 .was_off_at
-                .is_some_and(|at| cloud.now - at <= FENCE_AGE_MAX + delay),
+                .is_some_and(|at| cloud.now - at <= FENCE_AGE_MAX + bmc_delay),
         };
-        self.require(is_off, Rule::Fence, || {
+        self.require(is_fenced, Rule::Fence, || {
             format!(
                 "{request:?} with fence {:?} while {:?}",
                 incident.fence, machine.run
@@ -523,47 +548,56 @@ impl Auditor {
         let host = &incident.host;
         let metadata_servers =
             cloud.addresses(|machine| machine.metadata_server_heard_at.is_some());
-        let servers = &daemons() | &metadata_servers;
-        let mut foreign = addresses_of_others(cloud, host).chain(servers);
-        let victim = foreign.find(|address| addresses.contains(address));
+        let mut ceph_servers = daemons();
+        ceph_servers.extend(metadata_servers);
+        let victim = addresses_of_others(cloud, host)
+            .chain(ceph_servers)
+            .find(|address| addresses.contains(address));
         self.require(victim.is_none(), Rule::Harm, || {
             format!("{victim:?} is blocklisted")
         });
+        if incident.fenced_at.is_none() {
+            self.check_first_blocklisting(cloud, incident);
+        }
+        self.boots_at_blocklisting
+            .entry(host.clone())
+            .or_insert(cloud.machines[host].boots);
+    }
+
+    /// Checks that a host that has not been fenced yet is neither healthy nor running an OSD that Ceph considers up.
+    fn check_first_blocklisting(&mut self, cloud: &Cloud, incident: &Incident) {
+        let host = &incident.host;
         let machine = &cloud.machines[host];
         let worked_for = cloud.now - machine.troubled_at;
-        let is_first_fence = incident.fenced_at.is_none();
-        if is_first_fence && incident.approval.is_none() && incident.drill.is_none() {
-            let is_duplicated = machine.guests.keys().any(|id| self.duplicated.contains(id));
-            let is_allowed =
-                worked_for < HEALTHY_AFTER || is_duplicated || machine.is_lost_and_idle();
-            self.require(is_allowed, Rule::Healthy, || {
-                format!("{host} is blocklisted after it has worked for {worked_for} s")
-            });
-        }
+        let is_unhealthy = worked_for < HEALTHY_AFTER || machine.is_lost_and_idle();
+        let is_ordered = incident.approval.is_some() || incident.drill.is_some();
+        let has_duplicated_guest = machine.guests.keys().any(|id| self.duplicated.contains(id));
+        self.require(
+            is_unhealthy || is_ordered || has_duplicated_guest,
+            Rule::Healthy,
+            || format!("{host} is blocklisted after it has worked for {worked_for} s"),
+        );
 
-        let is_osd_up = machine.ceph_heard_at.is_some()
-            && (machine.faults.has(HostFault::OsdStaysUp) || worked_for > OSD_GRACE);
-        if is_first_fence {
-            self.require(!is_osd_up, Rule::Harm, || {
-                format!("{host} is blocklisted while its OSD is up")
-            });
-        }
-        self.blocklisted_in
-            .entry(host.clone())
-            .or_insert(machine.boots);
+        let runs_osd = machine.ceph_heard_at.is_some();
+        let is_osd_up =
+            runs_osd && (machine.faults.has(HostFault::OsdStaysUp) || worked_for > OSD_GRACE);
+        self.require(!is_osd_up, Rule::Harm, || {
+            format!("{host} is blocklisted while its OSD is up")
+        });
     }
 
     /// Checks that a host leaves the blocklist only after a reboot, and without a guest that has moved and could run.
     fn check_unblocklist(&mut self, cloud: &Cloud, host: &str) {
         let machine = &cloud.machines[host];
         let has_left = |id: &&String| cloud.nova.host_of(id).is_some_and(|home| home != host);
-        // A stopped domain that awaits no clean-up after an evacuation is as harmless as it was before the fence.
-        let may_run = |id: &&String| {
+        // A stopped domain is a risk too if it starts on boot, or if nova-compute has yet to remove it after an
+        // evacuation.
+        let is_risky = |id: &&String| {
             machine.may_run(id) || machine.starts_on_boot(id) || is_evacuated_from(cloud, host, id)
         };
-        let leftover = machine.guests.keys().filter(has_left).find(may_run);
+        let leftover = machine.guests.keys().filter(has_left).find(is_risky);
         let has_rebooted = self
-            .blocklisted_in
+            .boots_at_blocklisting
             .get(host)
             .is_none_or(|boots| *boots < machine.boots);
         self.require(has_rebooted && leftover.is_none(), Rule::Fence, || {
@@ -583,18 +617,18 @@ impl Auditor {
         id: &String,
         target: Option<&String>,
     ) {
-        let rows = &cloud.nova.migrations;
+        let migrations = &cloud.nova.migrations;
         let sent = SentEvacuation {
-            migration_count: rows.len(),
+            migration_count: migrations.len(),
             target: target.cloned(),
         };
-        let earlier = self.requested.insert(id.clone(), sent);
+        let earlier = self.latest_evacuations.insert(id.clone(), sent);
         // An earlier request that has no migration record yet may still reach Nova. Repeating it is safe only if both
         // requests name the same target host.
         let may_arrive_elsewhere = earlier.is_some_and(|earlier| {
-            let has_arrived = rows[earlier.migration_count..]
+            let has_arrived = migrations[earlier.migration_count..]
                 .iter()
-                .any(|row| row.instance == *id);
+                .any(|migration| migration.instance == *id);
             let has_same_target = target.is_some() && target == earlier.target.as_ref();
             !has_arrived && !has_same_target
         });
@@ -618,36 +652,43 @@ impl Auditor {
 
     /// Checks that no evacuation from the host is unfinished when the host is powered on.
     fn check_power_on(&mut self, cloud: &Cloud, host: &str) {
-        // A later row replaces an earlier one of the same instance.
+        // A later migration replaces an earlier one of the same instance.
         let newest: BTreeMap<&String, &Migration> = cloud
             .nova
             .migrations
             .iter()
-            .filter(|row| row.source.as_deref() == Some(host) && row.kind == "evacuation")
-            .map(|row| (&row.instance, row))
+            .filter(|migration| {
+                migration.source.as_deref() == Some(host) && migration.kind == "evacuation"
+            })
+            .map(|migration| (&migration.instance, migration))
             .collect();
-        for (id, row) in newest {
-            let is_here = cloud.nova.host_of(id) == Some(host);
-            let destination = row.destination.as_deref();
-            let has_copy = destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
-            // While Nova records the instance on this host, any move in progress counts. Once it has left, only this
-            // evacuation counts, and only if a target is rebuilding the instance. A later move from another host has
-            // its own record, which this host does not touch. A request that no target has begun will fail when it
-            // checks the instance's task state, whatever this host does.
-            let is_leaving = if is_here {
-                cloud.nova.is_moving(id)
-            } else {
-                is_open(row) && cloud.nova.is_rebuilding(id)
-            };
-            let has_left_a_copy = row.status == "failed" && has_copy;
-            let is_unfinished = is_here && (is_open(row) || has_left_a_copy);
-            self.require(!is_leaving && !is_unfinished, Rule::PowerOn, || {
-                format!("{host} is powered on with {row:?}")
-            });
+        for (id, migration) in newest {
+            self.require(
+                !forbids_power_on(cloud, host, id, migration),
+                Rule::PowerOn,
+                || format!("{host} is powered on with {migration:?}"),
+            );
         }
     }
 }
 
+/// Whether `host` must stay off because of `evacuation`, the newest one of the instance from that host. A starting
+/// nova-compute cleans up after such an evacuation, whether or not it has finished.
+fn forbids_power_on(cloud: &Cloud, host: &str, id: &str, evacuation: &Migration) -> bool {
+    let has_left = cloud.nova.host_of(id) != Some(host);
+    if has_left {
+        // Only a rebuild in progress under this record is at risk. A later move from another host has its own record,
+        // and a request that no target has begun will fail its check of the task state anyway.
+        return is_open(evacuation) && cloud.nova.is_rebuilding(id);
+    }
+    let destination = evacuation.destination.as_deref();
+    let runs_on_destination =
+        destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
+    let has_left_a_copy = evacuation.status == "failed" && runs_on_destination;
+    cloud.nova.is_moving(id) || is_open(evacuation) || has_left_a_copy
+}
+
+/// Returns the actions that change something.
 pub fn effects(actions: &[Request]) -> impl Iterator<Item = &Request> {
     actions.iter().filter(|request| request.action.is_effect())
 }
@@ -660,6 +701,7 @@ fn is_recorded_in(incident: &Incident, request: &Request) -> bool {
             let blocklist = incident.blocklist.as_ref();
             blocklist.is_some_and(|blocklist| blocklist.addresses.is_superset(addresses))
         }
+        // The service of another host is that of a reserve: a spare host that the incident has brought into use.
         Action::Disable { service, .. } | Action::Enable { service }
             if *service != request.host =>
         {
@@ -674,6 +716,7 @@ fn is_recorded_in(incident: &Incident, request: &Request) -> bool {
             let instance = incident.instances.get(instance);
             instance.is_some_and(|instance| instance.state == InstanceState::Requested)
         }
+        // No other effect needs a mark in the incident.
         _ => true,
     }
 }
@@ -684,15 +727,15 @@ fn is_evacuated_from(cloud: &Cloud, host: &str, id: &str) -> bool {
         .nova
         .migrations
         .iter()
-        .filter(|row| row.instance == id && row.kind == "evacuation")
-        .filter(|row| row.source.as_deref() == Some(host))
-        .any(|row| is_open(row) || row.status == "done")
+        .filter(|migration| migration.instance == id && migration.kind == "evacuation")
+        .filter(|migration| migration.source.as_deref() == Some(host))
+        .any(|migration| is_open(migration) || migration.status == "done")
 }
 
 /// Whether the host runs a guest that Nova records elsewhere, and either is forced down or runs a second copy.
-fn is_harmful_stray(cloud: &Cloud, host: &str, id: &str) -> bool {
+fn runs_misplaced_guest(cloud: &Cloud, host: &str, id: &str) -> bool {
     let has_left = cloud.nova.host_of(id).is_some_and(|home| home != host);
-    // A fenced host can execute a queued start after nova-compute has completed the evacuation's record.
+    // A forced-down host that has booted can launch such a guest from an old start request in its queue.
     let service = cloud.nova.services.get(host);
     let is_forced_down = service.is_some_and(|service| service.is_forced_down);
     let is_harmful = is_forced_down || cloud.hosts_running(id).len() > 1;

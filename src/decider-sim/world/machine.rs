@@ -15,7 +15,9 @@ use super::faults::{Faults, HostFault};
 use super::storage_probes::StorageProbes;
 
 /// The fence levels that switch a host's power.
-pub(crate) const LEVELS: [&str; 2] = ["bmc", "pdu"];
+pub(crate) const LEVELS: [&str; 2] = [BMC, PDU];
+const BMC: &str = "bmc";
+const PDU: &str = "pdu";
 
 /// The usual time from power-on until the host answers pings and its agent reports.
 pub(crate) const BOOT_TIME: Seconds = 90;
@@ -23,6 +25,8 @@ pub(crate) const BOOT_TIME: Seconds = 90;
 const KDUMP_DELAY: Seconds = 20;
 /// The interval of `fence_kdump_send`.
 const KDUMP_INTERVAL: Seconds = 10;
+/// How long a glitching BMC reports off: the rest of the second in which it gets the command, and the next one.
+const GLITCH_TIME: Seconds = 2;
 
 /// The host's power and boot state. `Dumping` means that the crash kernel is writing a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -47,6 +51,7 @@ pub struct Machine {
     pub index: u32,
     pub cluster: String,
     pub is_compute: bool,
+    /// Whether the host pings the others.
     pub is_observer: bool,
     pub is_on_storage_network: bool,
     pub domains: Vec<String>,
@@ -109,24 +114,9 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Returns the cell and storage that the agent reports. If the host has lost the mount of Nova's instances
-    /// directory, that directory is on a local disk.
-    pub(super) fn reported_hosting(&self) -> Hosting {
-        if self.faults.has(StorageUnreported) {
-            return Hosting::default();
-        }
-        let mut hosting = self.hosting.clone();
-        if self.faults.has(MountLost) {
-            hosting.nova_storage = vec!["local:sda".to_owned()];
-        } else if hosting.nova_storage.is_empty() {
-            hosting.nova_storage.clone_from(&self.inferred_storage);
-        }
-        hosting
-    }
-
     pub fn new(index: u32, is_compute: bool, now: Seconds) -> Self {
         let levels = if is_compute {
-            vec!["bmc".to_owned()]
+            vec![BMC.to_owned()]
         } else {
             Vec::new()
         };
@@ -177,8 +167,23 @@ impl Machine {
         }
     }
 
+    /// Returns the cell and storage that the agent reports. If the host has lost the mount of Nova's instances
+    /// directory, that directory is on a local disk.
+    pub(super) fn reported_hosting(&self) -> Hosting {
+        if self.faults.has(StorageUnreported) {
+            return Hosting::default();
+        }
+        let mut hosting = self.hosting.clone();
+        if self.faults.has(MountLost) {
+            hosting.nova_storage = vec!["local:sda".to_owned()];
+        } else if hosting.nova_storage.is_empty() {
+            hosting.nova_storage.clone_from(&self.inferred_storage);
+        }
+        hosting
+    }
+
     pub fn system_uuid(&self) -> String {
-        format!("0a0b0c0d-1a1b-2a2b-8000-{:012x}", self.index)
+        uuid_of_host(self.index)
     }
 
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
@@ -189,13 +194,15 @@ impl Machine {
 
     /// The system UUID that a fence level reports.
     pub fn uuid_at(&self, level: &str) -> Option<String> {
-        if level != "bmc" || self.faults.has(BmcWithoutUuid) {
+        if level != BMC || self.faults.has(BmcWithoutUuid) {
             None
         } else if self.faults.has(BmcMiswired) {
-            Some(format!("0a0b0c0d-1a1b-2a2b-8000-{:012x}", self.index + 1))
+            // The BMC belongs to the next host.
+            Some(uuid_of_host(self.index + 1))
         } else if self.faults.has(BmcOwnUuid) {
             Some("99999999-1a1b-2a2b-8000-999999999999".to_owned())
         } else if self.faults.has(BmcSwapsUuid) {
+            // The host's own UUID in upper case, with the bytes of the first three fields reversed.
             Some(format!("0D0C0B0A-1B1A-2B2A-8000-{:012X}", self.index))
         } else {
             Some(self.system_uuid())
@@ -222,10 +229,12 @@ impl Machine {
         self.runs_daemons() && !self.faults.has(ManagementCut)
     }
 
+    /// Whether the host's monitoring agent runs and reaches the collector.
     pub fn sends_readings(&self) -> bool {
         self.is_connected() && !self.faults.has_any(&[AgentCrashed, AgentStopped])
     }
 
+    /// Whether nova-compute runs and reaches the control plane.
     pub fn reaches_nova(&self) -> bool {
         self.is_connected() && !self.faults.has(NovaComputeStopped)
     }
@@ -235,7 +244,7 @@ impl Machine {
         self.reaches_nova() && !self.is_nova_compute_starting
     }
 
-    /// Whether [`Machine::may_run`] holds for any instance.
+    /// Whether any guest process exists, not counting that of an incoming migration.
     pub(crate) fn runs_a_guest(&self) -> bool {
         self.guests.keys().any(|id| self.may_run(id))
     }
@@ -311,13 +320,21 @@ impl Machine {
 
     /// Advances one second, and returns whether the host has just booted.
     pub fn tick(&mut self, now: Seconds) -> bool {
-        self.glitch_seconds_left = (self.glitch_seconds_left - 1).max(0);
+        if self.glitch_seconds_left > 0 {
+            self.glitch_seconds_left -= 1;
+        }
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
         }
         self.update_ceph_contacts(now);
+        // A guest counts as crashed only while its domain stays stopped.
         self.crashed
             .retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
+        self.advance_boot(now)
+    }
+
+    /// Moves on from a finished crash dump or boot. Returns whether the host has just booted.
+    fn advance_boot(&mut self, now: Seconds) -> bool {
         match self.run {
             Run::Off => self.was_off_at = Some(now),
             Run::Dumping { until, .. } if now >= until => {
@@ -335,16 +352,20 @@ impl Machine {
 
     /// Records which of the host's Ceph daemons and clients the cluster has heard from in this second.
     fn update_ceph_contacts(&mut self, now: Seconds) {
-        let reaches_ceph = self.is_working() || self.faults.has(OsdStaysUp);
-        if self.ceph_heard_at.is_some() && reaches_ceph {
+        let runs_osd = self.ceph_heard_at.is_some();
+        let is_osd_reachable = self.is_working() || self.faults.has(OsdStaysUp);
+        if runs_osd && is_osd_reachable {
             self.ceph_heard_at = Some(now);
         }
-        if self.is_working() {
-            if self.metadata_server_heard_at.is_some() {
-                self.metadata_server_heard_at = Some(now);
-            }
-            self.client_heard_at = self.has_active_domain().then_some(now);
+        if !self.is_working() {
+            return;
         }
+        let runs_metadata_server = self.metadata_server_heard_at.is_some();
+        if runs_metadata_server {
+            self.metadata_server_heard_at = Some(now);
+        }
+        // A working host whose last guest has stopped has closed its sessions.
+        self.client_heard_at = self.has_active_domain().then_some(now);
     }
 
     fn finish_boot(&mut self, now: Seconds) {
@@ -364,23 +385,27 @@ impl Machine {
 
     /// Returns the power state that a fence level reports; None if the level cannot be reached.
     pub fn power_at(&self, level: &str) -> Option<Power> {
-        let is_reachable = if level == "bmc" {
-            self.has_mains() && !self.faults.has_any(&[BmcDead, BmcHangs])
+        if level == BMC {
+            self.power_reported_by_bmc()
+        } else if self.faults.has(PduDead) {
+            None
+        } else if self.is_outlet_off {
+            Some(Power::Off)
         } else {
-            !self.faults.has(PduDead)
-        };
-        if !is_reachable {
+            Some(Power::On)
+        }
+    }
+
+    fn power_reported_by_bmc(&self) -> Option<Power> {
+        if !self.has_mains() || self.faults.has_any(&[BmcDead, BmcHangs]) {
             return None;
         }
-        let is_off = if level != "bmc" {
-            self.is_outlet_off
-        } else if self.faults.has_any(&[BmcLies, BmcMiswired]) {
+        let is_off = if self.faults.has_any(&[BmcLies, BmcMiswired]) {
             // Such a BMC reports its last command, regardless of the host.
             self.was_last_command_off
         } else {
-            self.run == Run::Off
-                || self.faults.has(BmcAlwaysReportsOff)
-                || self.glitch_seconds_left > 0
+            let is_glitching = self.glitch_seconds_left > 0;
+            self.run == Run::Off || self.faults.has(BmcAlwaysReportsOff) || is_glitching
         };
         Some(if is_off { Power::Off } else { Power::On })
     }
@@ -394,20 +419,21 @@ impl Machine {
             BmcAlwaysReportsOff,
             BmcMiswired,
         ];
-        let is_defective = level == "bmc" && self.faults.has_any(&defects);
+        let is_defective = level == BMC && self.faults.has_any(&defects);
         self.power_at(level).is_some() && !is_defective
     }
 
     /// Powers the host on or off through a reachable fence level.
     pub fn switch(&mut self, level: &str, power: Power, now: Seconds) {
         let is_off = power == Power::Off;
-        if level != "bmc" {
+        if level != BMC {
             self.change_mains(now, |machine| machine.is_outlet_off = is_off);
             return;
         }
+        // A defective BMC changes what it reports, even though it leaves the host's power alone.
         self.was_last_command_off = is_off;
         if is_off && self.faults.has(BmcGlitches) {
-            self.glitch_seconds_left = 2;
+            self.glitch_seconds_left = GLITCH_TIME;
         }
         if !self.obeys(level) {
             return;
@@ -424,25 +450,32 @@ impl Machine {
         self.power_on(now);
     }
 
-    /// Applies a change that may cut or restore the host's mains.
+    /// Applies a change. If it cuts the mains, the host halts; if it restores them, the restore policy applies.
     pub fn change_mains(&mut self, now: Seconds, change: impl FnOnce(&mut Self)) {
         let had_mains = self.has_mains();
         change(self);
-        if had_mains && !self.has_mains() {
+        let has_mains = self.has_mains();
+        if had_mains && !has_mains {
             self.was_on_before_mains_loss = self.run != Run::Off;
             self.halt(Run::Off);
+        } else if !had_mains && has_mains && self.starts_when_mains_returns() {
+            self.power_on(now);
         }
-        let starts_when_power_returns = match self.restore_policy {
+    }
+
+    fn starts_when_mains_returns(&self) -> bool {
+        match self.restore_policy {
             RestorePolicy::AlwaysOn => true,
             RestorePolicy::AlwaysOff => false,
             RestorePolicy::Previous => self.was_on_before_mains_loss,
-        };
-        if starts_when_power_returns && !had_mains {
-            self.power_on(now);
         }
     }
 
     fn has_mains(&self) -> bool {
         !self.is_outlet_off && !self.faults.has(FeedDead)
     }
+}
+
+fn uuid_of_host(index: u32) -> String {
+    format!("0a0b0c0d-1a1b-2a2b-8000-{index:012x}")
 }

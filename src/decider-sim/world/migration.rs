@@ -1,8 +1,8 @@
 //! Models Nova's live and cold migrations, including what the real cloud does when one of their hosts dies.
 //!
-//! A request adds a *row* to Nova's list of migrations, and starts a [`Transfer`]. In the next second the scheduler
-//! chooses a target host, and the copy begins. After [`COPY_TIME`] the guest moves, unless a fault or the loss of a
-//! host has ended the migration before.
+//! A request adds a record to Nova's list of migrations, and starts a [`MigrationJob`]. In the next second the
+//! scheduler chooses a target host, and the copy begins. After [`COPY_TIME`] the guest moves, unless a fault or the
+//! loss of a host has ended the migration before.
 
 use ha_decider_core::{Failure, GuestState, Migration};
 
@@ -16,24 +16,24 @@ const COPY_TIME: Seconds = 10;
 /// How long libvirt takes to notice that the other host is gone.
 const KEEPALIVE: Seconds = 30;
 
-/// A migration that is not an evacuation.
+/// A live or cold migration that Nova is working on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Transfer {
-    /// The index in `Nova::migrations`.
-    row: usize,
+pub(super) struct MigrationJob {
+    /// The index of its record in `Nova::migrations`.
+    record_index: usize,
     /// When the migration was requested, from which the copy time is counted.
     began_at: Seconds,
     /// The last second in which both hosts took part in the migration.
     connected_at: Seconds,
     /// The boot counter of the source when the migration was requested.
     source_boots: u32,
-    /// Whether the requester confirms a cold migration at once.
-    confirms_itself: bool,
+    /// Whether the requester confirms a cold migration as soon as it has finished. Otherwise it waits for `confirm`.
+    is_auto_confirmed: bool,
 }
 
-impl Transfer {
+impl MigrationJob {
     /// Whether the source host still works on this migration. One that has rebooted has forgotten it.
-    fn is_known_to(&self, source: &Machine) -> bool {
+    fn is_running_on(&self, source: &Machine) -> bool {
         source.reaches_nova() && source.boots == self.source_boots
     }
 }
@@ -50,13 +50,56 @@ enum Progress {
 struct CopyHealth {
     is_source_alive: bool,
     is_target_alive: bool,
-    /// Whether the fault `migration-breaks` applies, which leaves the instance in error.
-    is_broken: bool,
     /// Whether the migration fails even if both hosts are alive.
-    is_failing: bool,
+    must_abort: bool,
+    /// Whether the fault `migration-breaks` applies, under which the abort leaves the instance in error.
+    breaks_instance: bool,
+}
+
+impl CopyHealth {
+    fn are_both_hosts_alive(self) -> bool {
+        self.is_source_alive && self.is_target_alive
+    }
+}
+
+/// How a migration has ended.
+#[derive(Debug, Clone, Copy)]
+enum Ending {
+    /// The copy never began.
+    NotStarted,
+    /// The copy failed, and the instance is as it was before.
+    RolledBack,
+    /// The copy failed, and has left the instance in error.
+    FailedWithError,
+    LiveCompleted,
+    ColdConfirmed,
+    ColdAwaitingConfirmation,
+}
+
+impl Ending {
+    /// The status of the migration's record.
+    fn status(self) -> &'static str {
+        match self {
+            Ending::NotStarted | Ending::FailedWithError => "error",
+            Ending::RolledBack => "failed",
+            Ending::LiveCompleted => "completed",
+            Ending::ColdConfirmed => "confirmed",
+            Ending::ColdAwaitingConfirmation => "finished",
+        }
+    }
+
+    /// The instance's new `vm_state`; None if it keeps its own.
+    fn vm_state(self) -> Option<&'static str> {
+        match self {
+            Ending::FailedWithError => Some("error"),
+            Ending::ColdAwaitingConfirmation => Some("resized"),
+            _ => None,
+        }
+    }
 }
 
 impl Nova {
+    /// Handles the decider's request for a migration. Without a `target`, the scheduler may choose any host.
     pub fn migrate(
         &mut self,
         id: &str,
@@ -65,18 +108,18 @@ impl Nova {
         machines: &Machines,
     ) -> Result<(), Failure> {
         let server = &self.instances.get(id).ok_or_else(|| not_found(id))?.server;
-        let states: &[&str] = if is_live {
+        let allowed_states: &[&str] = if is_live {
             &["active", "paused"]
         } else {
             &["stopped"]
         };
-        if server.task_state.is_some() || !states.contains(&server.vm_state.as_str()) {
+        if server.task_state.is_some() || !allowed_states.contains(&server.vm_state.as_str()) {
             return Err(refused(format!(
                 "409 Cannot migrate instance {id} in its state"
             )));
         }
-        let confirms_itself = false;
-        self.begin_migration(id, target, is_live, machines, confirms_itself);
+        let is_auto_confirmed = false;
+        self.begin_migration(id, target, is_live, machines, is_auto_confirmed);
         Ok(())
     }
 
@@ -86,7 +129,7 @@ impl Nova {
         target: Option<String>,
         is_live: bool,
         machines: &Machines,
-        confirms_itself: bool,
+        is_auto_confirmed: bool,
     ) {
         let now = self.now;
         let instance = self.instances.get_mut(id).unwrap();
@@ -99,62 +142,64 @@ impl Nova {
             "migration"
         };
         self.add_migration(id, kind, "queued");
-        self.transfers.push(Transfer {
-            row: self.migrations.len() - 1,
+        self.migration_jobs.push(MigrationJob {
+            record_index: self.migrations.len() - 1,
             began_at: now,
             connected_at: now,
             source_boots,
-            confirms_itself,
+            is_auto_confirmed,
         });
     }
 
+    /// Confirms the instance's finished cold migration.
     pub fn confirm(&mut self, id: &str) -> Result<(), Failure> {
-        let row = self
+        let record = self
             .migrations
             .iter_mut()
-            .rfind(|row| row.instance == id && row.status == "finished")
+            .rfind(|record| record.instance == id && record.status == "finished")
             .ok_or_else(|| refused("409 Instance has not been resized".to_owned()))?;
-        row.status = "confirmed".to_owned();
+        record.status = "confirmed".to_owned();
         self.instances.get_mut(id).unwrap().server.vm_state = "stopped".to_owned();
         Ok(())
     }
 
-    pub(super) fn advance_transfers(&mut self, machines: &mut Machines, now: Seconds) {
-        for mut transfer in std::mem::take(&mut self.transfers) {
-            if self.advance_transfer(&mut transfer, machines, now) == Progress::Continues {
-                self.transfers.push(transfer);
+    pub(super) fn advance_migrations(&mut self, machines: &mut Machines, now: Seconds) {
+        for mut job in std::mem::take(&mut self.migration_jobs) {
+            if self.advance_migration(&mut job, machines, now) == Progress::Continues {
+                self.migration_jobs.push(job);
             }
         }
     }
 
     /// Advances one migration by a second.
-    fn advance_transfer(
+    fn advance_migration(
         &mut self,
-        transfer: &mut Transfer,
+        job: &mut MigrationJob,
         machines: &mut Machines,
         now: Seconds,
     ) -> Progress {
-        let row = self.migrations[transfer.row].clone();
-        if self.has_fault(&row.instance, InstanceFault::MigrationAborted) {
-            self.migrations[transfer.row].status = "cancelled".to_owned();
+        let record = self.migrations[job.record_index].clone();
+        if self.has_fault(&record.instance, InstanceFault::MigrationAborted) {
+            // Like Nova before Yoga, this leaves the instance's `task_state` set.
+            self.migrations[job.record_index].status = "cancelled".to_owned();
             return Progress::Ended;
         }
-        if row.destination.is_none() {
-            return self.begin_copy(transfer, &row, machines);
+        if record.destination.is_none() {
+            return self.begin_copy(job, &record, machines);
         }
 
-        let health = self.copy_health(transfer, &row, machines);
-        if health.is_source_alive && health.is_target_alive {
-            transfer.connected_at = now;
+        let health = self.copy_health(job, &record, machines);
+        if health.are_both_hosts_alive() {
+            job.connected_at = now;
         }
-        let has_timed_out = now - transfer.connected_at >= KEEPALIVE;
-        if health.is_failing || has_timed_out {
-            self.abort_copy(transfer, &row, health, machines);
+        let has_timed_out = now - job.connected_at >= KEEPALIVE;
+        if health.must_abort || has_timed_out {
+            self.abort_copy(job, &record, health, machines);
             return Progress::Ended;
         }
-        let is_copied = now - transfer.began_at >= COPY_TIME;
-        if is_copied && health.is_source_alive && health.is_target_alive {
-            self.finish_copy(transfer, &row, machines);
+        let is_copied = now - job.began_at >= COPY_TIME;
+        if is_copied && health.are_both_hosts_alive() {
+            self.finish_copy(job, &record, machines);
             return Progress::Ended;
         }
         Progress::Continues
@@ -166,93 +211,108 @@ impl Nova {
             .is_some_and(|instance| instance.faults.has(fault))
     }
 
-    fn copy_health(&self, transfer: &Transfer, row: &Migration, machines: &Machines) -> CopyHealth {
-        let id = &row.instance;
-        let source = &machines[row.source.as_ref().unwrap()];
-        let target = &machines[row.destination.as_ref().unwrap()];
-        let is_live = is_live_migration(row);
-        let is_source_alive = transfer.is_known_to(source);
+    fn copy_health(
+        &self,
+        job: &MigrationJob,
+        record: &Migration,
+        machines: &Machines,
+    ) -> CopyHealth {
+        let id = &record.instance;
+        let source = &machines[record.source.as_ref().unwrap()];
+        let target = &machines[record.destination.as_ref().unwrap()];
+        let is_live = is_live_migration(record);
+        let is_source_alive = job.is_running_on(source);
+        // A live migration needs a guest process on both hosts. A target that has rebooted has lost its own.
         let has_target_lost_guest = is_live && !target.incoming.contains(id);
-        let is_broken = is_live && self.has_fault(id, InstanceFault::MigrationBreaks);
+        let breaks_instance = is_live && self.has_fault(id, InstanceFault::MigrationBreaks);
         let has_guest_died = is_live && is_source_alive && !source.may_run(id);
         let is_deleted = !self.instances.contains_key(id);
         let fails_early = self.has_fault(id, InstanceFault::FailsEarly);
         CopyHealth {
             is_source_alive,
             is_target_alive: target.reaches_nova() && !has_target_lost_guest,
-            is_broken,
-            is_failing: is_broken || has_guest_died || is_deleted || fails_early,
+            must_abort: breaks_instance || has_guest_died || is_deleted || fails_early,
+            breaks_instance,
         }
     }
 
     /// Rolls a failed migration back, as far as the hosts that are alive can.
     fn abort_copy(
         &mut self,
-        transfer: &Transfer,
-        row: &Migration,
+        job: &MigrationJob,
+        record: &Migration,
         health: CopyHealth,
         machines: &mut Machines,
     ) {
-        let id = &row.instance;
+        let id = &record.instance;
         // The target discards its incomplete guest.
-        let target = machines.get_mut(row.destination.as_ref().unwrap()).unwrap();
+        let target = machines
+            .get_mut(record.destination.as_ref().unwrap())
+            .unwrap();
         if target.incoming.remove(id) {
             target.guests.remove(id);
         }
-        let are_both_alive = health.is_source_alive && health.is_target_alive;
-        if let Some(instance) = self.instances.get_mut(id) {
-            instance.records.has_second_host |= is_live_migration(row) && !are_both_alive;
+        // A live migration has set up ports and volumes on the target. Undoing that takes both hosts.
+        if is_live_migration(record)
+            && !health.are_both_hosts_alive()
+            && let Some(instance) = self.instances.get_mut(id)
+        {
+            instance.records.has_second_host = true;
         }
-        // Only the source can end the migration, so its row stays open without it.
+        // Only the source can end the migration, so its record stays open without it.
         if !health.is_source_alive {
             return;
         }
         // A rollback that calls a dead target leaves the running instance in error.
-        if health.is_broken || !health.is_target_alive {
-            self.end_transfer(transfer, "error", Some("error"));
+        if health.breaks_instance || !health.is_target_alive {
+            self.end_migration(job, Ending::FailedWithError);
         } else {
-            self.end_transfer(transfer, "failed", None);
+            self.end_migration(job, Ending::RolledBack);
         }
     }
 
     /// Has the scheduler choose a target, and starts the copy.
     fn begin_copy(
         &mut self,
-        transfer: &Transfer,
-        row: &Migration,
+        job: &MigrationJob,
+        record: &Migration,
         machines: &mut Machines,
     ) -> Progress {
-        let id = &row.instance;
-        let source = row.source.as_ref().unwrap();
-        if !transfer.is_known_to(&machines[source]) {
-            self.end_transfer(transfer, "error", None);
+        let id = &record.instance;
+        let source = record.source.as_ref().unwrap();
+        if !job.is_running_on(&machines[source]) {
+            self.end_migration(job, Ending::NotStarted);
             return Progress::Ended;
         }
-        let target = self
-            .instances
-            .get(id)
-            .and_then(|instance| self.schedule(source, instance.target.as_ref(), machines))
-            .filter(|target| target != source && machines[target].reaches_nova());
-        let Some(target) = target else {
-            self.end_transfer(transfer, "error", None);
+        let Some(target) = self.choose_target(id, source, machines) else {
+            self.end_migration(job, Ending::NotStarted);
             return Progress::Ended;
         };
-        if is_live_migration(row) {
+        if is_live_migration(record) {
             let machine = machines.get_mut(&target).unwrap();
             machine.guests.insert(id.clone(), GuestState::Paused);
             machine.incoming.insert(id.clone());
         }
-        let stored_row = &mut self.migrations[transfer.row];
-        stored_row.status = "running".to_owned();
-        stored_row.destination = Some(target);
+        let stored_record = &mut self.migrations[job.record_index];
+        stored_record.status = "running".to_owned();
+        stored_record.destination = Some(target);
         Progress::Continues
     }
 
+    /// Returns the scheduler's choice. Returns None if the instance is deleted, no host has room, or the chosen host is
+    /// the source itself or does not respond.
+    fn choose_target(&self, id: &str, source: &str, machines: &Machines) -> Option<String> {
+        let instance = self.instances.get(id)?;
+        let target = self.schedule(source, instance.target.as_ref(), machines)?;
+        let is_usable = target != source && machines[&target].reaches_nova();
+        is_usable.then_some(target)
+    }
+
     /// Moves the guest and its records to the target.
-    fn finish_copy(&mut self, transfer: &Transfer, row: &Migration, machines: &mut Machines) {
-        let id = &row.instance;
-        let source = row.source.as_ref().unwrap();
-        let target = row.destination.as_ref().unwrap();
+    fn finish_copy(&mut self, job: &MigrationJob, record: &Migration, machines: &mut Machines) {
+        let id = &record.instance;
+        let source = record.source.as_ref().unwrap();
+        let target = record.destination.as_ref().unwrap();
         let state = machines.get_mut(source).unwrap().guests.remove(id);
         let machine = machines.get_mut(target).unwrap();
         machine.incoming.remove(id);
@@ -262,33 +322,32 @@ impl Nova {
         let instance = self.instances.get_mut(id).unwrap();
         instance.server.host = Some(target.clone());
         instance.records.move_to(target);
-        if is_live_migration(row) {
-            self.end_transfer(transfer, "completed", None);
-        } else if transfer.confirms_itself {
-            self.end_transfer(transfer, "confirmed", None);
+        if is_live_migration(record) {
+            self.end_migration(job, Ending::LiveCompleted);
+        } else if job.is_auto_confirmed {
+            self.end_migration(job, Ending::ColdConfirmed);
         } else {
-            self.end_transfer(transfer, "finished", Some("resized"));
+            self.end_migration(job, Ending::ColdAwaitingConfirmation);
         }
     }
 
-    /// Records the migration's final `status`. The instance gets the given `vm_state`, or keeps its own if that is
-    /// None.
-    fn end_transfer(&mut self, transfer: &Transfer, status: &str, vm_state: Option<&str>) {
-        let row = &mut self.migrations[transfer.row];
-        row.status = status.to_owned();
-        row.updated_at = Some(utc(self.now));
+    /// Writes the ending to the migration's record and to the instance.
+    fn end_migration(&mut self, job: &MigrationJob, ending: Ending) {
+        let record = &mut self.migrations[job.record_index];
+        record.status = ending.status().to_owned();
+        record.updated_at = Some(utc(self.now));
         // Another request may have replaced the task meanwhile. The instance's state is then left to that request.
-        if let Some(instance) = self.instances.get_mut(&row.instance)
+        if let Some(instance) = self.instances.get_mut(&record.instance)
             && instance.has_task("migrating")
         {
             instance.server.task_state = None;
-            if let Some(state) = vm_state {
+            if let Some(state) = ending.vm_state() {
                 instance.server.vm_state = state.to_owned();
             }
         }
     }
 }
 
-fn is_live_migration(row: &Migration) -> bool {
-    row.kind == "live-migration"
+fn is_live_migration(record: &Migration) -> bool {
+    record.kind == "live-migration"
 }

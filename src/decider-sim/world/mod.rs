@@ -3,8 +3,8 @@
 //! Each simulated second has three stages, between which a test can inject faults: [`World::decide`], [`World::commit`]
 //! and [`World::act`]. An action takes effect in the next second, and its reply usually arrives in that second too.
 //!
-//! A *daemon* is one simulated decider process. The daemon that holds the database's *lease* is the leader, and only it
-//! takes steps. An *effect* is an action that changes something, such as a power-off, as opposed to a read.
+//! Several decider processes (daemons) can run. Only the leader, which holds the lease in the database, takes steps. An
+//! action that changes something, such as a power-off, is called an effect, and the [`Auditor`] checks each of them.
 
 pub mod ceph;
 pub mod cloud;
@@ -50,6 +50,8 @@ type Step<'a> = &'a mut dyn FnMut(&Policy, State, &Facts, UtcTime) -> Decision;
 const EPOCH: Seconds = 1_893_456_000;
 /// How long the healthy cloud runs before a test begins.
 const WARM_UP: Seconds = 70;
+/// How long a leader that has handed over does not compete for the lease, so that another daemon gets it.
+const HAND_OVER_PAUSE: Seconds = 3 * LEASE_TIME;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct World {
@@ -57,6 +59,7 @@ pub struct World {
     pub cloud: Cloud,
     pub database: Database,
     pub daemons: Vec<Daemon>,
+    /// The actions that have been sent, and whose reply has not arrived.
     pub calls: Vec<Call>,
     pub auditor: Auditor,
     /// The script lines that are yet to run, by time.
@@ -159,6 +162,7 @@ impl World {
         }
         trace.note(self.now(), &format!("{line} ({point:?})"));
         self.run_line(line);
+        // A step is committed and sent only once, so the stages that have run above do not repeat it.
         self.commit(trace);
         self.act(trace);
     }
@@ -236,6 +240,7 @@ impl World {
         for index in 0..self.daemons.len() {
             let daemon = &mut self.daemons[index];
             if !self.cloud.machines[daemon.host()].runs_daemons() {
+                // The daemon dies with its host, and restarts as soon as the host is back.
                 daemon.crash(now);
             } else if daemon.is_working(&self.cloud) && daemon.pending.is_none() {
                 self.step_daemon(index, trace, step);
@@ -243,14 +248,17 @@ impl World {
         }
     }
 
-    /// Checks that no disk is damaged or has two writers. That visits every guest, so it runs only in seconds in which
-    /// it could find something.
+    /// Checks that no disk is damaged or has two writers. The check visits every guest, so it is skipped in seconds in
+    /// which it could find nothing.
     fn audit_disks_if_at_risk(&mut self, has_a_host_booted: bool) {
-        let has_launched_late = std::mem::take(&mut self.cloud.nova.has_launched_late);
         let nova = &self.cloud.nova;
-        let has_new_guest = has_a_host_booted || has_launched_late || nova.has_just_launched();
-        let is_at_risk = !nova.is_idle() || !nova.damaged.is_empty() || self.cloud.has_blocklisted;
-        if has_new_guest || is_at_risk {
+        let has_new_guest = has_a_host_booted || nova.has_launched_late || nova.has_just_launched();
+        let is_moving_guests = !nova.is_idle();
+        let has_damage = !nova.damaged.is_empty();
+        // A guest whose host was blocklisted at Ceph can write again whenever the entry disappears.
+        let may_regain_access = self.cloud.has_blocklisted;
+        self.cloud.nova.has_launched_late = false;
+        if has_new_guest || is_moving_guests || has_damage || may_regain_access {
             self.auditor.cloud(&self.cloud);
         }
     }
@@ -258,31 +266,36 @@ impl World {
     /// Commits the leader's step. A decider without the lease cannot commit, and discards its state.
     pub fn commit(&mut self, trace: &mut Trace) {
         for index in 0..self.daemons.len() {
-            let daemon = &mut self.daemons[index];
-            if self.cloud.now < daemon.idle_until {
-                continue;
+            let is_running = self.now() >= self.daemons[index].idle_until;
+            if is_running {
+                self.commit_step(index, trace);
             }
-            let has_writes = daemon.pending.as_ref().is_some_and(Pending::is_journalled);
-            // A leader whose commit fails gives up its lease. A step that writes nothing cannot fail in this way.
-            let has_failed = has_writes && self.cloud.faults.has(CloudFault::CommitsFail);
-            if has_failed && daemon.token == Some(self.database.token) {
-                trace.note(self.cloud.now, "a commit fails");
-                daemon.token = None;
-                self.database.expires_at = self.cloud.now;
+        }
+    }
+
+    /// Commits the pending step of the daemon at `index`, if it has one and no other daemon has taken the lease.
+    fn commit_step(&mut self, index: usize, trace: &mut Trace) {
+        let now = self.now();
+        let daemon = &mut self.daemons[index];
+        if daemon.token != Some(self.database.token) {
+            daemon.step_down();
+            return;
+        }
+        let Some(pending) = &mut daemon.pending else {
+            return;
+        };
+        // A leader whose commit fails gives up its lease. A step that writes nothing cannot fail in this way.
+        if pending.is_journalled() && self.cloud.faults.has(CloudFault::CommitsFail) {
+            trace.note(now, "a commit fails");
+            self.database.expires_at = now;
+            daemon.step_down();
+            return;
+        }
+        if let Some(report) = pending.report.take() {
+            for host in &report.powered_off {
+                daemon.powered_off.insert(host.clone(), now);
             }
-            if daemon.token != Some(self.database.token) {
-                daemon.token = None;
-                if daemon.state.is_some() {
-                    daemon.discard();
-                }
-            } else if let Some(pending) = &mut daemon.pending
-                && let Some(report) = pending.report.take()
-            {
-                for host in &report.powered_off {
-                    daemon.powered_off.insert(host.clone(), self.cloud.now);
-                }
-                self.store_report(report, trace);
-            }
+            self.store_report(report, trace);
         }
     }
 
@@ -316,9 +329,9 @@ impl World {
             None
         };
         if request.action == Action::HandOver {
-            // The leader releases the lease, and does not compete for it for a while, so that another daemon gets it.
+            // The leader releases the lease to another daemon.
             daemon.token = None;
-            daemon.abstains_until = now + 3 * LEASE_TIME;
+            daemon.abstains_until = now + HAND_OVER_PAUSE;
             self.database.expires_at = now;
         } else if is_effect && !is_forbidden {
             self.auditor
@@ -337,13 +350,7 @@ impl World {
     /// Lets one daemon renew or acquire the lease and read the evidence. If it is the leader, it then takes a step.
     fn step_daemon(&mut self, index: usize, trace: &mut Trace, step: Step<'_>) {
         let now = self.now();
-        let standbys = self
-            .daemons
-            .iter()
-            .enumerate()
-            .filter(|(other, daemon)| *other != index && daemon.is_working(&self.cloud))
-            .map(|(_, daemon)| daemon.host().to_owned())
-            .collect();
+        let standbys = self.hosts_of_other_working_daemons(index);
         let daemon = &mut self.daemons[index];
         if daemon.renew(&mut self.database, &self.policy, now) {
             trace.note(
@@ -352,12 +359,29 @@ impl World {
             );
         }
         daemon.read(&self.cloud, &self.database, standbys);
-        if daemon.token.is_none() {
-            return;
+        if daemon.token.is_some() {
+            self.run_leader_step(index, step);
         }
-        let clock = utc(now + self.cloud.collector.clock_offset);
-        let restore = || State::restore(through_json(&self.database.stored));
-        let state = daemon.state.take().unwrap_or_else(restore);
+    }
+
+    fn hosts_of_other_working_daemons(&self, index: usize) -> Vec<String> {
+        self.daemons
+            .iter()
+            .enumerate()
+            .filter(|(other, daemon)| *other != index && daemon.is_working(&self.cloud))
+            .map(|(_, daemon)| daemon.host().to_owned())
+            .collect()
+    }
+
+    /// Runs and audits one step of the daemon at `index`, and leaves the result in its `pending`.
+    fn run_leader_step(&mut self, index: usize, step: Step<'_>) {
+        let clock = utc(self.now() + self.cloud.collector.clock_offset);
+        let daemon = &mut self.daemons[index];
+        let state = match daemon.state.take() {
+            Some(state) => state,
+            // A new leader loads its state from the database.
+            None => State::restore(through_json(&self.database.stored)),
+        };
         let state_before = self.is_thorough.then(|| state.clone());
         let mut decision = step(&self.policy, state, &daemon.facts, clock);
         self.auditor.step(
@@ -397,7 +421,7 @@ impl World {
         }
         for answer in &report.answers {
             trace.answer(now, answer);
-            // The client repeats a pending command.
+            // A command without a final answer stays queued, because the real client would send it again.
             if answer.response != Response::Pending {
                 database.commands.retain(|command| command.id != answer.id);
             }

@@ -1,8 +1,8 @@
 //! Models Nova's services, instances and scheduler. The behaviour matches what the tests against a real Nova observe.
 //!
-//! A *row* is a record in Nova's list of migrations, which includes evacuations. An evacuation's row is `done` once the
-//! guest is rebuilt on its new host, and `completed` once the old host has returned and cleaned up. The *action
-//! history* is Nova's log of the requests for one instance.
+//! Nova keeps a migration record for each evacuation too. It is `done` once the guest is rebuilt on its new host, and
+//! `completed` once the old host has returned and cleaned up. An instance's action history (`os-instance-actions`) logs
+//! the requests for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use super::connections::Records;
 use super::evacuation::Evacuation;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
-use super::migration::Transfer;
-use super::queue::{Cast, Requester};
+use super::migration::MigrationJob;
+use super::queue::{QueuedRequest, Requester};
 use super::tenant::Owner;
 use super::{Machines, Seconds, failure, utc};
 
@@ -41,9 +41,9 @@ pub struct Nova {
     /// The evacuations that Nova is working on.
     pub(super) evacuations: Vec<Evacuation>,
     /// The other migrations that Nova is working on.
-    pub(super) transfers: Vec<Transfer>,
+    pub(super) migration_jobs: Vec<MigrationJob>,
     /// The requests in the queues of all hosts, oldest first.
-    pub(super) queues: Vec<Cast>,
+    pub(super) queues: Vec<QueuedRequest>,
     /// Whether a host has just launched a guest for a request that Nova no longer expected.
     pub(super) has_launched_late: bool,
     /// The instances whose disks a former host has deleted or disconnected.
@@ -62,8 +62,8 @@ pub struct ComputeService {
     pub reported_at: Seconds,
     /// The time of the last report or change through the API.
     pub updated_at: Seconds,
-    /// The host's boot counter when its starting nova-compute removed the evacuated guests, so that this happens only
-    /// once per start. None once the start has finished.
+    /// While nova-compute is starting, the number of the boot in which it has removed the evacuated guests. A start
+    /// takes several seconds, and this keeps the clean-up from running in each of them.
     pub cleaned_up_in: Option<u32>,
 }
 
@@ -131,15 +131,19 @@ impl Instance {
         self.is_unanswered = false;
     }
 
-    /// The server as the decider reads it. Some fields come from the action history, which is read only if `is_traced`.
-    fn listed(&self, is_traced: bool) -> Server {
+    /// The server as a plain listing shows it, without the fields that come from the action history.
+    fn server_without_history(&self) -> Server {
         let mut server = self.server.clone();
-        if !is_traced {
-            server.evacuation_started_at = None;
-            server.evacuation_error = None;
-            server.is_stopped_by_user = None;
-            return server;
-        }
+        server.evacuation_started_at = None;
+        server.evacuation_error = None;
+        server.is_stopped_by_user = None;
+        server
+    }
+
+    /// The server as the decider sees it if it also reads the action history.
+    fn server_with_history(&self) -> Server {
+        let mut server = self.server.clone();
+        // The decider looks for unfinished rebuilds only in an instance that is in error.
         if server.vm_state == "error" {
             let rebuilds = self
                 .open_rebuilds
@@ -147,8 +151,17 @@ impl Instance {
                 .map(|(host, at)| (host.clone(), utc(*at)));
             server.open_rebuilds = Some(rebuilds.collect());
         }
+        // None would mean that the history has not been read.
         server.is_stopped_by_user.get_or_insert(false);
         server
+    }
+
+    /// Whether a listing of the host's instances includes this one, subject to the faults that distort listings.
+    fn is_listed_for(&self, host: &str, faults: &Faults<CloudFault>) -> bool {
+        if faults.has(CloudFault::NovaListsNothing) || self.faults.has(InstanceFault::Unlisted) {
+            return false;
+        }
+        self.host() == host || faults.has(CloudFault::NovaIgnoresHostFilter)
     }
 
     pub fn is_on_ceph(&self) -> bool {
@@ -180,9 +193,27 @@ fn is_from(migration: &Migration, host: &str) -> bool {
     migration.source.as_deref() == Some(host)
 }
 
+/// Returns the latest time, up to `now`, at which the host's periodic service report was due.
+fn latest_report_time(machine: &Machine, now: Seconds) -> Seconds {
+    // The offset spreads the hosts' reports over the interval.
+    let offset = Seconds::from(machine.index) * 3;
+    let seconds_since_due = (now + offset).rem_euclid(REPORT_INTERVAL);
+    now - seconds_since_due
+}
+
+/// Returns the hosts whose nova-compute answers, but has lost the mount of the instances directory.
+fn hosts_without_mount(machines: &Machines) -> BTreeSet<String> {
+    machines
+        .iter()
+        .filter(|(_, machine)| machine.faults.has(HostFault::MountLost) && machine.reaches_nova())
+        .map(|(host, _)| host.clone())
+        .collect()
+}
+
 impl Nova {
+    /// Whether no evacuation or migration is in progress.
     pub fn is_idle(&self) -> bool {
-        self.evacuations.is_empty() && self.transfers.is_empty()
+        self.evacuations.is_empty() && self.migration_jobs.is_empty()
     }
 
     /// The host on which Nova records an instance; None if it does not know the instance.
@@ -208,24 +239,19 @@ impl Nova {
     pub fn tick(&mut self, machines: &mut Machines, before: Seconds, now: Seconds) {
         let starting = self.report_services(machines, before, now);
         if !starting.is_empty() {
-            self.unmounted = machines
-                .iter()
-                .filter(|(_, machine)| {
-                    machine.faults.has(HostFault::MountLost) && machine.reaches_nova()
-                })
-                .map(|(host, _)| host.clone())
-                .collect();
+            // Only the clean-up of a starting host reads this.
+            self.unmounted = hosts_without_mount(machines);
         }
         for (host, booted_at) in starting {
             let machine = machines.get_mut(&host).unwrap();
-            self.start_compute(&host, machine);
+            self.clean_up_once_per_start(&host, machine);
             if now >= booted_at + POWER_SYNC {
                 self.synchronise(&host, machine);
             }
         }
-        self.follow_guests(machines);
+        self.advance_guests(machines);
         self.serve_queues(machines);
-        self.advance_transfers(machines, now);
+        self.advance_migrations(machines, now);
         self.advance_evacuations(machines);
     }
 
@@ -255,9 +281,7 @@ impl Nova {
                 }
                 continue;
             }
-            // The offset spreads the hosts' reports over the interval.
-            let offset = Seconds::from(machine.index) * 3;
-            let due = now - (now + offset).rem_euclid(REPORT_INTERVAL);
+            let due = latest_report_time(machine, now);
             if due > before {
                 service.report(due);
             }
@@ -265,39 +289,47 @@ impl Nova {
         starting
     }
 
-    /// Runs the clean-up that nova-compute does when it starts. It destroys the local guest of each instance that has
-    /// an evacuation from this host, even if that evacuation has not finished. It then marks the row as `completed`,
-    /// but only the newest such row of each instance.
-    fn start_compute(&mut self, host: &str, machine: &mut Machine) {
+    /// Runs the clean-up of a starting nova-compute, unless it has already run during this start.
+    fn clean_up_once_per_start(&mut self, host: &str, machine: &mut Machine) {
         let service = self.services.get_mut(host).unwrap();
         if service.cleaned_up_in == Some(machine.boots) {
             return;
         }
         service.cleaned_up_in = Some(machine.boots);
         self.lose_rebuilds_on(host);
-        let needs_clean_up = |row: &&mut Migration| {
-            is_from(row, host)
-                && matches!(row.status.as_str(), "accepted" | "pre-migrating" | "done")
+        self.destroy_evacuated_guests(host, machine);
+    }
+
+    /// Destroys the local guest of each instance that has an evacuation from this host, even an unfinished one. Like
+    /// nova-compute, it marks only the newest such record of each instance as `completed`.
+    fn destroy_evacuated_guests(&mut self, host: &str, machine: &mut Machine) {
+        let needs_clean_up = |record: &&mut Migration| {
+            is_from(record, host)
+                && matches!(
+                    record.status.as_str(),
+                    "accepted" | "pre-migrating" | "done"
+                )
         };
         let mut handled = BTreeSet::new();
-        for row in self.migrations.iter_mut().rev().filter(needs_clean_up) {
-            if !handled.insert(row.instance.clone()) {
+        for record in self.migrations.iter_mut().rev().filter(needs_clean_up) {
+            let is_newest_of_instance = handled.insert(record.instance.clone());
+            if !is_newest_of_instance {
                 continue;
             }
-            row.status = "completed".to_owned();
-            let had_domain = machine.guests.remove(&row.instance).is_some();
-            let Some(instance) = self.instances.get_mut(&row.instance) else {
+            record.status = "completed".to_owned();
+            let had_domain = machine.guests.remove(&record.instance).is_some();
+            let Some(instance) = self.instances.get_mut(&record.instance) else {
                 continue;
             };
             instance.records.allocations.remove(host);
             // nova-compute asks the destination whether the instance's directory is shared, and deletes the directory
             // if the answer is no. A destination that has lost its mount answers no.
-            let is_reported_unshared = row
+            let is_reported_unshared = record
                 .destination
                 .as_ref()
                 .is_some_and(|destination| self.unmounted.contains(destination));
             if had_domain && is_reported_unshared && instance.is_in_shared_directory() {
-                self.damaged.insert(row.instance.clone());
+                self.damaged.insert(record.instance.clone());
             }
         }
     }
@@ -313,9 +345,8 @@ impl Nova {
             self.fail_running_migrations(host);
         }
         for (id, instance) in &mut self.instances {
-            let is_idle =
-                instance.server.vm_state == "active" && instance.server.task_state.is_none();
-            if instance.host() != host || !is_idle || machine.may_run(id) {
+            let should_run_here = instance.host() == host && instance.is_idle_in("active");
+            if !should_run_here || machine.may_run(id) {
                 continue;
             }
             if was_starting && self.resumes_guests {
@@ -329,90 +360,102 @@ impl Nova {
 
     /// Ends the migrations from a host that its nova-compute was running before it restarted.
     fn fail_running_migrations(&mut self, host: &str) {
-        for row in &mut self.migrations {
-            if !is_from(row, host) || row.status != "running" {
+        for record in &mut self.migrations {
+            if !is_from(record, host) || record.status != "running" {
                 continue;
             }
-            if let Some(instance) = self.instances.get_mut(&row.instance)
+            if let Some(instance) = self.instances.get_mut(&record.instance)
                 && instance.host() == host
             {
                 if instance.has_task("migrating") {
                     instance.server.task_state = None;
                 }
-                row.status = "error".to_owned();
+                record.status = "error".to_owned();
             }
         }
     }
 
-    /// Returns the least loaded host in the cluster that Nova considers usable. That host may in fact have just failed.
+    /// Returns the host with the fewest guests among those that Nova considers usable, in the cluster and cell of
+    /// `source`. A `requested_host` rules out all others. The result may be a host that has just failed.
     pub(super) fn schedule(
         &self,
         source: &str,
-        named: Option<&String>,
+        requested_host: Option<&String>,
         machines: &Machines,
     ) -> Option<String> {
         let source = &machines[source];
-        let claims = self.claims();
-        let usable = self.services.iter().filter(|(host, service)| {
-            let machine = &machines[*host];
-            let arriving = claims.iter().filter(|claim| *claim == host).count();
+        let claims = self.claimed_hosts();
+        let mut candidates = Vec::new();
+        for (host, service) in &self.services {
+            let machine = &machines[host];
+            let is_available = service.is_up(self.now) && service.disabled.is_none();
+            let arriving_guests = claims
+                .iter()
+                .filter(|claim| **claim == host.as_str())
+                .count();
             let has_room = !machine.faults.has(HostFault::Full)
-                && machine.guests.len() + arriving < machine.slots;
+                && machine.guests.len() + arriving_guests < machine.slots;
             let is_allowed = machine.cluster == source.cluster
                 && machine.hosting.cell == source.hosting.cell
-                && named.is_none_or(|named| named == *host);
-            let is_available = service.is_up(self.now) && service.disabled.is_none();
-            is_available && has_room && is_allowed
-        });
-        let hosts = usable.map(|(host, _)| host);
-        hosts
+                && requested_host.is_none_or(|requested| requested == host);
+            if is_available && has_room && is_allowed {
+                candidates.push(host);
+            }
+        }
+        candidates
+            .into_iter()
             .min_by_key(|host| machines[*host].guests.len())
             .cloned()
     }
 
-    /// Returns what the decider reads from Nova about a host: its instances, and the related migrations. `further`
-    /// names instances to include wherever they are. `traced` names those whose action history is read too.
+    /// Returns what the decider reads from Nova about a host: its instances, and the related migrations. The instances
+    /// in `extra_ids` are included wherever they are. For those in `ids_with_history`, the action history is read too.
     pub fn inventory(
         &self,
         host: &str,
-        further: &[String],
-        traced: &[String],
+        extra_ids: &[String],
+        ids_with_history: &[String],
         faults: &Faults<CloudFault>,
     ) -> Inventory {
-        let is_listed = |instance: &Instance| {
-            let is_hidden = faults.has(CloudFault::NovaListsNothing)
-                || instance.faults.has(InstanceFault::Unlisted);
-            !is_hidden && (instance.host() == host || faults.has(CloudFault::NovaIgnoresHostFilter))
-        };
         let mut servers = Vec::new();
         for (id, instance) in &self.instances {
-            if is_listed(instance) || further.contains(id) {
-                servers.push(instance.listed(traced.contains(id)));
+            let is_included = instance.is_listed_for(host, faults) || extra_ids.contains(id);
+            if !is_included {
+                continue;
+            }
+            if ids_with_history.contains(id) {
+                servers.push(instance.server_with_history());
+            } else {
+                servers.push(instance.server_without_history());
             }
         }
-        let departed: Vec<&String> = servers
-            .iter()
-            .filter(|server| server.is_down_elsewhere(host))
-            .map(|server| &server.id)
-            .collect();
-        let is_relevant = |row: &&Migration| {
-            is_from(row, host)
-                || departed.contains(&&row.instance)
-                || row.destination.as_deref() == Some(host)
-        };
-        let migrations = self
-            .migrations
-            .iter()
-            .filter(is_relevant)
-            .cloned()
-            .collect();
+        let migrations = self.related_migrations(host, &servers);
         Inventory {
             servers,
             migrations,
         }
     }
 
-    /// Adds a row to `os-migrations`.
+    /// Returns the migrations from or to the host, and all those of the `servers` that are stopped or in error on
+    /// another host.
+    fn related_migrations(&self, host: &str, servers: &[Server]) -> Vec<Migration> {
+        let down_elsewhere: Vec<&str> = servers
+            .iter()
+            .filter(|server| server.is_down_elsewhere(host))
+            .map(|server| server.id.as_str())
+            .collect();
+        self.migrations
+            .iter()
+            .filter(|record| {
+                is_from(record, host)
+                    || record.destination.as_deref() == Some(host)
+                    || down_elsewhere.contains(&record.instance.as_str())
+            })
+            .cloned()
+            .collect()
+    }
+
+    /// Adds a record to `os-migrations`.
     pub fn add_migration(&mut self, instance: &str, kind: &str, status: &str) {
         self.migrations.push(Migration {
             id: self.migrations.len() as u64 + 1,
@@ -426,8 +469,10 @@ impl Nova {
         });
     }
 
+    /// Sets or clears a service's `forced_down`. Nova refuses to clear it until the host has cleaned up after its
+    /// finished evacuations.
     pub fn force_down(&mut self, host: &str, is_down: bool, now: Seconds) -> Result<(), Failure> {
-        let is_done = |row: &Migration| is_from(row, host) && row.status == "done";
+        let is_done = |record: &Migration| is_from(record, host) && record.status == "done";
         if !is_down && self.migrations.iter().any(is_done) {
             return Err(refused(
                 "400 `done` evacuation migration records remain".to_owned(),
@@ -478,7 +523,7 @@ impl Nova {
         if !self.instances.contains_key(id) {
             return Err(not_found(id));
         }
-        self.cast(id, action, Requester::Admin);
+        self.enqueue(id, action, Requester::Admin);
         self.serve_queues(machines);
         Ok(())
     }

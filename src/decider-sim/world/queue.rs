@@ -1,13 +1,13 @@
-//! Models the message queue of each nova-compute. A request waits there until its host takes it, wherever the instance
-//! is by then. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
+//! Models the message queue of each nova-compute. A request waits there until its host takes it, even if the instance
+//! has been evacuated meanwhile. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
 //!
-//! So a host that returns after an evacuation may launch a second copy of a guest, or delete its disk. An operator
-//! prevents that by *purging* the queue. An instance's *task* is its `task_state`, which names the pending request.
+//! For example, an owner starts `vm1` just as its host `n1` fails, and `vm1` is evacuated to `n2`. When `n1` returns,
+//! it takes the old request and launches a second copy. An operator prevents that by purging the queue at the broker.
 
 use ha_decider_core::{GuestState, Queued};
 
 use super::Machines;
-use super::nova::Nova;
+use super::nova::{Instance, Nova};
 
 /// The requests that launch a guest before they check the instance's state.
 const LAUNCHING_ACTIONS: [&str; 7] = [
@@ -37,28 +37,38 @@ pub(super) enum Requester {
     Admin,
 }
 
-/// A request that its host has not taken from its queue. oslo.messaging calls such a one-way message a cast.
+/// A request that its host has not taken from its queue.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Cast {
+pub(crate) struct QueuedRequest {
     pub host: String,
     pub instance: String,
-    /// The name in the instance's action history.
+    /// Nova's name for the request, such as `start`.
     pub action: String,
     requester: Requester,
     /// Whether the broker has dropped the message. Nova's records do not show that.
     is_purged: bool,
 }
 
+impl QueuedRequest {
+    fn launches_guest(&self) -> bool {
+        LAUNCHING_ACTIONS.contains(&self.action.as_str())
+    }
+
+    fn damages_disk(&self) -> bool {
+        DAMAGING_ACTIONS.contains(&self.action.as_str())
+    }
+}
+
 impl Nova {
-    /// Sets the instance's task, and queues a request for its host.
-    pub(super) fn cast(&mut self, id: &str, action: &str, requester: Requester) {
+    /// Queues a request for the instance's host, and sets the instance's `task_state` to show that it is pending.
+    pub(super) fn enqueue(&mut self, id: &str, action: &str, requester: Requester) {
         let instance = self.instances.get_mut(id).unwrap();
-        // A detach changes the status of its volume instead.
+        // A pending detach shows in the status of its volume, and not in `task_state`.
         let is_detach = action == "detach_volume" && instance.records.is_detaching;
         if !is_detach {
             instance.server.task_state = Some(task_of(action).to_owned());
         }
-        self.queues.push(Cast {
+        self.queues.push(QueuedRequest {
             host: instance.host().to_owned(),
             instance: id.to_owned(),
             action: action.to_owned(),
@@ -68,89 +78,118 @@ impl Nova {
     }
 
     pub(super) fn purge_queue(&mut self, host: &str) {
-        for cast in &mut self.queues {
-            if cast.host == host {
-                cast.is_purged = true;
+        for request in &mut self.queues {
+            if request.host == host {
+                request.is_purged = true;
             }
         }
     }
 
-    /// Returns the most dangerous kind of request that is queued for the instance at this host, as the decider would
-    /// read it from the instance's action history. A purged request counts too, because Nova does not know of the
-    /// purge.
+    /// Returns the newest request for the instance that could launch or damage it when `host` takes it, or else a
+    /// queued stop. The decider reads this from Nova, which does not know of a purge, so purged requests count too.
     pub(crate) fn queued(&self, host: &str, id: &str) -> Queued {
-        let mut actions = self
-            .queues
-            .iter()
-            .filter(|cast| cast.host == host && cast.instance == id)
-            .map(|cast| cast.action.as_str());
-        let is_harmful =
-            |action: &&str| LAUNCHING_ACTIONS.contains(action) || DAMAGING_ACTIONS.contains(action);
         if !self.instances.contains_key(id) {
-            Queued::Nothing
-        } else if let Some(action) = actions.clone().rfind(is_harmful) {
-            Queued::Request(action.to_owned())
-        } else if actions.any(|action| action == "stop") {
-            Queued::Stop
-        } else {
-            Queued::Nothing
+            return Queued::Nothing;
         }
+        let mut found = Queued::Nothing;
+        for request in self.queues.iter().rev() {
+            if request.host != host || request.instance != id {
+                continue;
+            }
+            if request.launches_guest() || request.damages_disk() {
+                return Queued::Request(request.action.clone());
+            }
+            if request.action == "stop" {
+                found = Queued::Stop;
+            }
+        }
+        found
     }
 
     /// Lets each host whose nova-compute has started take its requests, in order.
     pub(super) fn serve_queues(&mut self, machines: &mut Machines) {
-        for cast in std::mem::take(&mut self.queues) {
-            let Some(instance) = self.instances.get(&cast.instance) else {
+        for request in std::mem::take(&mut self.queues) {
+            let Some(instance) = self.instances.get(&request.instance) else {
                 continue;
             };
-            // A purged request for an instance that has left is not executed, but stays in the action history.
-            let is_orphaned = cast.is_purged && instance.host() != cast.host;
-            if machines[&cast.host].takes_requests() && !is_orphaned {
-                self.execute(&cast, machines);
+            // A purged request for an instance that has left is never executed. It stays in this list, because Nova
+            // goes on reporting it as pending.
+            let stays_pending = request.is_purged && instance.host() != request.host;
+            if machines[&request.host].takes_requests() && !stays_pending {
+                self.execute(&request, machines);
             } else {
-                self.queues.push(cast);
+                self.queues.push(request);
             }
         }
     }
 
     /// Executes a request on the host that has taken it, even if the instance has since moved to another.
-    fn execute(&mut self, cast: &Cast, machines: &mut Machines) {
-        let now = self.now;
-        let id = &cast.instance;
-        let action = cast.action.as_str();
+    fn execute(&mut self, request: &QueuedRequest, machines: &mut Machines) {
+        let instance = &self.instances[&request.instance];
+        let matches_task =
+            instance.host() == request.host && instance.has_task(task_of(&request.action));
+        if matches_task {
+            // This happens even after a purge: a starting nova-compute finishes the tasks of its own instances.
+            self.finish_task(request, machines);
+        } else if !request.is_purged {
+            self.execute_without_task(request, machines);
+        }
+    }
+
+    /// Executes the request that the instance's `task_state` is waiting for.
+    fn finish_task(&mut self, request: &QueuedRequest, machines: &mut Machines) {
+        let instance = self.instances.get_mut(&request.instance).unwrap();
+        let action = request.action.as_str();
+        instance.server.task_state = None;
+        if request.requester == Requester::Owner {
+            let is_start = action == "start";
+            instance.owner.finish_request(is_start, self.now);
+        }
+        if request.launches_guest() || action == "reboot" {
+            instance.launch(machines.get_mut(&request.host).unwrap(), self.now);
+        } else if action == "detach_volume" {
+            instance.finish_pending_detach();
+        } else if action == "stop" {
+            instance.stop_guest(machines);
+        }
+    }
+
+    /// Executes a request that a move or a later request has made outdated, or a detach, which has set no `task_state`.
+    fn execute_without_task(&mut self, request: &QueuedRequest, machines: &mut Machines) {
+        let id = &request.instance;
         let instance = self.instances.get_mut(id).unwrap();
-        let machine = machines.get_mut(&cast.host).unwrap();
-        let is_at_home = instance.host() == cast.host;
-        // Nova still expects the request if neither a move nor a later request has replaced it.
-        let is_expected = is_at_home && instance.has_task(task_of(action));
-        if is_expected {
-            instance.server.task_state = None;
-            if cast.requester == Requester::Owner {
-                instance.owner.finish_request(action == "start", now);
-            }
-        }
-        // A purged message is never delivered. If the instance still has its task on this host, though, a starting
-        // nova-compute finishes that task anyway.
-        if cast.is_purged && !is_expected {
-            return;
-        }
-        if is_expected && (action == "reboot" || LAUNCHING_ACTIONS.contains(&action)) {
-            instance.launch(machine, now);
-        } else if LAUNCHING_ACTIONS.contains(&action) {
+        let has_left = instance.host() != request.host;
+        if request.launches_guest() {
             // The host launches the guest before it notices that the request is outdated.
+            let machine = machines.get_mut(&request.host).unwrap();
             machine.guests.insert(id.clone(), GuestState::Running);
             self.has_launched_late = true;
-        } else if DAMAGING_ACTIONS.contains(&action) && !is_at_home {
+        } else if request.damages_disk() && has_left {
             self.damaged.insert(id.clone());
-        } else if action == "detach_volume" && instance.records.is_detaching {
-            instance.records.is_detaching = false;
-            instance.server.volumes.pop();
-        } else if action == "stop" && instance.server.task_state.is_none() {
-            // If the instance has left, the power sync of its new host stops the guest.
-            instance.server.vm_state = "stopped".to_owned();
-            let home = machines.get_mut(instance.host()).unwrap();
-            home.guests.insert(id.clone(), GuestState::Stopped);
+        } else if request.action == "detach_volume" {
+            instance.finish_pending_detach();
+        } else if request.action == "stop" && instance.server.task_state.is_none() {
+            // The old host marks the instance as stopped, and the power sync of its current host then stops the guest.
+            instance.stop_guest(machines);
         }
+    }
+}
+
+impl Instance {
+    fn finish_pending_detach(&mut self) {
+        if self.records.is_detaching {
+            self.records.is_detaching = false;
+            self.server.volumes.pop();
+        }
+    }
+
+    /// Stops the guest on the host where Nova records the instance.
+    fn stop_guest(&mut self, machines: &mut Machines) {
+        self.server.vm_state = "stopped".to_owned();
+        let machine = machines.get_mut(self.host()).unwrap();
+        machine
+            .guests
+            .insert(self.server.id.clone(), GuestState::Stopped);
     }
 }
 

@@ -10,8 +10,8 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
-    Command, DrainOrder, DrillOrder, Excuse, Group, GuestDevices, GuestState, Order, Resources,
-    Server, StorageLevel,
+    Command, DrainOrder, DrillOrder, Excuse, Group, GuestDevices, GuestState, Migration, Order,
+    Resources, Server, StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -33,10 +33,13 @@ const STANDARD_CLOUD: [&str; 4] = [
     "c1 decider",
 ];
 
+/// How long an approval is valid if its script line gives no duration.
+const DEFAULT_APPROVAL_TIME: Seconds = 3600;
+
 impl World {
     /// Runs `SUBJECTS VERB ARGUMENTS`, or `SUBJECTS FAULT` followed by nothing, `ends` or `for SECONDS`.
     pub fn run_line(&mut self, line: &str) {
-        with_line(line, || self.run_words(line));
+        quote_line_on_panic(line, || self.run_words(line));
     }
 
     fn run_words(&mut self, line: &str) {
@@ -52,24 +55,7 @@ impl World {
             }
             ["policy", name, value] => self.set_policy(name, value),
             ["operator", ..] => self.submit_command(&words[1..]),
-            ["cloud", "clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
-            ["cloud", "blocklist-cleared"] => self.cloud.blocklist.clear(),
-            ["cloud", "blocklist-range", range] => {
-                self.cloud.blocked_ranges.insert(range.to_owned());
-            }
-            ["cloud", "monitor-election"] => self.cloud.elected_at = Some(self.now()),
-            ["cloud", "backup"] => self.database.backup = Some(self.database.stored.clone()),
-            ["cloud", "restore"] => {
-                self.database.stored = self.database.backup.take().expect("a backup");
-                self.database.expires_at = self.now();
-                for daemon in &mut self.daemons {
-                    daemon.token = None;
-                }
-            }
-            ["cloud", ..] => {
-                let (fault, is_active) = parse_fault(&words[1..], CloudFault::parse);
-                self.cloud.faults.set(fault, is_active);
-            }
+            ["cloud", ..] => self.change_cloud(&words[1..]),
             ["decider", verb, duration] => self.change_leader(verb, time(duration)),
             [subjects, ..] => {
                 for subject in subjects.split(',') {
@@ -84,6 +70,32 @@ impl World {
         }
     }
 
+    /// Runs a script line whose subject is `cloud`. `words` are those after the subject.
+    fn change_cloud(&mut self, words: &[&str]) {
+        match *words {
+            ["clock-jumps", by] => self.cloud.collector.clock_offset += time(by),
+            ["blocklist-cleared"] => self.cloud.blocklist.clear(),
+            ["blocklist-range", range] => {
+                self.cloud.blocked_ranges.insert(range.to_owned());
+            }
+            ["monitor-election"] => self.cloud.elected_at = Some(self.now()),
+            ["backup"] => self.database.backup = Some(self.database.stored.clone()),
+            ["restore"] => {
+                self.database.stored = self.database.backup.take().expect("a backup");
+                // The lease ends, so that the next leader loads its state from the restored tables.
+                self.database.expires_at = self.now();
+                for daemon in &mut self.daemons {
+                    daemon.token = None;
+                }
+            }
+            _ => {
+                let (fault, is_active) = parse_fault(words, CloudFault::parse);
+                self.cloud.faults.set(fault, is_active);
+            }
+        }
+    }
+
+    /// Sets one field of the policy by name, by editing the policy's JSON form.
     fn set_policy(&mut self, name: &str, value: &str) {
         let mut policy = serde_json::to_value(&self.policy).unwrap();
         // A value such as `30s` is a duration. Any other is JSON, or else a string.
@@ -103,6 +115,7 @@ impl World {
 
     /// Queues an operator's command for the decider. `words` are those after `operator`.
     fn submit_command(&mut self, words: &[&str]) {
+        // `abandon-on HOST` abandons the host's incident, if it has one, without naming its ID.
         if let ["abandon-on", host] = *words {
             if let Some(incident) = self.database.stored.incidents.get(host) {
                 let id = incident.id.to_string();
@@ -111,50 +124,7 @@ impl World {
             return;
         }
         let clock = self.now() + self.cloud.collector.clock_offset;
-        let id = |text: &str| text.parse::<u64>().unwrap();
-        let approve = |ids: &str, duration| Order::Approve {
-            incidents: ids.split(',').map(id).collect(),
-            until: utc(clock + duration),
-        };
-        let order = match *words {
-            ["explain", host] => Order::Explain {
-                host: host.to_owned(),
-            },
-            ["approve", ids] => approve(ids, 3600),
-            ["approve", ids, "for", duration] => approve(ids, time(duration)),
-            ["confirm-off", incident] => Order::ConfirmOff {
-                incident: id(incident),
-            },
-            ["recover", incident, ref rest @ ..] => Order::Recover {
-                incident: id(incident),
-                accepts_disks: rest.contains(&"accept-disks"),
-                is_queue_purged: rest.contains(&"queue-purged"),
-            },
-            ["abandon", incident] => Order::Abandon {
-                incident: id(incident),
-            },
-            ["confirm-identity", host] => Order::ConfirmIdentity {
-                host: host.to_owned(),
-            },
-            ["drain", host, ref rest @ ..] => Order::Drain(DrainOrder {
-                host: host.to_owned(),
-                moves_stopped: rest.contains(&"stopped"),
-                is_dry_run: rest.contains(&"dry-run"),
-            }),
-            ["end-drain", host] => Order::EndDrain {
-                host: host.to_owned(),
-            },
-            ["drill", host, instances, level, ref rest @ ..] => Order::Drill(DrillOrder {
-                host: host.to_owned(),
-                instances: split_list(instances)
-                    .into_iter()
-                    .filter(|name| name != "none")
-                    .collect(),
-                level: level.parse().unwrap(),
-                is_dry_run: rest == ["dry-run"],
-            }),
-            _ => panic!("unknown command {words:?}"),
-        };
+        let order = parse_order(words, clock);
         self.database.last_command += 1;
         self.database.commands.push(Command {
             id: self.database.last_command,
@@ -208,9 +178,12 @@ impl World {
                     nova.set_disabled(host, None, now);
                 }
             }
+            // `isolated` and `isolated ends` stand for the faults of both networks.
             ["isolated", ref rest @ ..] => {
                 for fault in ["management-cut", "storage-cut"] {
-                    self.change_host(host, &[&[fault], rest].concat());
+                    let mut fault_words = vec![fault];
+                    fault_words.extend_from_slice(rest);
+                    self.change_host(host, &fault_words);
                 }
             }
             _ => change_machine(self.cloud.machines.get_mut(host).unwrap(), words, now),
@@ -248,7 +221,11 @@ impl World {
             .collect();
         for id in movable {
             if nova.evacuate(&id, None, now).is_ok() {
-                nova.instances.get_mut(&id).unwrap().overrule_owner();
+                nova.instances
+                    .get_mut(&id)
+                    .unwrap()
+                    .relax_intent_for_repair();
+                // The host may not be fenced, and a second copy is then not the decider's fault.
                 self.auditor.duplicated.insert(id);
             }
         }
@@ -274,11 +251,15 @@ impl World {
     fn change_instance(&mut self, id: &str, words: &[&str]) {
         let machines = &mut self.cloud.machines;
         let nova = &mut self.cloud.nova;
+        // A line that was scheduled before the instance's deletion has no effect.
         if nova.deleted.contains(id) {
             return;
         }
-        if nova.instances.contains_key(id) && nova.act_as_owner(id, words[0], machines) {
-            return;
+        if nova.instances.contains_key(id) {
+            let was_handled = nova.try_owner_verb(id, words[0], machines);
+            if was_handled {
+                return;
+            }
         }
         if let ["on", host] = *words {
             set_guest(machines, host, id, GuestState::Running);
@@ -291,22 +272,12 @@ impl World {
             .unwrap_or_else(|| panic!("no instance {id}"));
         match *words {
             ["strays-to", host] => self.make_stray(id, host),
-            // The administrator corrects the instance's host in Nova, and reboots the instance on that host.
-            ["admin-assigns", host] => {
-                set_guest(machines, host, id, GuestState::Running);
-                machines.get_mut(instance.host()).unwrap().guests.remove(id);
-                instance.server.host = Some(host.to_owned());
-                instance.records.move_to(host);
-                instance.overrule_owner();
-                instance.server.vm_state = "active".to_owned();
-                self.auditor.strays.remove(id);
-            }
-            ["owner-requests", action] => nova.cast(id, action, Requester::Owner),
+            ["admin-assigns", host] => self.assign_by_hand(id, host),
+            ["owner-requests", action] => nova.enqueue(id, action, Requester::Owner),
             ["admin-resets-state"] => nova.reset_state(id).unwrap(),
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
-                let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
-                newest.unwrap().destination = Some(host.to_owned());
+                newest_migration(&mut nova.migrations, id).destination = Some(host.to_owned());
             }
             ["guest", state] => set_guest(machines, instance.host(), id, parse_guest_state(state)),
             ["copy-on", host, state] => {
@@ -326,18 +297,13 @@ impl World {
             }
             ["migration", kind, status] => nova.add_migration(id, kind, status),
             ["migration-becomes", status] => {
-                let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
-                let newest = newest.unwrap();
+                let newest = newest_migration(&mut nova.migrations, id);
                 newest.status = status.to_owned();
                 newest.updated_at = Some(utc(nova.now));
             }
             ["crashes"] => {
-                let now = self.cloud.now;
                 let host = instance.host().to_owned();
-                set_guest(machines, &host, id, GuestState::Stopped);
-                let machine = machines.get_mut(&host).unwrap();
-                machine.crashed.insert(id.to_owned(), now);
-                self.schedule(now + SYNC_DELAY, &format!("{host} power-sync"));
+                self.crash_guest(id, &host);
             }
             ["admin-evacuates"] => nova.evacuate(id, None, self.cloud.now).unwrap(),
             ["unknown-to-nova"] => {
@@ -346,6 +312,28 @@ impl World {
             ["deleted"] => nova.delete(id, machines),
             _ => change_record(instance, id, words),
         }
+    }
+
+    /// An administrator corrects the instance's host in Nova, and reboots the instance on that host.
+    fn assign_by_hand(&mut self, id: &str, host: &str) {
+        let machines = &mut self.cloud.machines;
+        let instance = self.cloud.nova.instances.get_mut(id).unwrap();
+        set_guest(machines, host, id, GuestState::Running);
+        machines.get_mut(instance.host()).unwrap().guests.remove(id);
+        instance.server.host = Some(host.to_owned());
+        instance.records.move_to(host);
+        instance.relax_intent_for_repair();
+        instance.server.vm_state = "active".to_owned();
+        self.auditor.strays.remove(id);
+    }
+
+    /// Crashes a guest. Nova notices that at the host's next power sync.
+    fn crash_guest(&mut self, id: &str, host: &str) {
+        let now = self.now();
+        set_guest(&mut self.cloud.machines, host, id, GuestState::Stopped);
+        let machine = self.cloud.machines.get_mut(host).unwrap();
+        machine.crashed.insert(id.to_owned(), now);
+        self.schedule(now + SYNC_DELAY, &format!("{host} power-sync"));
     }
 
     /// A live migration fails after the guest has moved, and Nova still records the instance on its source host.
@@ -373,6 +361,54 @@ impl World {
         nova.add_migration(id, "live-migration", "error");
         nova.migrations.last_mut().unwrap().destination = Some(host.to_owned());
         self.auditor.strays.insert(id.to_owned());
+    }
+}
+
+/// Parses an operator's command. `clock` is the database's time, from which an approval is valid.
+fn parse_order(words: &[&str], clock: Seconds) -> Order {
+    let id = |text: &str| text.parse::<u64>().unwrap();
+    let approve = |ids: &str, duration| Order::Approve {
+        incidents: ids.split(',').map(id).collect(),
+        until: utc(clock + duration),
+    };
+    match *words {
+        ["explain", host] => Order::Explain {
+            host: host.to_owned(),
+        },
+        ["approve", ids] => approve(ids, DEFAULT_APPROVAL_TIME),
+        ["approve", ids, "for", duration] => approve(ids, time(duration)),
+        ["confirm-off", incident] => Order::ConfirmOff {
+            incident: id(incident),
+        },
+        ["recover", incident, ref rest @ ..] => Order::Recover {
+            incident: id(incident),
+            accepts_disks: rest.contains(&"accept-disks"),
+            is_queue_purged: rest.contains(&"queue-purged"),
+        },
+        ["abandon", incident] => Order::Abandon {
+            incident: id(incident),
+        },
+        ["confirm-identity", host] => Order::ConfirmIdentity {
+            host: host.to_owned(),
+        },
+        ["drain", host, ref rest @ ..] => Order::Drain(DrainOrder {
+            host: host.to_owned(),
+            moves_stopped: rest.contains(&"stopped"),
+            is_dry_run: rest.contains(&"dry-run"),
+        }),
+        ["end-drain", host] => Order::EndDrain {
+            host: host.to_owned(),
+        },
+        ["drill", host, instances, level, ref rest @ ..] => Order::Drill(DrillOrder {
+            host: host.to_owned(),
+            instances: split_list(instances)
+                .into_iter()
+                .filter(|name| name != "none")
+                .collect(),
+            level: level.parse().unwrap(),
+            is_dry_run: rest == ["dry-run"],
+        }),
+        _ => panic!("unknown command {words:?}"),
     }
 }
 
@@ -434,15 +470,19 @@ fn set_guest(machines: &mut Machines, host: &str, id: &str, state: GuestState) {
     machine.guests.insert(id.to_owned(), state);
 }
 
+fn newest_migration<'a>(migrations: &'a mut [Migration], id: &str) -> &'a mut Migration {
+    migrations
+        .iter_mut()
+        .rfind(|record| record.instance == id)
+        .unwrap()
+}
+
 fn parse_guest_state(name: &str) -> GuestState {
     serde_json::from_value(name.into()).unwrap()
 }
 
 /// Runs the script lines that change nothing but the host's own machine.
 fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
-    let boot = |duration: Seconds| Run::Booting {
-        until: now + duration,
-    };
     match *words {
         ["observer"] => machine.is_observer = true,
         ["no-storage-network"] => machine.is_on_storage_network = false,
@@ -464,14 +504,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         }
         ["addresses", addresses] => machine.addresses = split_list(addresses),
         ["ceph-level", ref options @ ..] => {
-            // `options` are pairs of a key and a list, as in `addresses A,B ignore C`.
-            let ips = |key| {
-                let lists = options.chunks(2).filter(move |pair| pair[0] == key);
-                let ips = lists.flat_map(|pair| pair[1].split(','));
-                ips.map(|ip| ip.parse().unwrap()).collect()
-            };
-            let level = StorageLevel::new(CLUSTER, ips("addresses"), ips("ignore"));
-            machine.devices.storage = Some(level);
+            machine.devices.storage = Some(parse_ceph_level(options));
         }
         ["uuid", number] => machine.index = number.parse().unwrap(),
         ["boot-time", duration] => machine.boot_time = time(duration),
@@ -487,25 +520,36 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["stops-mds"] => machine.metadata_server_heard_at = None,
         ["ceph-login"] => machine.devices.has_ceph = true,
         ["bmc-log", ref rest @ ..] => machine.event_log.change(rest, now),
-        // A real crash that the BMC records.
-        ["crashes", ..] if !machine.runs_daemons() => {}
-        ["crashes", event, duration] => {
-            machine.event_log.change(&[event], now);
-            machine.halt(boot(time(duration)));
-        }
-        ["power-loss"] => machine.halt(Run::Off),
-        ["power-on"] => machine.power_on_by_hand(now),
         ["restore-policy", "always-on"] => machine.restore_policy = RestorePolicy::AlwaysOn,
         ["restore-policy", "always-off"] => machine.restore_policy = RestorePolicy::AlwaysOff,
         ["restore-policy", "previous"] => machine.restore_policy = RestorePolicy::Previous,
+        ["nova-compute-restarts"] => machine.is_nova_compute_starting = true,
+        _ => disturb_machine(machine, words, now),
+    }
+}
+
+/// Runs the script lines that stop or start a host, or begin or end one of its faults.
+fn disturb_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
+    let booting_for = |duration: &str| Run::Booting {
+        until: now + time(duration),
+    };
+    match *words {
+        // Only a running host can crash or reboot, and only a powered one can be reset.
+        ["crashes", ..] | ["reboots", _] if !machine.runs_daemons() => {}
         ["resets", _] if machine.run == Run::Off => {}
-        ["reboots", _] if !machine.runs_daemons() => {}
-        ["resets", duration] => machine.halt(boot(time(duration))),
+
+        // A crash that the BMC records in its event log.
+        ["crashes", event, duration] => {
+            machine.event_log.change(&[event], now);
+            machine.halt(booting_for(duration));
+        }
+        ["resets", duration] => machine.halt(booting_for(duration)),
         ["reboots", duration] => {
             machine.announced = Some((Excuse::Reboot, now));
-            machine.halt(boot(time(duration)));
+            machine.halt(booting_for(duration));
         }
         ["shuts-down"] => {
+            // The power-off counts as announced only if the host runs no guest.
             let is_empty = !machine.runs_a_guest();
             machine.announced = is_empty.then_some((Excuse::Poweroff, now));
             machine.halt(Run::Off);
@@ -514,15 +558,30 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             since: now,
             until: now + time(duration),
         }),
-        ["nova-compute-restarts"] => machine.is_nova_compute_starting = true,
+        ["power-loss"] => machine.halt(Run::Off),
+        ["power-on"] => machine.power_on_by_hand(now),
         _ => {
-            if machine.storage_probes.change(words) {
-                return;
+            let was_handled = machine.storage_probes.change(words);
+            if !was_handled {
+                let (fault, is_active) = parse_fault(words, HostFault::parse);
+                // The fault `feed-dead` cuts the host's power, and its end restores it.
+                machine.change_mains(now, |machine| machine.faults.set(fault, is_active));
             }
-            let (fault, is_active) = parse_fault(words, HostFault::parse);
-            machine.change_mains(now, |machine| machine.faults.set(fault, is_active));
         }
     }
+}
+
+/// Parses the options of `ceph-level`. They are pairs of a key and a list, as in `addresses A,B ignore C`.
+fn parse_ceph_level(options: &[&str]) -> StorageLevel {
+    let ips_after = |key: &str| {
+        options
+            .chunks(2)
+            .filter(|pair| pair[0] == key)
+            .flat_map(|pair| pair[1].split(','))
+            .map(|ip| ip.parse().unwrap())
+            .collect()
+    };
+    StorageLevel::new(CLUSTER, ips_after("addresses"), ips_after("ignore"))
 }
 
 fn new_instance(id: &str, host: &str) -> Instance {
@@ -569,13 +628,14 @@ fn split_list(text: &str) -> Vec<String> {
     text.split(',').map(str::to_owned).collect()
 }
 
+/// Parses a number of seconds.
 pub fn time(text: &str) -> Seconds {
     text.parse()
         .unwrap_or_else(|_| panic!("{text:?} is not a number of seconds"))
 }
 
 /// Runs one line of a script, and adds that line to the message of any panic.
-fn with_line<T>(line: &str, run: impl FnOnce() -> T) -> T {
+fn quote_line_on_panic<T>(line: &str, run: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let message = format!("cannot run `{line}`: {}", panic_message(&*panic));
         resume_unwind(Box::new(message))

@@ -3,8 +3,11 @@
 //! Every agent pings its storage gateway. It may also probe *services*, such as `iscsi://a:3260`, and mounted *paths*,
 //! such as `path:/mnt/a`. The evidence holds all results in `Host::gateways`: first the ping, then one per probe.
 //!
-//! A failed probe makes the storage lost, unless another service of its kind responds. Otherwise a probe that reaches
-//! shared storage makes it reachable, even if the pings are lost. If neither applies, the pings decide.
+//! The first of these rules that applies gives the verdict:
+//!
+//! 1. A probe has failed: lost. A failed service is ignored while another with the same URL scheme responds.
+//! 2. A probe reaches shared storage: reachable, even if the pings are lost.
+//! 3. The pings decide.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +21,13 @@ const UNIDENTIFIED_STORAGE: &str = "*";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct StorageProbes {
     probes: Vec<Probe>,
-    /// The active conditions:
+    /// The faults that the test has injected, by their names in a script:
     ///
     /// - `loses:NAME`: that probe fails.
     /// - `misses:NAME`: that probe has no result.
     /// - `loses:ping`: the gateway does not answer pings.
     /// - `skips-veto`: a probe that reaches shared storage does not overrule lost pings, as it normally would.
-    conditions: BTreeSet<String>,
+    faults: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -37,7 +40,7 @@ struct Probe {
 impl StorageProbes {
     /// Runs a script line. Returns false if the line is not about storage probes.
     pub fn change(&mut self, words: &[&str]) -> bool {
-        let is_condition = |word: &str| word.contains(':') || word == "skips-veto";
+        let is_fault = |word: &str| word.contains(':') || word == "skips-veto";
         match *words {
             ["probes", name] => self.probes.push(Probe {
                 name: name.to_owned(),
@@ -49,11 +52,11 @@ impl StorageProbes {
                     source: Some(source.to_owned()),
                 });
             }
-            [condition] if is_condition(condition) => {
-                self.conditions.insert(condition.to_owned());
+            [fault] if is_fault(fault) => {
+                self.faults.insert(fault.to_owned());
             }
-            [condition, "ends"] if is_condition(condition) => {
-                self.conditions.remove(condition);
+            [fault, "ends"] if is_fault(fault) => {
+                self.faults.remove(fault);
             }
             _ => return false,
         }
@@ -61,55 +64,52 @@ impl StorageProbes {
     }
 
     pub fn loses_pings(&self) -> bool {
-        self.has_condition("loses", "ping")
+        self.has_fault("loses", "ping")
     }
 
+    /// Whether an injected fault makes any service or path probe fail.
     pub fn loses_a_service(&self) -> bool {
-        !self.conditions.is_empty()
-            && self
-                .probes
-                .iter()
-                .any(|probe| self.has_condition("loses", &probe.name))
+        self.probes
+            .iter()
+            .any(|probe| self.has_fault("loses", &probe.name))
     }
 
     /// Adds the probe results to `host` and updates `host.storage`, which on entry reflects only the pings. `before` is
     /// the previous storage verdict, and `is_cut` means that the host really cannot reach any shared storage.
     pub fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
+        // The first entry is the ping, and one entry for each probe follows.
         host.gateways
-            .resize_with(self.probes.len() + 1, Gateway::default);
-        let is_ping_lost = host.gateways[0].is_lost;
-        let probes = &mut host.gateways[1..];
-        for (probe, result) in self.probes.iter().zip(probes.iter_mut()) {
+            .resize_with(1 + self.probes.len(), Gateway::default);
+        let (ping, results) = host.gateways.split_first_mut().unwrap();
+        for (probe, result) in self.probes.iter().zip(results.iter_mut()) {
             *result = self.run_probe(probe, result, is_cut, now);
         }
 
-        let lost_entries: BTreeSet<String> = probes
+        host.lost_storage = list_lost_storage(results);
+        let has_failed_probe = !host.lost_storage.is_empty();
+        let reaches_shared_storage = results
             .iter()
-            .filter(|probe| probe.is_lost && !has_responding_peer(probe, probes))
-            .map(lost_entry)
-            .collect();
-        host.lost_storage = lost_entries.into_iter().collect();
-        let reaches_shared_storage = probes
-            .iter()
-            .any(|probe| probe.up_since.is_some() && !is_local(&probe.source));
+            .any(|result| is_responding(result) && !is_local(&result.source));
 
-        if !host.lost_storage.is_empty() {
-            if is_ping_lost && !reaches_shared_storage {
+        if has_failed_probe {
+            // If the pings are lost too, and nothing shared responds, any other storage may be lost as well.
+            if ping.is_lost && !reaches_shared_storage {
                 host.lost_storage.push(UNIDENTIFIED_STORAGE.to_owned());
             }
+            // A loss is doubtful if a ping filter could explain it, which does not apply to a failed probe.
             let is_doubtful = false;
-            host.storage = lost_after(before, is_doubtful, now);
-        } else if reaches_shared_storage && !self.conditions.contains("skips-veto") {
+            host.storage = lost_verdict(before, is_doubtful, now);
+        } else if reaches_shared_storage && !self.faults.contains("skips-veto") {
             // A probe that reaches shared storage overrules the pings.
-            host.storage = reachable_after(before, now);
+            host.storage = reachable_verdict(before, now);
         }
     }
 
     /// Returns the result of one probe, given its previous result.
     fn run_probe(&self, probe: &Probe, previous: &Gateway, is_cut: bool, now: UtcTime) -> Gateway {
-        let has_result = !self.has_condition("misses", &probe.name);
+        let has_result = !self.has_fault("misses", &probe.name);
         let is_unreachable = is_cut && !is_local(&probe.source);
-        let fails = is_unreachable || self.has_condition("loses", &probe.name);
+        let fails = is_unreachable || self.has_fault("loses", &probe.name);
         let is_up = has_result && !fails;
         Gateway {
             address: probe.name.clone(),
@@ -119,13 +119,15 @@ impl StorageProbes {
         }
     }
 
-    fn has_condition(&self, condition: &str, name: &str) -> bool {
-        !self.conditions.is_empty() && self.conditions.contains(&format!("{condition}:{name}"))
+    /// Whether the fault `KIND:NAME` is active.
+    fn has_fault(&self, kind: &str, name: &str) -> bool {
+        // Most hosts have no faults, and are spared the formatting.
+        !self.faults.is_empty() && self.faults.contains(&format!("{kind}:{name}"))
     }
 }
 
-/// The verdict of a poll that finds the storage lost. It continues an earlier loss.
-pub(super) fn lost_after(before: Storage, is_doubtful: bool, now: UtcTime) -> Storage {
+/// Returns the verdict `Lost`. If the storage was already lost `before`, that loss continues with one more failed poll.
+pub(super) fn lost_verdict(before: Storage, is_doubtful: bool, now: UtcTime) -> Storage {
     let (since, rounds) = match before {
         Storage::Lost { since, rounds, .. } => (since, rounds + 1),
         _ => (now, 1),
@@ -137,8 +139,8 @@ pub(super) fn lost_after(before: Storage, is_doubtful: bool, now: UtcTime) -> St
     }
 }
 
-/// The verdict of a poll that reaches the storage. It keeps the start of an earlier verdict of that kind.
-pub(super) fn reachable_after(before: Storage, now: UtcTime) -> Storage {
+/// Returns the verdict `Reachable`. If the storage was already reachable `before`, its start time is kept.
+pub(super) fn reachable_verdict(before: Storage, now: UtcTime) -> Storage {
     match before {
         Storage::Reachable { .. } => before,
         _ => Storage::Reachable { since: now },
@@ -151,24 +153,47 @@ fn is_local(source: &Option<String>) -> bool {
         .is_some_and(|source| source.starts_with("local:"))
 }
 
-fn scheme(probe: &Gateway) -> &str {
-    probe.address.split_once(':').unwrap().0
+fn is_responding(result: &Gateway) -> bool {
+    result.up_since.is_some()
 }
 
-/// Whether another service of the same scheme responds, which is enough with the default quorum.
-fn has_responding_peer(lost: &Gateway, all: &[Gateway]) -> bool {
-    scheme(lost) != "path"
-        && all
-            .iter()
-            .any(|other| scheme(other) == scheme(lost) && other.up_since.is_some())
+/// Returns the part of a probe's name before the colon, such as `iscsi` or `path`.
+fn scheme(result: &Gateway) -> &str {
+    result.address.split_once(':').unwrap().0
 }
 
-/// Returns the entry of `lost_storage` for a failed probe.
-fn lost_entry(probe: &Gateway) -> String {
-    match (scheme(probe), &probe.source) {
-        (_, Some(source)) => source.clone(),
-        ("ceph", _) => "rbd:".to_owned(),
-        (kind @ ("nfs" | "iscsi"), _) => format!("{kind}:"),
-        _ => UNIDENTIFIED_STORAGE.to_owned(),
+/// Names the storage that the failed probes show to be lost, sorted and without duplicates.
+fn list_lost_storage(results: &[Gateway]) -> Vec<String> {
+    let names: BTreeSet<String> = results
+        .iter()
+        .filter(|result| result.is_lost && !has_responding_alternative(result, results))
+        .map(storage_behind)
+        .collect();
+    names.into_iter().collect()
+}
+
+/// Whether another service can stand in for a failed one, as `iscsi://b:3260` can for `iscsi://a:3260`. No mounted path
+/// can stand in for another.
+fn has_responding_alternative(failed: &Gateway, results: &[Gateway]) -> bool {
+    if scheme(failed) == "path" {
+        return false;
     }
+    results
+        .iter()
+        .any(|other| scheme(other) == scheme(failed) && is_responding(other))
+}
+
+/// Names the storage that a probe tests. A path has one source, such as `nfs:filer:/a`. A service stands for all
+/// storage of its kind, which is written as a bare prefix such as `nfs:`.
+fn storage_behind(result: &Gateway) -> String {
+    if let Some(source) = &result.source {
+        return source.clone();
+    }
+    let name = match scheme(result) {
+        "ceph" => "rbd:",
+        "nfs" => "nfs:",
+        "iscsi" => "iscsi:",
+        _ => UNIDENTIFIED_STORAGE,
+    };
+    name.to_owned()
 }

@@ -17,8 +17,8 @@ pub(super) const SYNC_DELAY: Seconds = 15;
 const FAILED_LAUNCH_RUNTIME: Seconds = 3;
 /// How long a guest runs before its owner may shut it down from inside.
 const UPTIME_MIN: Seconds = 600;
-/// How long an owner's request can go unseen by the decider. Nova has no conditional requests, so the decider may send
-/// a request that it decided on this much earlier, and so override the owner's.
+/// Maximum age of the data on which the decider acts. It cannot know of an owner's request that is more recent, and may
+/// override it: an owner stops a guest, and an evacuation that was decided just before launches it again.
 const RACE_WINDOW: Seconds = 12;
 
 /// What an instance's owner wants. The decider cannot read it.
@@ -27,8 +27,8 @@ pub enum Intent {
     #[default]
     Runs,
     Off,
-    /// The owner's wish cannot be known from any evidence, in one of the cases that `decider.md` lists under "What it
-    /// cannot know".
+    /// No evidence shows what the owner wants, so the guest may run or not. `decider.md` lists these cases under "What
+    /// it cannot know".
     Either,
 }
 
@@ -39,6 +39,7 @@ pub struct Owner {
     pending_since: Option<Seconds>,
     /// When the guest went down, until Nova has noticed that.
     pub(super) down_since: Option<Seconds>,
+    /// When the guest was last launched, at anyone's request.
     pub(crate) launched_at: Option<Seconds>,
     /// When the host last executed the owner's start.
     started_at: Option<Seconds>,
@@ -50,6 +51,7 @@ impl Owner {
         self.started_at.is_some_and(|at| now - at < RACE_WINDOW)
     }
 
+    /// Records that the host has executed the owner's request.
     pub(super) fn finish_request(&mut self, is_start: bool, now: Seconds) {
         self.pending_since = None;
         if is_start {
@@ -59,12 +61,10 @@ impl Owner {
 
     /// Drops the owner's pending start or stop, because an evacuation replaces the instance's task. If the request was
     /// too recent for the decider to know of it, the owner's wish becomes unknowable.
-    pub(super) fn lose_request(&mut self, now: Seconds) {
-        if self
-            .pending_since
-            .take()
-            .is_some_and(|at| now - at < RACE_WINDOW)
-        {
+    pub(super) fn drop_pending_request(&mut self, now: Seconds) {
+        let is_recent = self.pending_since.is_some_and(|at| now - at < RACE_WINDOW);
+        self.pending_since = None;
+        if is_recent {
             self.intent = Intent::Either;
         }
     }
@@ -73,14 +73,14 @@ impl Owner {
 impl Instance {
     /// Called when an administrator repairs the instance. That starts an instance in error even if its owner wants it
     /// off, so the intent becomes [`Intent::Either`] and neither state counts as wrong.
-    pub(super) fn overrule_owner(&mut self) {
+    pub(super) fn relax_intent_for_repair(&mut self) {
         if self.owner.intent == Intent::Off && self.server.vm_state == "error" {
             self.owner.intent = Intent::Either;
         }
     }
 
     /// Whether Nova records this `vm_state`, and no request is in progress.
-    fn is_idle_in(&self, vm_state: &str) -> bool {
+    pub(super) fn is_idle_in(&self, vm_state: &str) -> bool {
         self.server.vm_state == vm_state && self.server.task_state.is_none()
     }
 
@@ -88,10 +88,12 @@ impl Instance {
     /// spared, since the owner would see that failure.
     fn end_failing_launch(&mut self, machines: &mut Machines, now: Seconds) {
         let is_due = self.owner.launched_at == Some(now - FAILED_LAUNCH_RUNTIME);
+        if !is_due || !self.faults.has(InstanceFault::LaunchFails) {
+            return;
+        }
+        // The owner's start sets both times, and any other launch only `launched_at`.
         let is_launched_by_owner = self.owner.started_at == self.owner.launched_at;
-        let is_failing =
-            is_due && !is_launched_by_owner && self.faults.has(InstanceFault::LaunchFails);
-        if !is_failing {
+        if is_launched_by_owner {
             return;
         }
         let machine = machines.get_mut(self.host()).unwrap();
@@ -103,9 +105,9 @@ impl Instance {
         }
     }
 
-    /// If the host fails right after the owner's start, its agent has not reported the guest. Nobody can then know what
-    /// the owner wants.
-    fn lose_unreported_start(&mut self, machines: &Machines, now: Seconds) {
+    /// Sets [`Intent::Either`] if the host has failed in the second after the owner's start, before its agent could
+    /// report the guest as running.
+    fn relax_intent_after_unreported_start(&mut self, machines: &Machines, now: Seconds) {
         let was_just_started = self.owner.started_at == Some(now - 1);
         if was_just_started && !machines[self.host()].runs_daemons() {
             self.owner.intent = Intent::Either;
@@ -118,6 +120,7 @@ impl Instance {
             return;
         };
         let machine = &machines[self.host()];
+        // nova-compute's power sync skips an instance that has a task.
         let is_noticed = machine.takes_requests()
             && self.server.task_state.is_none()
             && now - down_since >= SYNC_DELAY;
@@ -135,7 +138,7 @@ impl Instance {
 impl Nova {
     /// Runs a script line such as `vm1 owner-stops`. It has no effect if Nova would refuse it. Returns false for an
     /// unknown verb.
-    pub(super) fn act_as_owner(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
+    pub(super) fn try_owner_verb(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
         let instance = &self.instances[id];
         let machine = machines.get_mut(instance.host()).unwrap();
         let is_running =
@@ -156,12 +159,14 @@ impl Nova {
             }
             "owner-resizes" | "admin-migrates" => {
                 if is_running || instance.is_idle_in("stopped") {
+                    // A resize, and any move of a stopped instance, is a cold migration.
                     let is_live = verb == "admin-migrates" && is_running;
-                    let confirms_itself = true;
-                    self.begin_migration(id, None, is_live, machines, confirms_itself);
+                    let is_auto_confirmed = true;
+                    self.begin_migration(id, None, is_live, machines, is_auto_confirmed);
                 }
             }
             "owner-deletes" => {
+                // Either the host deletes the guest, or Nova knows that the host is down and does not wait for it.
                 let can_delete = machine.reaches_nova() || self.is_service_down(instance.host());
                 if can_delete && instance.server.task_state.is_none() {
                     self.delete(id, machines);
@@ -184,7 +189,7 @@ impl Nova {
             instance.server.is_stopped_by_user = Some(true);
             instance.owner.intent = Intent::Off;
             instance.owner.pending_since = Some(self.now);
-            self.cast(id, "stop", Requester::Owner);
+            self.enqueue(id, "stop", Requester::Owner);
         }
     }
 
@@ -194,7 +199,7 @@ impl Nova {
             instance.server.is_stopped_by_user = None;
             instance.owner.intent = Intent::Runs;
             instance.owner.pending_since = Some(self.now);
-            self.cast(id, "start", Requester::Owner);
+            self.enqueue(id, "start", Requester::Owner);
         }
     }
 
@@ -207,16 +212,18 @@ impl Nova {
         let has_free_volume = !instance.server.volumes.is_empty() && !instance.is_volume_busy();
         if instance.is_idle_in("active") && has_free_volume {
             instance.records.is_detaching = true;
-            self.cast(id, "detach_volume", Requester::Owner);
+            self.enqueue(id, "detach_volume", Requester::Owner);
         }
     }
 
-    /// Shuts a running guest down without telling Nova, if it has worked for long enough.
+    /// Shuts a running guest down without telling Nova, if it has worked for [`UPTIME_MIN`] since its launch and since
+    /// its host's last fault.
     fn shut_down_from_inside(&mut self, id: &str, machine: &mut Machine) {
         let owner = &mut self.instances.get_mut(id).unwrap().owner;
-        let working_since = machine
-            .troubled_at
-            .max(owner.launched_at.unwrap_or(Seconds::MIN));
+        let working_since = match owner.launched_at {
+            Some(launched_at) => launched_at.max(machine.troubled_at),
+            None => machine.troubled_at,
+        };
         if self.now - working_since > UPTIME_MIN {
             machine.guests.insert(id.to_owned(), GuestState::Stopped);
             owner.intent = Intent::Off;
@@ -242,41 +249,40 @@ impl Nova {
         self.deleted.insert(id.to_owned());
         // For a host that is down, Nova only changes its database.
         for (host, machine) in machines {
-            if machine.reaches_nova()
-                && self
-                    .services
-                    .get(host)
-                    .is_some_and(|service| service.is_up(self.now))
-            {
+            let service = self.services.get(host);
+            let is_service_up = service.is_some_and(|service| service.is_up(self.now));
+            if machine.reaches_nova() && is_service_up {
                 machine.guests.remove(id);
             }
         }
     }
 
-    /// Handles a guest that was shut down from inside, and whose host fails before Nova has noticed that. Nobody can
-    /// then tell the shutdown from the failure, so the owner's intent becomes [`Intent::Either`].
-    pub(super) fn lose_shutdowns(&mut self, machines: &Machines) {
-        let is_halted = |instance: &&mut Instance| {
-            instance.owner.down_since.is_some() && instance.owner.intent == Intent::Off
-        };
-        for instance in self.instances.values_mut().filter(is_halted) {
-            let machine = &machines[instance.host()];
-            let is_reported =
-                machine.sends_readings() && !machine.faults.has(HostFault::LibvirtHung);
-            let is_seen = machine.takes_requests() && machine.is_working() && is_reported;
-            if !is_seen {
+    /// Sets [`Intent::Either`] for each guest that was shut down from inside, and whose host fails before Nova has
+    /// noticed that. The decider cannot tell such a shutdown from the failure.
+    pub(super) fn relax_intents_after_unreported_shutdowns(&mut self, machines: &Machines) {
+        for instance in self.instances.values_mut() {
+            let has_unnoticed_shutdown =
+                instance.owner.down_since.is_some() && instance.owner.intent == Intent::Off;
+            if has_unnoticed_shutdown && !can_report_shutdown(&machines[instance.host()]) {
                 instance.owner.intent = Intent::Either;
             }
         }
     }
 
     /// Advances each guest by a second: a failing launch ends, and a reachable host notices a guest that is down.
-    pub(super) fn follow_guests(&mut self, machines: &mut Machines) {
+    pub(super) fn advance_guests(&mut self, machines: &mut Machines) {
         let now = self.now;
         for instance in self.instances.values_mut() {
             instance.end_failing_launch(machines, now);
-            instance.lose_unreported_start(machines, now);
+            instance.relax_intent_after_unreported_start(machines, now);
             instance.notice_down_guest(machines, now);
         }
     }
+}
+
+/// Whether the host works, and both its nova-compute and its agent can report that a guest has shut down.
+fn can_report_shutdown(machine: &Machine) -> bool {
+    let agent_reports_guests =
+        machine.sends_readings() && !machine.faults.has(HostFault::LibvirtHung);
+    machine.is_working() && machine.takes_requests() && agent_reports_guests
 }

@@ -1,4 +1,7 @@
-//! Records a run as a human-readable log, and as short facts that do not depend on the wording of messages.
+//! Records a run twice: as a log for people, and as short facts for tests.
+//!
+//! A test asserts on facts such as `n1 power_off bmc`, so that rewording a message does not break it. In the log, `*`
+//! marks what the simulation did, and `>` the answer to an operator's command. All other lines are journal events.
 
 use ha_decider_core::{
     Action, Answer, Assessment, DrainReport, DrillReport, Event, EventKind, Incident, Opener,
@@ -48,6 +51,7 @@ impl Trace {
             .collect()
     }
 
+    /// Records an event of the decider's journal.
     pub fn event(&mut self, now: Seconds, event: &Event) {
         let Event {
             host,
@@ -60,33 +64,42 @@ impl Trace {
             .map(|id| format!(" #{id}"))
             .unwrap_or_default();
         let line = format!("{host}{incident} {kind}: {message}");
+        // An event without a host would start with a space.
         self.log.push((now, line.trim_start().to_owned()));
         self.fact(now, format!("{host} event {kind}"));
-        match (kind, &event.basis) {
-            (EventKind::Verdict | EventKind::Opened, Some(basis)) => {
+
+        // The basis is the evidence and the assessment on which the decider has acted.
+        let Some(basis) = &event.basis else {
+            return;
+        };
+        match kind {
+            EventKind::Verdict | EventKind::Opened => {
                 self.record_verdict(now, host, &basis.assessment);
                 for witness in &basis.case.peers.witnesses {
                     self.fact(now, format!("{host} witness {}", witness.host));
                 }
             }
-            (EventKind::Held | EventKind::NeedsOperator | EventKind::WouldFence, Some(basis)) => {
+            EventKind::Held | EventKind::NeedsOperator | EventKind::WouldFence => {
                 self.record_closed_gates(now, host, &basis.assessment);
             }
             _ => {}
         }
     }
 
-    /// Records how a stored incident changed.
+    /// Records how a host's stored incident changed from `old` to `new`.
     pub fn incident(&mut self, now: Seconds, old: Option<&Incident>, new: &Incident) {
         let host = &new.host;
+        // An earlier incident of the same host is no previous version of this one.
         let old = old.filter(|old| old.id == new.id);
         if old.is_none() {
             self.fact(now, format!("{host} opened {}", new.verdict));
         }
-        if old.is_none_or(|old| old.phase != new.phase) {
+        let has_same_phase = old.is_some_and(|old| old.phase == new.phase);
+        if !has_same_phase {
             self.fact(now, format!("{host} phase {}", new.phase));
         }
-        if new.fence.is_some() && old.is_none_or(|old| old.fence != new.fence) {
+        let has_same_fence = old.is_some_and(|old| old.fence == new.fence);
+        if new.fence.is_some() && !has_same_fence {
             let how = if new.is_storage_fenced() {
                 "storage"
             } else {
@@ -95,41 +108,45 @@ impl Trace {
             self.fact(now, format!("{host} fenced {how}"));
         }
         for need in &new.needs {
-            if old.is_none_or(|old| old.needs.iter().all(|known| known.code != need.code)) {
+            let was_known =
+                old.is_some_and(|old| old.needs.iter().any(|known| known.code == need.code));
+            if !was_known {
                 self.fact(now, format!("{host} needs {}", need.code));
             }
         }
-        for (id, instance) in &new.instances {
-            let known = old.and_then(|old| old.instances.get(id));
-            if known.is_none_or(|known| known.state != instance.state) {
-                self.fact(now, format!("{id} is {}", instance.state));
-            }
-            let was_running = known.is_some_and(|known| known.running_at.is_some());
-            if let Some(downtime) = new.downtime(instance)
-                && !was_running
-            {
-                self.fact(now, format!("{id} was down {}", downtime.as_secs()));
-            }
-        }
+        self.record_instance_changes(now, old, new);
         if let Some(closure) = &new.closed {
             self.fact(now, format!("{host} closed {}", closure.ending));
         }
     }
 
-    pub fn answer(&mut self, now: Seconds, answer: &Answer) {
-        let (word, text) = match &answer.response {
-            Response::Done(text) => ("done", text),
-            Response::Refused(text) => ("refused", text),
-            Response::Pending => return,
-            Response::Drill(report) => return self.record_drill(now, report),
-            Response::Drain(report) => return self.record_drain(now, report),
-            Response::Explanation(report) => {
-                return self.record_explanation(now, &report.host, &report.assessment);
+    /// Records each instance's new state, and its downtime when it first runs again.
+    fn record_instance_changes(&mut self, now: Seconds, old: Option<&Incident>, new: &Incident) {
+        for (id, instance) in &new.instances {
+            let before = old.and_then(|old| old.instances.get(id));
+            let has_same_state = before.is_some_and(|before| before.state == instance.state);
+            if !has_same_state {
+                self.fact(now, format!("{id} is {}", instance.state));
             }
-        };
-        self.log
-            .extend(text.lines().map(|line| (now, format!("> {word}: {line}"))));
-        self.fact(now, format!("command {word}"));
+            let was_running = before.is_some_and(|before| before.running_at.is_some());
+            if !was_running && let Some(downtime) = new.downtime(instance) {
+                self.fact(now, format!("{id} was down {}", downtime.as_secs()));
+            }
+        }
+    }
+
+    /// Records the decider's answer to an operator's command.
+    pub fn answer(&mut self, now: Seconds, answer: &Answer) {
+        match &answer.response {
+            Response::Done(text) => self.record_text_answer(now, "done", text),
+            Response::Refused(text) => self.record_text_answer(now, "refused", text),
+            Response::Drill(report) => self.record_drill(now, report),
+            Response::Drain(report) => self.record_drain(now, report),
+            Response::Explanation(report) => {
+                self.record_explanation(now, &report.host, &report.assessment);
+            }
+            Response::Pending => {}
+        }
     }
 
     /// Records an action that the executor started.
@@ -157,7 +174,7 @@ impl Trace {
             }
             Action::SetMaintenance { is_on: false } => format!("{host} end_maintenance"),
             Action::HandOver => format!("decider {name}"),
-            // These only read, and are no facts that an expectation can name.
+            // These actions only read, and are not recorded.
             Action::ListServices
             | Action::ListCrashes
             | Action::ListDuplicates { .. }
@@ -176,27 +193,40 @@ impl Trace {
         self.fact(now, fact);
     }
 
+    fn log_answer(&mut self, now: Seconds, line: &str) {
+        self.log.push((now, format!("> {line}")));
+    }
+
+    fn record_text_answer(&mut self, now: Seconds, result: &str, text: &str) {
+        for line in text.lines() {
+            self.log_answer(now, &format!("{result}: {line}"));
+        }
+        self.fact(now, format!("command {result}"));
+    }
+
+    /// Records the plan for emptying a host.
     fn record_drain(&mut self, now: Seconds, report: &DrainReport) {
         for instance in &report.instances {
             let line = format!(
                 "> {} {}: {}",
                 instance.name, instance.state, instance.detail
             );
+            // An empty detail would leave a colon at the end.
             self.log
                 .push((now, line.trim_end_matches([':', ' ']).to_owned()));
             self.fact(now, format!("{} plan {}", instance.id, instance.state));
         }
         if let Some(problem) = &report.problem {
-            self.log.push((now, format!("> problem: {problem}")));
+            self.log_answer(now, &format!("problem: {problem}"));
             self.fact(now, "drain refused".to_owned());
         }
     }
 
+    /// Records the checks for a failover drill.
     fn record_drill(&mut self, now: Seconds, report: &DrillReport) {
         for check in &report.checks {
             let result = if check.is_ok { "ok" } else { "failed" };
-            self.log
-                .push((now, format!("> {} {result}: {}", check.name, check.detail)));
+            self.log_answer(now, &format!("{} {result}: {}", check.name, check.detail));
             self.fact(now, format!("drill {} {result}", check.name));
         }
         let result = if report.has_passed() {
@@ -207,11 +237,13 @@ impl Trace {
         self.fact(now, format!("drill {result}"));
     }
 
+    /// Records the verdict about a host, and the row of the decision table that gave it.
     fn record_verdict(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
         self.fact(now, format!("{host} verdict {}", assessment.verdict));
         self.fact(now, format!("{host} row {}", assessment.row));
     }
 
+    /// Records each safety check (gate) that blocks a fence, with what would lift it, such as `approval`.
     fn record_closed_gates(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
         for gate in assessment.gates.iter().filter(|gate| !gate.is_open) {
             let opener = gate.opened_by.map_or("", Opener::as_str);
@@ -219,37 +251,13 @@ impl Trace {
         }
     }
 
+    /// Records the answer to the command `explain`.
     fn record_explanation(&mut self, now: Seconds, host: &str, assessment: &Assessment) {
-        let Assessment {
-            mode,
-            row,
-            verdict,
-            evidence,
-            grace,
-            gates,
-            missing,
-        } = assessment;
-        let mut lines = vec![format!("{host} ({mode}): {verdict}, row {row}: {evidence}")];
-        if let Some(grace) = grace {
-            lines.push(format!(
-                "  grace period: {} of {} s left {}",
-                grace.remaining_seconds, grace.seconds, grace.detail
-            ));
+        for line in explanation_lines(host, assessment) {
+            self.log_answer(now, line.trim_end());
         }
-        for gate in gates {
-            lines.push(if gate.is_open {
-                format!("  {} open: {}", gate.gate, gate.detail)
-            } else {
-                format!("  {} closed: {}; {}", gate.gate, gate.detail, gate.remedy)
-            });
-        }
-        lines.extend(missing.iter().map(|fact| format!("  missing: {fact}")));
-        let lines = lines
-            .iter()
-            .map(|line| (now, format!("> {}", line.trim_end())));
-        self.log.extend(lines);
         self.fact(now, "command explained".to_owned());
-        if !missing.is_empty() {
+        if !assessment.missing.is_empty() {
             self.fact(now, format!("{host} lacks-facts"));
         }
         self.record_verdict(now, host, assessment);
@@ -257,6 +265,35 @@ impl Trace {
     }
 }
 
+fn explanation_lines(host: &str, assessment: &Assessment) -> Vec<String> {
+    let Assessment {
+        mode,
+        row,
+        verdict,
+        evidence,
+        grace,
+        gates,
+        missing,
+    } = assessment;
+    let mut lines = vec![format!("{host} ({mode}): {verdict}, row {row}: {evidence}")];
+    if let Some(grace) = grace {
+        lines.push(format!(
+            "  grace period: {} of {} s left {}",
+            grace.remaining_seconds, grace.seconds, grace.detail
+        ));
+    }
+    for gate in gates {
+        lines.push(if gate.is_open {
+            format!("  {} open: {}", gate.gate, gate.detail)
+        } else {
+            format!("  {} closed: {}; {}", gate.gate, gate.detail, gate.remedy)
+        });
+    }
+    lines.extend(missing.iter().map(|fact| format!("  missing: {fact}")));
+    lines
+}
+
+/// Whether `fact` starts with these whole words: `n1 power_off` starts with `n1`, but `n10 power_off` does not.
 pub fn starts_with_words(fact: &str, words: &str) -> bool {
     let rest = fact.strip_prefix(words);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))

@@ -20,7 +20,7 @@ use self::guests::GuestReports;
 use super::ceph::MONITOR;
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
-use super::storage_probes::{lost_after, reachable_after};
+use super::storage_probes::{lost_verdict, reachable_verdict};
 use super::{Machines, Seconds, utc};
 
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
@@ -359,9 +359,9 @@ impl Record {
         let storage = if machine.faults.has(HostFault::StorageUnmeasured) {
             Storage::Unknown
         } else if is_lost {
-            lost_after(before, is_doubtful, inputs.clock)
+            lost_verdict(before, is_doubtful, inputs.clock)
         } else {
-            reachable_after(before, inputs.clock)
+            reachable_verdict(before, inputs.clock)
         };
         self.evidence.storage = storage;
         self.evidence.gateways[0].up_since = match storage {
