@@ -77,7 +77,7 @@ use crate::pollsters::schedule::Schedule;
 use crate::pollsters::storage::{VERDICT as STORAGE_POLLSTER, names};
 use crate::pollsters::storage_memory::SharedMemory;
 use crate::pollsters::{
-    Context, PollsterEntry, active, host_info, libvirt, ping, plugins, selects,
+    Context, PollsterEntry, host_info, libvirt, ping, plugins, pollsters_to_run, selects,
 };
 
 /// The metrics that the agent exports at `/metrics`.
@@ -449,11 +449,11 @@ impl Agent {
         let context = self.task_context(&handle.mailbox, source, configuration);
         let settings = &configuration.settings;
         let is_unchanged = handle.context.says_the_same(&context)
-            && pollster.is_same_with(&handle.settings, settings);
+            && pollster.has_same_extra_settings(&handle.settings, settings);
         let new_pollster = if is_unchanged {
             None
         } else {
-            Some(pollster.build_with(&context, settings))
+            Some(pollster.build_with_all_settings(&context, settings))
         };
         handle.context = context;
         handle.settings = Arc::clone(settings);
@@ -488,7 +488,7 @@ impl Agent {
             None
         };
         let task = Task {
-            pollster: pollster.build_with(&context, &settings),
+            pollster: pollster.build_with_all_settings(&context, &settings),
             rounds,
             task_config,
             schedule: Schedule::new(now, interval, jitter_key),
@@ -646,7 +646,7 @@ pub(crate) fn wanted(
         settings, pipeline, ..
     } = configuration;
     pipeline.sources.iter().flat_map(move |source| {
-        active(source, pipeline, settings).map(move |pollster| (source, pollster))
+        pollsters_to_run(source, pipeline, settings).map(move |pollster| (source, pollster))
     })
 }
 

@@ -199,7 +199,7 @@ fn start_round(
     // A single round has no earlier probe results, so the storage pollster must wait for its services and paths.
     let mut pollster = match entry.name() {
         STORAGE_POLLSTER => Box::new(StoragePollster::with_settings(&context, settings).one_shot()),
-        _ => entry.build_with(&context, settings),
+        _ => entry.build_with_all_settings(&context, settings),
     };
     let selected_meters = source.meters.clone();
     let spawned = run_in_background("poll", move || {

@@ -9,7 +9,7 @@ use ha_config::{SetOption, Settings};
 use super::self_fencing;
 use crate::pipeline_file;
 use crate::pollsters::storage::VERDICT as STORAGE_POLLSTER;
-use crate::pollsters::{PollsterEntry, active, hosts, ipmi, libvirt};
+use crate::pollsters::{PollsterEntry, hosts, ipmi, libvirt, pollsters_to_run};
 
 /// Prints what the agent would run (see [`print_part`]), followed by the daemon settings.
 pub(crate) fn print(
@@ -60,7 +60,7 @@ fn print_source(
     let Source { name, interval, .. } = source;
     let sinks = source.sinks.join(", ");
     output::print_line!("source {name} every {interval:?} to {sinks}")?;
-    let pollsters: Vec<_> = active(source, pipeline, settings).collect();
+    let pollsters: Vec<_> = pollsters_to_run(source, pipeline, settings).collect();
     for pollster in &pollsters {
         output::print_line!("  pollster {}", pollster.name())?;
         print_command(*pollster, settings, source.interval)?;

@@ -1,7 +1,7 @@
 //! Defines the pollster interface and the table of built-in pollsters.
 //!
-//! A pollster measures one thing and returns samples. It may block, because each has its own thread. [`listed`] adds the
-//! configured plug-ins.
+//! A pollster measures one thing and returns samples. It may block, because each has its own thread. [`TABLE`] holds
+//! the built-in pollsters, and [`listed`] adds the configured plug-ins.
 //!
 //! One run of a pollster is a *round*. A *meter* is a named quantity, such as `storage_connectivity`, and a *sample* is
 //! one value of it. A *source* is an entry of the pipeline file that selects meters and sets their polling interval.
@@ -202,10 +202,13 @@ const COMPANIONS: [(Meter, Meter); 3] = [
 /// Whether a source selects a meter. A companion meter (see [`COMPANIONS`]) is also selected through its main meter,
 /// unless the source excludes the companion by name.
 pub(crate) fn selects(filter: &MeterFilter, meter: &Meter) -> bool {
-    let accompanies =
-        |(companion, main): &(Meter, Meter)| companion == meter && filter.wants(&main.name);
-    filter.wants(&meter.name)
-        || (COMPANIONS.iter().any(accompanies) && !filter.excludes_by_name(&meter.name))
+    if filter.wants(&meter.name) {
+        return true;
+    }
+    let is_main_meter_selected = COMPANIONS
+        .iter()
+        .any(|(companion, main)| companion == meter && filter.wants(&main.name));
+    is_main_meter_selected && !filter.excludes_by_name(&meter.name)
 }
 
 /// An available pollster: an entry of [`TABLE`], or a configured plug-in.
@@ -275,7 +278,11 @@ impl<'a> PollsterEntry<'a> {
     }
 
     /// Builds the pollster, and also passes it the settings that are not part of [`Context`].
-    pub(crate) fn build_with(self, context: &Context, settings: &AllSettings) -> Box<dyn Pollster> {
+    pub(crate) fn build_with_all_settings(
+        self,
+        context: &Context,
+        settings: &AllSettings,
+    ) -> Box<dyn Pollster> {
         let mounts = &settings.storage_probes.container_mounts;
         match self.name() {
             storage::VERDICT => {
@@ -290,9 +297,10 @@ impl<'a> PollsterEntry<'a> {
         }
     }
 
-    /// Whether the settings that only [`Self::build_with`] passes to this pollster are the same in `old` and `new`. If
-    /// they differ, a reload must rebuild the pollster. [`Context::says_the_same`] compares the other settings.
-    pub(crate) fn is_same_with(self, old: &AllSettings, new: &AllSettings) -> bool {
+    /// Whether the settings that only [`Self::build_with_all_settings`] passes to this pollster are the same in `old`
+    /// and `new`. If they differ, a reload must rebuild the pollster. [`Context::says_the_same`] compares the other
+    /// settings.
+    pub(crate) fn has_same_extra_settings(self, old: &AllSettings, new: &AllSettings) -> bool {
         let before = &old.storage_probes;
         let after = &new.storage_probes;
         match self.name() {
@@ -338,28 +346,41 @@ pub fn pollsters_of<'a>(
     listed(settings).filter(|pollster| pollster.is_wanted_by(&source.meters))
 }
 
-/// Returns the pollsters that the agent runs for a source. These are the result of [`pollsters_of`].
+/// Returns the pollsters that the agent runs for a source: those of [`pollsters_of`], and two more on an observer.
 ///
-/// In addition, an *observer* (an agent that is not on a compute node and pings other hosts) runs the heartbeat and
-/// host pollsters, which report on the observer itself. Other agents outside the compute namespace do not run them,
-/// because a heartbeat would make their machine look like a compute node.
-pub(crate) fn active<'a>(
+/// An observer (see [`is_observer`]) also runs the heartbeat and host pollsters, which report on the observer itself.
+/// Other agents outside the compute namespace do not run them, because a heartbeat would make their machine look like a
+/// compute node.
+pub(crate) fn pollsters_to_run<'a>(
     source: &'a Source,
     pipeline: &Pipeline,
     settings: &'a Settings,
 ) -> impl Iterator<Item = PollsterEntry<'a>> + use<'a> {
-    let probes_hosts =
-        |source| pollsters_of(source, settings).any(|pollster| pollster.name() == hosts::NAME);
-    let is_observer = !settings.polling_namespaces.contains(&Namespace::Compute)
-        && pipeline.sources.iter().any(probes_hosts);
-    let self_reporting = TABLE
+    let mut self_reporting: Vec<PollsterEntry<'a>> = Vec::new();
+    if is_observer(pipeline, settings) {
+        for entry in TABLE {
+            let pollster = PollsterEntry::BuiltIn(entry);
+            let reports_on_own_host = [heartbeat::NAME, host_info::NAME].contains(&entry.name);
+            if reports_on_own_host && pollster.is_wanted_by(&source.meters) {
+                self_reporting.push(pollster);
+            }
+        }
+    }
+    self_reporting
+        .into_iter()
+        .chain(pollsters_of(source, settings))
+}
+
+/// Whether this agent is an *observer*: one that is not on a compute node, and pings other hosts.
+fn is_observer(pipeline: &Pipeline, settings: &Settings) -> bool {
+    if settings.polling_namespaces.contains(&Namespace::Compute) {
+        return false;
+    }
+    pipeline
+        .sources
         .iter()
-        .filter(move |entry| {
-            is_observer && [heartbeat::NAME, host_info::NAME].contains(&entry.name)
-        })
-        .map(PollsterEntry::BuiltIn)
-        .filter(|pollster| pollster.is_wanted_by(&source.meters));
-    self_reporting.chain(pollsters_of(source, settings))
+        .flat_map(|source| pollsters_of(source, settings))
+        .any(|pollster| pollster.name() == hosts::NAME)
 }
 
 #[cfg(test)]

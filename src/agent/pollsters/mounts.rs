@@ -29,16 +29,16 @@ pub(crate) struct Mount {
 impl Mount {
     /// Returns the mount that contains `path`. Of several mounts on one mount point, the last hides the others.
     pub(crate) fn of(path: &Path, mountinfo: &str) -> Option<Self> {
-        Mount::among(path, &Mount::all(mountinfo)).cloned()
+        Mount::containing(path, &Mount::parse_table(mountinfo)).cloned()
     }
 
-    /// Every mount in the table.
-    pub(crate) fn all(mountinfo: &str) -> Vec<Self> {
+    /// Parses the whole table. Malformed lines are skipped.
+    pub(crate) fn parse_table(mountinfo: &str) -> Vec<Self> {
         mountinfo.lines().filter_map(Mount::parse_line).collect()
     }
 
     /// Like [`Mount::of`], for a parsed table.
-    pub(crate) fn among<'m>(path: &Path, mounts: &'m [Self]) -> Option<&'m Self> {
+    pub(crate) fn containing<'m>(path: &Path, mounts: &'m [Self]) -> Option<&'m Self> {
         mounts
             .iter()
             .filter(|mount| path.starts_with(&mount.point))
@@ -71,14 +71,24 @@ impl Mount {
     fn parse_line(line: &str) -> Option<Self> {
         // The format is `ID PARENT DEVICE ROOT POINT OPTIONS [TAG...] - TYPE SOURCE OPTIONS`.
         let (mount_fields, file_system_fields) = line.split_once(" - ")?;
-        let mut system = file_system_fields.split(' ');
+
+        let mut fields = mount_fields.split(' ').skip(2);
+        let device = fields.next()?;
+        let root = fields.next()?;
+        let point = fields.next()?;
+
+        let mut fields = file_system_fields.split(' ');
+        let kind = fields.next()?;
+        let source = fields.next()?;
+        let options = fields.next().unwrap_or_default();
+
         Some(Mount {
-            kind: system.next()?.to_owned(),
-            source: unescaped(system.next()?),
-            options: system.next().unwrap_or_default().to_owned(),
-            device: mount_fields.split(' ').nth(2)?.to_owned(),
-            root: unescaped(mount_fields.split(' ').nth(3)?).into(),
-            point: unescaped(mount_fields.split(' ').nth(4)?).into(),
+            kind: kind.to_owned(),
+            source: unescaped(source),
+            options: options.to_owned(),
+            device: device.to_owned(),
+            root: unescaped(root).into(),
+            point: unescaped(point).into(),
         })
     }
 }

@@ -10,7 +10,7 @@
 //! A *domain* is libvirt's term for a guest. Nova adds an element of its own to the domain's XML, which holds the
 //! instance's name, owner, flavor and image.
 
-use ha_model::{Metadata, Value, metadata as entries};
+use ha_model::{Metadata, Value, metadata as metadata_from};
 use roxmltree::{Document, Node, ParsingOptions};
 use sha2::{Digest, Sha224};
 
@@ -172,21 +172,32 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
     }
     let uuid = required_text(root, "uuid")?;
     let name = required_text(root, "name")?;
+
     let os_type = grandchild(root, ["os", "type"]);
     let architecture = os_type.and_then(|os_type| attribute(os_type, "arch"));
-    let (nova, nova_metadata) = nova_element(root).and_then(parse_nova).unzip();
-    let mut metadata = entries([
+    let mut metadata = metadata_from([
         ("display_name", name.as_str().into()),
         ("name", name.as_str().into()),
         ("instance_id", uuid.as_str().into()),
         ("os_type", or_null(os_type.and_then(truncated_text))),
         ("architecture", or_null(architecture)),
     ]);
-    metadata.extend(nova_metadata.unwrap_or_default());
-    let (volumes, others): (Vec<_>, Vec<_>) = device_elements(root, "disk").partition(is_volume);
-    let others = others.into_iter().filter_map(parse_disk_source);
+    let mut nova = None;
+    if let Some((fields, nova_metadata)) = nova_element(root).and_then(parse_nova) {
+        nova = Some(fields);
+        // This replaces `display_name` by the name that the owner chose.
+        metadata.extend(nova_metadata);
+    }
+
+    let (volumes, non_volumes): (Vec<_>, Vec<_>) =
+        device_elements(root, "disk").partition(is_volume);
+    let nova_disks = non_volumes
+        .into_iter()
+        .filter_map(writable_disk_source)
+        .filter(|disk| !disk.is_swap())
+        .collect();
     Ok(Domain {
-        nova_disks: others.filter(|disk| !disk.is_swap()).collect(),
+        nova_disks,
         volumes: volumes.len(),
         has_encrypted_volume: volumes.iter().any(is_encrypted),
         has_tpm: device_elements(root, "tpm").next().is_some(),
@@ -199,7 +210,7 @@ pub fn parse(xml: &str) -> Result<Domain, DomainError> {
             .filter_map(disk_target_name)
             .collect(),
         disk_sources: device_elements(root, "disk")
-            .filter_map(parse_disk_source)
+            .filter_map(writable_disk_source)
             .collect(),
         interfaces: device_elements(root, "interface")
             .filter_map(parse_interface)
@@ -250,7 +261,7 @@ impl Domain {
             _ => (None, None),
         };
         let mut metadata = self.metadata.clone();
-        metadata.extend(entries([
+        metadata.extend(metadata_from([
             ("instance_host", host.into()),
             ("status", or_null(status)),
             ("state", or_null(power_state)),
@@ -271,6 +282,10 @@ fn or_null(text: Option<impl Into<Value>>) -> Value {
     text.map_or(Value::Null, Into::into)
 }
 
+fn int_value(number: i64) -> Value {
+    Value::Int(number.into())
+}
+
 fn map_value(entries: Metadata) -> Value {
     Value::Map(entries.into_iter().collect())
 }
@@ -288,61 +303,34 @@ fn nova_element<'a>(root: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
 /// Parses Nova's `<instance>` element into the typed fields and the sample metadata. Returns `None` if a mandatory
 /// field is missing or invalid.
 fn parse_nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
-    let nova_flavor = child(instance, "flavor")?;
-    // A missing element counts as 0; a non-numeric one gives `None`.
-    let number = |name| match child(nova_flavor, name) {
-        Some(element) => element.text()?.trim().parse::<i64>().ok(),
-        None => Some(0),
-    };
-    let integer = |number: i64| Value::Int(number.into());
-    let vcpus = number("vcpus")?;
-    let ram = number("memory")?;
-    let swap = number("swap")?;
-    let disk = number("disk")?;
-    let ephemeral = number("ephemeral")?;
+    let flavor = Flavor::parse(child(instance, "flavor")?)?;
     let nova = Nova {
         display_name: truncated_text(child(instance, "name")?),
         user_id: uuid_attribute(grandchild(instance, ["owner", "user"])?)?,
         project_id: uuid_attribute(grandchild(instance, ["owner", "project"])?)?,
-        root_disk: disk.saturating_sub(ephemeral),
-        ephemeral,
+        root_disk: flavor.disk.saturating_sub(flavor.ephemeral),
+        ephemeral: flavor.ephemeral,
     };
-    let name = attribute(nova_flavor, "name")?;
-    let flavor_id = attribute(nova_flavor, "id").filter(|id| !id.is_empty());
-    let mut flavor = entries([
-        // Nova writes the flavor ID only since 2025.2.
-        ("id", flavor_id.unwrap_or_else(|| name.clone()).into()),
-        ("name", name.as_str().into()),
-        ("vcpus", integer(vcpus)),
-        ("ram", integer(ram)),
-        ("disk", integer(disk)),
-        ("ephemeral", integer(ephemeral)),
-        ("swap", integer(swap)),
-    ]);
-    if let Some(specs) = child(nova_flavor, "extraSpecs") {
-        let specs = collect_within_limits(name_text_pairs(children(specs, "extraSpec")));
-        flavor.insert("extra_specs".to_owned(), map_value(specs));
-    }
     // An instance that boots from a volume has no image.
     let image = children(instance, "root")
         .find(|root| root.attribute("type") == Some("image"))
         .and_then(uuid_attribute);
     let image_map = image
         .as_deref()
-        .map(|id| map_value(entries([("id", id.into())])));
-    let mut metadata = entries([
+        .map(|id| map_value(metadata_from([("id", id.into())])));
+    let mut metadata = metadata_from([
         ("display_name", or_null(nova.display_name.as_deref())),
-        ("instance_type", name.into()),
-        ("flavor", map_value(flavor)),
+        ("instance_type", flavor.name.as_str().into()),
+        ("flavor", map_value(flavor.to_metadata())),
         ("task_state", "".into()),
         ("image", or_null(image_map)),
         ("image_ref", or_null(image)),
         ("image_ref_url", Value::Null),
-        ("vcpus", integer(vcpus)),
-        ("memory_mb", integer(ram)),
-        ("disk_gb", integer(disk)),
-        ("ephemeral_gb", integer(ephemeral)),
-        ("root_gb", integer(nova.root_disk)),
+        ("vcpus", int_value(flavor.vcpus)),
+        ("memory_mb", int_value(flavor.ram)),
+        ("disk_gb", int_value(flavor.disk)),
+        ("ephemeral_gb", int_value(flavor.ephemeral)),
+        ("root_gb", int_value(nova.root_disk)),
     ]);
     let image_meta = child(instance, "image")
         .map(parse_image_meta)
@@ -351,6 +339,63 @@ fn parse_nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
         metadata.insert("image_meta".to_owned(), map_value(image_meta));
     }
     Some((nova, metadata))
+}
+
+/// Nova's `<flavor>` element. `ram` and `swap` are in MiB, and `disk` and `ephemeral` in GiB.
+struct Flavor {
+    id: String,
+    name: String,
+    vcpus: i64,
+    ram: i64,
+    swap: i64,
+    disk: i64,
+    ephemeral: i64,
+    extra_specs: Option<Metadata>,
+}
+
+impl Flavor {
+    /// Returns `None` if the name is missing or a number is invalid.
+    fn parse(flavor: Node<'_, '_>) -> Option<Self> {
+        let name = attribute(flavor, "name")?;
+        // Nova writes the flavor ID only since 2025.2.
+        let id = attribute(flavor, "id").filter(|id| !id.is_empty());
+        let extra_specs = child(flavor, "extraSpecs")
+            .map(|specs| collect_within_limits(name_text_pairs(children(specs, "extraSpec"))));
+        Some(Flavor {
+            id: id.unwrap_or_else(|| name.clone()),
+            name,
+            vcpus: number_or_zero(flavor, "vcpus")?,
+            ram: number_or_zero(flavor, "memory")?,
+            swap: number_or_zero(flavor, "swap")?,
+            disk: number_or_zero(flavor, "disk")?,
+            ephemeral: number_or_zero(flavor, "ephemeral")?,
+            extra_specs,
+        })
+    }
+
+    fn to_metadata(&self) -> Metadata {
+        let mut metadata = metadata_from([
+            ("id", self.id.as_str().into()),
+            ("name", self.name.as_str().into()),
+            ("vcpus", int_value(self.vcpus)),
+            ("ram", int_value(self.ram)),
+            ("disk", int_value(self.disk)),
+            ("ephemeral", int_value(self.ephemeral)),
+            ("swap", int_value(self.swap)),
+        ]);
+        if let Some(specs) = &self.extra_specs {
+            metadata.insert("extra_specs".to_owned(), map_value(specs.clone()));
+        }
+        metadata
+    }
+}
+
+/// Returns the number in a child element: 0 if the element is missing, and `None` if it does not hold a number.
+fn number_or_zero(parent: Node<'_, '_>, name: &'static str) -> Option<i64> {
+    match child(parent, name) {
+        Some(element) => element.text()?.trim().parse().ok(),
+        None => Some(0),
+    }
 }
 
 /// Collects the attributes and properties of Nova's `<image>` element.
@@ -394,8 +439,10 @@ fn collect_within_limits<'a>(
         let key: String = key.into();
         let text = text.map(truncate);
         let size = key.len() + text.as_ref().map_or(0, String::len);
-        let has_room = kept.len() < PROPERTIES_MAX || kept.contains_key(&key);
-        if fits_text_limit(&key) && has_room && bytes + size <= PROPERTIES_BYTES_MAX {
+        // A duplicate replaces an entry, so it does not raise the count.
+        let fits_count_limit = kept.len() < PROPERTIES_MAX || kept.contains_key(&key);
+        let fits_byte_limit = bytes + size <= PROPERTIES_BYTES_MAX;
+        if fits_text_limit(&key) && fits_count_limit && fits_byte_limit {
             bytes += size;
             kept.insert(key, or_null(text));
         }
@@ -451,19 +498,10 @@ fn is_encrypted(disk: &Node<'_, '_>) -> bool {
 }
 
 /// Returns a disk's source, or `None` for a config drive, a CD-ROM, a floppy or a read-only disk.
-fn parse_disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
+fn writable_disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
     let source = child(disk, "source");
-    let location = ["file", "dev", "name"]
-        .into_iter()
-        .find_map(|key| attribute(source?, key));
-    // A config drive is the small disk from which a guest reads its metadata. In the vfat format, Nova attaches it as
-    // an ordinary writable disk, so it can be recognised only by its name.
-    let is_config_drive = location.as_deref().is_some_and(|location| {
-        location
-            .trim_end_matches(".rescue")
-            .ends_with("disk.config")
-    });
-    if is_config_drive
+    let location = source.and_then(source_location);
+    if location.as_deref().is_some_and(is_config_drive)
         || matches!(disk.attribute("device"), Some("cdrom" | "floppy"))
         || child(disk, "readonly").is_some()
     {
@@ -483,11 +521,27 @@ fn parse_disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
     })
 }
 
+/// Returns the file path, device path or network name in a disk's `<source>` element.
+fn source_location(source: Node<'_, '_>) -> Option<String> {
+    ["file", "dev", "name"]
+        .into_iter()
+        .find_map(|key| attribute(source, key))
+}
+
+/// Whether this is the location of a config drive, the small disk from which a guest reads its metadata. In the vfat
+/// format, Nova attaches it as an ordinary writable disk, so it can be recognised only by its name.
+fn is_config_drive(location: &str) -> bool {
+    location
+        .trim_end_matches(".rescue")
+        .ends_with("disk.config")
+}
+
 /// Formats a `<host>` element as `HOST` or `HOST:PORT`.
 fn format_server(host: Node<'_, '_>) -> Option<String> {
     let name = attribute(host, "name")?;
+    let is_bare_ipv6 = name.contains(':') && !name.starts_with('[');
     Some(match attribute(host, "port") {
-        Some(port) if name.contains(':') && !name.starts_with('[') => format!("[{name}]:{port}"),
+        Some(port) if is_bare_ipv6 => format!("[{name}]:{port}"),
         Some(port) => format!("{name}:{port}"),
         None => name,
     })
@@ -506,11 +560,11 @@ fn parse_interface(node: Node<'_, '_>) -> Option<Interface> {
     let port = grandchild(node, ["virtualport", "parameters"]);
     let port_id = port.and_then(|port| attribute(port, "interfaceid"));
     let bridge = child(node, "source").and_then(|source| attribute(source, "bridge"));
-    parameters.extend(entries([
+    parameters.extend(metadata_from([
         ("interfaceid", or_null(port_id)),
         ("bridge", or_null(bridge)),
     ]));
-    let metadata = entries([
+    let metadata = metadata_from([
         ("name", name.as_str().into()),
         ("mac", mac.into()),
         ("fref", or_null(fref.as_deref())),
@@ -608,7 +662,7 @@ mod tests {
         let domain = parse(&xml).unwrap();
         assert_eq!(domain.nova, None);
         let metadata = domain.instance_metadata("n", 3);
-        let expected = entries([
+        let expected = metadata_from([
             ("display_name", "guest".into()),
             ("name", "guest".into()),
             ("instance_id", "u-1".into()),

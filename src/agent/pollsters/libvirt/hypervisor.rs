@@ -21,7 +21,9 @@ const WAIT_FRACTION: f64 = 0.8;
 pub struct Hypervisor {
     host: String,
     link: LibvirtLink,
+    /// The request that an earlier round sent and that has neither been answered nor timed out.
     pending: Option<Pending<()>>,
+    /// How long one round waits for the response.
     max_wait: Duration,
 }
 
@@ -38,7 +40,7 @@ impl Hypervisor {
         }
     }
 
-    /// Pings libvirtd. Returns `None` while the request is still pending.
+    /// Pings libvirtd, or goes on waiting for the previous ping. Returns `None` while the request is still pending.
     fn check(&mut self) -> Option<Result<(), FailReason>> {
         let until = clock::now() + self.max_wait;
         let pending = match self.pending.take() {
@@ -60,6 +62,7 @@ impl Pollster for Hypervisor {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let meter = meters::HYPERVISOR_CONNECTIVITY;
         let volume = match self.check() {
+            // The request is still pending, so a later round reports its result.
             None => return Vec::new(),
             Some(Ok(())) => 1,
             Some(Err(FailReason::HypervisorSilent)) => 0,

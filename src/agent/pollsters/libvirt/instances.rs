@@ -55,6 +55,7 @@ pub struct Instances {
     /// The directory of the agent's configuration file, which has Cinder's `ceph/*.conf`.
     config_directory: Option<PathBuf>,
     memory: SharedMemory,
+    /// Watches the directories in which Nova keeps disk files.
     directories: DirectoryWatch,
     link: LibvirtLink,
     /// Whether the libvirt URI names a host, and libvirt's host name has not yet been compared with this machine's.
@@ -63,10 +64,10 @@ pub struct Instances {
     /// Set when the event queue has overflowed.
     has_lost_events: Arc<AtomicBool>,
     /// Instances that have migrated away, and when to re-query each.
-    leaving: BTreeMap<Uuid, Instant>,
+    recheck_after_migration: BTreeMap<Uuid, Instant>,
     /// The time of an extra complete round, if one is needed before the next scheduled round.
     extra_round_at: Option<Instant>,
-    last_round: Option<Instant>,
+    last_round_at: Option<Instant>,
     /// Why the last round failed; `None` if it succeeded.
     last_failure: Option<FailReason>,
 }
@@ -119,28 +120,32 @@ impl Instances {
             needs_host_check: names_a_host(settings.uri()),
             events,
             has_lost_events,
-            leaving: BTreeMap::new(),
+            recheck_after_migration: BTreeMap::new(),
             extra_round_at: None,
-            last_round: None,
+            last_round_at: None,
             last_failure: None,
         }
     }
 
-    /// Runs a complete round over all instances.
-    fn round(&mut self) -> Result<Vec<Sample>, FailReason> {
+    /// Lists all instances, brings the inventory up to date, and returns the samples.
+    fn run_complete_round(&mut self) -> Result<Vec<Sample>, FailReason> {
         let now = clock::now();
-        self.last_round = Some(now);
+        self.last_round_at = Some(now);
         let states = self.link.ask(LibvirtConnection::states);
-        // After a lost connection, run an extra round as soon as the link may reconnect.
+        // This round replaces any extra round that was scheduled. `retry_at` is set only if the connection is lost, and
+        // the next extra round then runs as soon as the link may reconnect.
         self.extra_round_at = self.link.retry_at;
         let states = states?;
         self.last_failure = None;
+
         self.inventory.replace(&states);
+        // Forget the Ceph clusters of the instances that are gone.
         self.memory
             .retain_ceph_fsids(|uuid| self.inventory.contains(uuid));
-        self.identify_libvirt();
+        self.warn_if_libvirt_is_remote();
         self.read_definitions(now);
         self.update_host_storage();
+
         let at = clock::utc();
         let mut samples = self.inventory.round(now, at);
         if let Some(fault) = self.directories.fault() {
@@ -154,7 +159,7 @@ impl Instances {
     /// Determines where Nova keeps disks on this host, and watches its directories.
     fn update_host_storage(&mut self) {
         let config = NovaConfig::read();
-        let mut stores: Vec<String> = self.inventory.stores().cloned().collect();
+        let mut stores: Vec<String> = self.inventory.non_file_stores().cloned().collect();
         let mut directories = self.inventory.directories();
         // The disks of existing instances show where Nova stores disks. On a host without such disks, use the instances
         // directory from Nova's configuration instead.
@@ -168,13 +173,13 @@ impl Instances {
         self.inventory
             .set_storage(resolver.host_storage(stores.iter(), config));
         self.inventory.instances_path = self.directories.shared_path();
-        self.inventory.nfs_mounts = resolver.nfs_mounts(&self.inventory.disks());
+        self.inventory.nfs_mounts = resolver.nfs_mounts(&self.inventory.backing_storage());
     }
 
     /// Checks once that libvirt runs on this machine, and warns if it does not. An operator may have copied another
     /// node's configuration, including a `libvirt_uri` with that node's address. The agent would then report the other
     /// node's instances as its own.
-    fn identify_libvirt(&mut self) {
+    fn warn_if_libvirt_is_remote(&mut self) {
         if self.needs_host_check
             && let Ok(name) = self.link.ask(LibvirtConnection::host_name)
         {
@@ -204,82 +209,101 @@ impl Instances {
                 self.extra_round_at = self.extra_round_at.or(self.link.retry_at);
                 return;
             };
-            let directory = self.config_directory.as_deref();
-            let clusters = KnownClusters::read(directory, &self.container, &self.memory);
-            for FetchedDefinition {
-                uuid,
-                xml,
-                autostart,
-            } in definitions
-            {
-                if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
-                    let mut disks = resolver.report(&definition);
-                    disks.rbd_fsids = clusters.fsids(&definition.uuid, &disks.rbd_monitors);
-                    self.inventory.set_disks(uuid, disks);
-                    self.inventory.set_autostart(uuid, autostart);
-                    self.inventory.define(uuid, definition);
-                }
-            }
+            self.store_definitions(definitions, &resolver);
+        }
+    }
+
+    /// Parses the definitions, resolves the storage of their disks, and stores the results in the inventory.
+    fn store_definitions(&mut self, definitions: Vec<FetchedDefinition>, resolver: &Resolver) {
+        let directory = self.config_directory.as_deref();
+        let clusters = KnownClusters::read(directory, &self.container, &self.memory);
+        for fetched in definitions {
+            let uuid = fetched.uuid;
+            let Some(definition) = fetched.xml.and_then(|xml| read_definition(uuid, &xml)) else {
+                continue;
+            };
+            let mut disks = resolver.report(&definition);
+            disks.rbd_fsids = clusters.fsids(&definition.uuid, &disks.rbd_monitors);
+            self.inventory.set_disks(uuid, disks);
+            self.inventory.set_autostart(uuid, fetched.autostart);
+            self.inventory.define(uuid, definition);
         }
     }
 
     /// Converts queued events into samples, and re-queries libvirt for the affected instances.
-    fn take_events(&mut self) -> Vec<Sample> {
+    fn process_events(&mut self) -> Vec<Sample> {
         let mut samples = Vec::new();
         let now = clock::now();
-        // `touched` collects the instances to query again: first those that migrated away `REMOVAL_DELAY` ago, and then
-        // those with a new event.
-        let due = self.leaving.iter().filter(|(_, at)| **at <= now);
-        let mut touched: BTreeSet<Uuid> = due.map(|(uuid, _)| *uuid).collect();
-        self.leaving.retain(|uuid, _| !touched.contains(uuid));
+        let mut to_refresh = self.take_due_rechecks(now);
         let received: Vec<Event> = self.events.try_iter().take(EVENTS_MAX).collect();
         for event in received {
-            let Event::Domain(uuid, name, event) = event else {
-                // The connection has closed, so events are lost until it is reopened.
-                self.schedule_round();
-                continue;
-            };
-            if event == DomainEvent::MIGRATED_AWAY {
-                self.leaving.insert(uuid, now + REMOVAL_DELAY);
+            match event {
+                Event::Domain(uuid, name, event) => {
+                    if event == DomainEvent::MIGRATED_AWAY {
+                        self.recheck_after_migration
+                            .insert(uuid, now + REMOVAL_DELAY);
+                    }
+                    samples.extend(self.inventory.happened(uuid, &name, event, clock::utc()));
+                    to_refresh.insert(uuid);
+                }
+                // Events are lost until a round reopens the connection.
+                Event::Closed => self.schedule_extra_round(),
             }
-            samples.extend(self.inventory.happened(uuid, &name, event, clock::utc()));
-            touched.insert(uuid);
         }
         if self.has_lost_events.swap(false, Ordering::SeqCst) {
-            self.schedule_round();
-        } else if !touched.is_empty() {
-            samples.extend(self.query_again(&touched));
+            // The lost events may concern any instance.
+            self.schedule_extra_round();
+        } else if !to_refresh.is_empty() {
+            samples.extend(self.refresh_instances(&to_refresh));
         }
         samples
     }
 
-    /// Queries the instances that events have touched, and returns samples for what has changed.
-    fn query_again(&mut self, touched: &BTreeSet<Uuid>) -> Vec<Sample> {
+    /// Removes and returns the instances that migrated away at least [`REMOVAL_DELAY`] ago.
+    fn take_due_rechecks(&mut self, now: Instant) -> BTreeSet<Uuid> {
+        let due: BTreeSet<Uuid> = self
+            .recheck_after_migration
+            .iter()
+            .filter(|(_, due_at)| **due_at <= now)
+            .map(|(uuid, _)| *uuid)
+            .collect();
+        self.recheck_after_migration
+            .retain(|uuid, _| !due.contains(uuid));
+        due
+    }
+
+    /// Queries these instances again, and returns samples for what has changed.
+    fn refresh_instances(&mut self, uuids: &BTreeSet<Uuid>) -> Vec<Sample> {
         let Ok(mut states) = self.link.ask(LibvirtConnection::states) else {
-            self.schedule_round();
+            self.schedule_extra_round();
             return Vec::new();
         };
-        states.retain(|seen| touched.contains(&seen.uuid));
-        if states.len() < touched.len() {
+        states.retain(|state| uuids.contains(&state.uuid));
+        if states.len() < uuids.len() {
             // Only a complete round can report that an instance is gone.
-            self.schedule_round();
+            self.schedule_extra_round();
         }
         let now = clock::now();
         self.read_definitions(now);
-        let mut samples: Vec<Sample> = states
-            .iter()
-            .filter_map(|seen| self.inventory.verify(seen, clock::utc()))
-            .collect();
-        let touched = touched.iter().copied();
-        samples.extend(self.inventory.changes(touched, now, clock::utc()));
+
+        // `verify` stores the state, and returns an `instance.state` sample if it or the disks have changed. `changes`
+        // returns the `instance` and `power.state` samples.
+        let mut samples = Vec::new();
+        for state in &states {
+            samples.extend(self.inventory.verify(state, clock::utc()));
+        }
+        samples.extend(
+            self.inventory
+                .changes(uuids.iter().copied(), now, clock::utc()),
+        );
         samples
     }
 
     /// Schedules a complete round, at least [`ROUND_SPACING_MIN`] after the previous one.
-    fn schedule_round(&mut self) {
+    fn schedule_extra_round(&mut self) {
         let now = clock::now();
         let earliest = self
-            .last_round
+            .last_round_at
             .map_or(now, |last| now.max(last + ROUND_SPACING_MIN));
         self.extra_round_at.get_or_insert(earliest);
     }
@@ -318,8 +342,10 @@ fn names_a_host(uri: &str) -> bool {
 
 impl Pollster for Instances {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
-        self.round()
-            .unwrap_or_else(|reason| vec![self.record_failure(reason)])
+        match self.run_complete_round() {
+            Ok(samples) => samples,
+            Err(reason) => vec![self.record_failure(reason)],
+        }
     }
 
     fn record(&mut self, labels: [&str; 2]) {
@@ -328,25 +354,24 @@ impl Pollster for Instances {
 
     fn news(&mut self) -> Vec<Sample> {
         if self.directories.take_change() {
+            // The state of one of Nova's directories has changed, so all disks must be resolved again.
             self.inventory.expire_definitions();
-            self.schedule_round();
+            self.schedule_extra_round();
         }
-        let mut samples = self.take_events();
+        let mut samples = self.process_events();
         if self.extra_round_at.is_some_and(|at| at <= clock::now()) {
-            match self.round() {
+            match self.run_complete_round() {
                 Ok(round) => samples.extend(round),
-                // Report only a new failure here. The scheduled rounds report it again while it lasts.
-                Err(reason) if self.last_failure != Some(reason) => {
-                    samples.push(self.record_failure(reason));
-                }
-                Err(_) => {}
+                // Only the scheduled rounds repeat a failure that has already been reported.
+                Err(reason) if self.last_failure == Some(reason) => {}
+                Err(reason) => samples.push(self.record_failure(reason)),
             }
         }
         samples
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        self.leaving
+        self.recheck_after_migration
             .values()
             .copied()
             .chain(self.extra_round_at)

@@ -51,13 +51,13 @@ struct Instance {
     uuid: Uuid,
     /// The libvirt domain name, once an event has supplied it.
     name: Option<String>,
-    /// State and reason codes; `None` until libvirt has reported them.
-    state: Option<(i64, i64)>,
+    /// `None` until libvirt has reported the state.
+    codes: Option<StateCodes>,
     definition: Option<Domain>,
     /// The backing storage of the disks, once the definition has been read.
     disks: Option<DiskReport>,
     /// Whether `disks` changed since it was last reported.
-    has_new_disks: bool,
+    has_unreported_disk_change: bool,
     /// Whether the guest has started since [`Inventory::set_disks`] was last called. A guest opens its disks again when
     /// it starts, so they may now be on other storage.
     has_restarted: bool,
@@ -66,10 +66,26 @@ struct Instance {
     io_error_at: Option<UtcTime>,
     /// Whether libvirt starts the instance when the host boots.
     autostart: bool,
-    /// When the definition was last requested.
-    read_at: Option<Instant>,
+    /// `None` makes the definition due to be read again.
+    definition_requested_at: Option<Instant>,
     /// The time, state and metadata of the last `instance` and `power.state` samples.
     reported: Option<Reported>,
+}
+
+/// libvirt's codes for a domain's state, such as "paused", and for the reason, such as "I/O error".
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct StateCodes {
+    state: i64,
+    reason: i64,
+}
+
+impl StateCodes {
+    fn of(domain: &DomainState) -> Self {
+        StateCodes {
+            state: domain.state,
+            reason: domain.reason,
+        }
+    }
 }
 
 /// What was last reported for an instance, and when.
@@ -100,7 +116,7 @@ impl Inventory {
         for seen in states {
             let uuid = seen.uuid;
             let mut instance = previous.remove(&uuid).unwrap_or(Instance::new(uuid));
-            instance.state = Some((seen.state, seen.reason));
+            instance.codes = Some(StateCodes::of(seen));
             self.instances.insert(uuid, instance);
         }
     }
@@ -109,8 +125,9 @@ impl Inventory {
     pub fn round(&mut self, now: Instant, at: UtcTime) -> Vec<Sample> {
         let uuids: Vec<Uuid> = self.instances.keys().copied().collect();
         let mut samples = self.changes(uuids, now, at);
+        // The state samples below report every instance's disks.
         for instance in self.instances.values_mut() {
-            instance.has_new_disks = false;
+            instance.has_unreported_disk_change = false;
         }
         let states: Vec<Sample> = self
             .instances
@@ -152,10 +169,10 @@ impl Inventory {
         let due = self
             .instances
             .values_mut()
-            .filter(|instance| instance.read_at.is_none_or(is_old));
+            .filter(|instance| instance.definition_requested_at.is_none_or(is_old));
         let mut uuids = Vec::new();
         for instance in due.take(count) {
-            instance.read_at = Some(now);
+            instance.definition_requested_at = Some(now);
             uuids.push(instance.uuid);
         }
         uuids
@@ -171,7 +188,7 @@ impl Inventory {
     /// Makes all definitions due, so that their disks are resolved again.
     pub(super) fn expire_definitions(&mut self) {
         for instance in self.instances.values_mut() {
-            instance.read_at = None;
+            instance.definition_requested_at = None;
         }
     }
 
@@ -192,7 +209,7 @@ impl Inventory {
         }
 
         if instance.disks.as_ref() != Some(&disks) {
-            instance.has_new_disks = true;
+            instance.has_unreported_disk_change = true;
             instance.disks = Some(disks);
         }
     }
@@ -206,13 +223,13 @@ impl Inventory {
 
     /// Returns the storage locations, such as `rbd:vms`, of the disks that Nova created and that are not files. For
     /// disks that are files, see [`Self::directories`].
-    pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn non_file_stores(&self) -> impl Iterator<Item = &String> {
         let reports = self.instances.values().flat_map(|instance| &instance.disks);
-        reports.flat_map(|report| &report.host_storage)
+        reports.flat_map(|report| &report.non_file_storage)
     }
 
     /// Returns the backing storage of all the instances' disks.
-    pub(super) fn disks(&self) -> BTreeSet<&String> {
+    pub(super) fn backing_storage(&self) -> BTreeSet<&String> {
         let reports = self.instances.values().flat_map(|instance| &instance.disks);
         reports.flat_map(|report| &report.disks).collect()
     }
@@ -243,23 +260,14 @@ impl Inventory {
         instance.name = Some(name.to_owned());
         let (event_name, detail) = match event {
             DomainEvent::Lifecycle(event, detail) => {
-                let (name, detail, state) = lifecycle(event, detail);
-                // Re-read the definition after a start too, because pending changes are applied and volumes are
-                // attached only at that point.
-                if matches!(name, "defined" | "started") {
-                    instance.read_at = None;
-                }
-                if name == "started" {
-                    instance.has_restarted = true;
-                }
-                if state.is_some() {
-                    instance.state = state;
-                }
-                (name, detail)
+                let (event_name, detail, new_codes) = lifecycle(event, detail);
+                instance.apply_lifecycle_event(event_name, new_codes);
+                (event_name, detail)
             }
-            DomainEvent::Named(name, detail) => (name, detail),
+            DomainEvent::Named(event_name, detail) => (event_name, detail),
             DomainEvent::MetadataChanged => {
-                instance.read_at = None;
+                // The event does not say what changed, so there is nothing to report until the definition is re-read.
+                instance.definition_requested_at = None;
                 return None;
             }
         };
@@ -276,10 +284,10 @@ impl Inventory {
     pub fn verify(&mut self, seen: &DomainState, at: UtcTime) -> Option<Sample> {
         let uuid = seen.uuid;
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
-        let state = Some((seen.state, seen.reason));
-        let has_changed = instance.has_new_disks || instance.state != state;
-        instance.has_new_disks = false;
-        instance.state = state;
+        let codes = Some(StateCodes::of(seen));
+        let has_changed = instance.has_unreported_disk_change || instance.codes != codes;
+        instance.has_unreported_disk_change = false;
+        instance.codes = codes;
         if !has_changed {
             return None;
         }
@@ -293,22 +301,18 @@ impl Inventory {
         now: Instant,
         at: UtcTime,
     ) -> Vec<Sample> {
-        // An unchanged sample is repeated one polling interval (the margin) before it is due, because the next round
-        // would be too late. With polls every 30 s, for example, it is repeated once it is older than 570 s. The margin
-        // is capped at half of `REPEAT_INTERVAL`: otherwise, with a very long polling interval, a sample would always
-        // count as due, and would be repeated at every event.
-        let margin = self.interval.min(REPEAT_INTERVAL / 2);
+        let repeat_after = self.repeat_after();
         let mut samples = Vec::new();
         for uuid in uuids {
             let Some(instance) = self.instances.get_mut(&uuid) else {
                 continue;
             };
-            let Some((state, _)) = instance.state else {
+            let Some(StateCodes { state, .. }) = instance.codes else {
                 continue;
             };
             let metadata = instance.metadata(&self.host, state);
             let is_up_to_date = instance.reported.as_ref().is_some_and(|reported| {
-                let is_old = now.saturating_duration_since(reported.at) + margin > REPEAT_INTERVAL;
+                let is_old = now.saturating_duration_since(reported.at) > repeat_after;
                 !is_old && reported.state == state && reported.metadata == metadata
             });
             if !is_up_to_date {
@@ -325,6 +329,14 @@ impl Inventory {
         }
         samples
     }
+
+    /// Returns the age at which an unchanged sample is repeated. That is one polling interval before
+    /// [`REPEAT_INTERVAL`] ends, because the next round would be too late: 570 s with polls every 30 s.
+    fn repeat_after(&self) -> Duration {
+        // Without this floor, a very long polling interval would make every event repeat the sample.
+        let floor = REPEAT_INTERVAL / 2;
+        REPEAT_INTERVAL.saturating_sub(self.interval).max(floor)
+    }
 }
 
 impl Instance {
@@ -332,6 +344,22 @@ impl Instance {
         Instance {
             uuid,
             ..Instance::default()
+        }
+    }
+
+    /// `new_codes` are the state and reason after the event, if it changes them.
+    fn apply_lifecycle_event(&mut self, event_name: &str, new_codes: Option<(i64, i64)>) {
+        match event_name {
+            "defined" => self.definition_requested_at = None,
+            "started" => {
+                // A start changes the definition too: pending changes are applied, and volumes are attached.
+                self.definition_requested_at = None;
+                self.has_restarted = true;
+            }
+            _ => {}
+        }
+        if let Some((state, reason)) = new_codes {
+            self.codes = Some(StateCodes { state, reason });
         }
     }
 
@@ -349,7 +377,7 @@ impl Instance {
     /// Builds the `instance.state` sample, with the triggering event and its detail if any; `None` if the state is
     /// unknown.
     fn state_sample(&self, host: &str, event: Option<(&str, &str)>, at: UtcTime) -> Option<Sample> {
-        let (state, reason) = self.state?;
+        let StateCodes { state, reason } = self.codes?;
         let nova = self.nova();
         let display_name = nova.and_then(|nova| nova.display_name.clone());
         let (event, detail) = event.unwrap_or_default();
@@ -405,6 +433,7 @@ impl Instance {
             add_flag("nvram", domain.has_nvram);
             add_flag("share", domain.has_share);
         }
+        // The difference is negative if the wall clock has been set back since the error.
         let is_recent = |error_at| at.seconds_since(error_at).abs() < IO_ERROR_SECONDS;
         add_flag("io_errors", self.io_error_at.is_some_and(is_recent));
     }

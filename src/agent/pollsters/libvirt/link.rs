@@ -15,7 +15,7 @@
 //! call. A later request then starts a new thread with a new connection.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, Sender, TryRecvError, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -84,11 +84,13 @@ pub struct LibvirtLink {
     pub(super) retry_at: Option<Instant>,
     last_failure: Option<LibvirtFailure>,
     /// Requests abandoned since the last round.
-    abandoned: u32,
+    abandoned_requests: u32,
     /// The longest response time since the last round.
-    slowest: Option<Duration>,
-    /// The number of connection attempts not yet added to the metric. Also used by [`Self::thread_count`].
+    slowest_response: Option<Duration>,
+    /// The number of connection attempts not yet added to the metric.
     connects: Arc<AtomicU64>,
+    /// Each worker thread holds a clone until it exits, so the reference count reveals how many are alive.
+    thread_token: Arc<()>,
 }
 
 /// A request that awaits its response.
@@ -118,9 +120,9 @@ impl LibvirtLink {
     /// Adds the counts accumulated since the previous call to the metrics.
     pub fn record(&mut self, labels: [&str; 2]) {
         CONNECTS.add(&labels, self.connects.swap(0, Ordering::Relaxed));
-        ABANDONED.add(&labels, std::mem::take(&mut self.abandoned));
+        ABANDONED.add(&labels, std::mem::take(&mut self.abandoned_requests));
         THREADS.set(&labels, self.thread_count());
-        if let Some(slowest) = self.slowest.take() {
+        if let Some(slowest) = self.slowest_response.take() {
             ANSWER.observe(&labels, slowest);
         }
     }
@@ -138,34 +140,15 @@ impl LibvirtLink {
     /// Sends a request without waiting for the response.
     pub fn begin<T: Send + 'static>(
         &mut self,
-        mut request: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
+        request: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
     ) -> Result<Pending<T>, FailReason> {
         let (sender, answer) = channel();
-        let job: Job = Box::new(move |connection, if_disconnected| {
-            let connection = connection.as_ref().map_err(Clone::clone);
-            let result = connection.and_then(&mut request);
-            let is_disconnect =
-                |failure: &LibvirtFailure| failure.reason == FailReason::HypervisorSilent;
-            if if_disconnected == IfDisconnected::Retry && result.as_ref().is_err_and(is_disconnect)
-            {
-                return JobOutcome::NeedsRetry;
-            }
-            // The receiver is gone if the request has timed out.
-            let _ = sender.send(result);
-            JobOutcome::Responded
-        });
+        let job = make_job(request, sender);
         let sent_at = clock::now();
-        let pending = Pending { answer, sent_at };
-        let job = match &self.jobs {
-            Some(jobs) => match jobs.send(job) {
-                Ok(()) => return Ok(pending),
-                // The worker thread has exited; start a new one for the job.
-                Err(returned) => returned.0,
-            },
-            None => job,
-        };
-        self.start_worker(job)?;
-        Ok(pending)
+        if let Err(unsent_job) = self.send_to_worker(job) {
+            self.start_worker(unsent_job)?;
+        }
+        Ok(Pending { answer, sent_at })
     }
 
     /// Waits for the response until `until` or the request's timeout, whichever is earlier. Returns `None` if the
@@ -193,7 +176,7 @@ impl LibvirtLink {
             Err(RecvTimeoutError::Timeout) if clock::now() < deadline => return None,
             // The call hangs, or the request panicked and the thread exited without a response.
             Err(_) => {
-                self.abandoned += 1;
+                self.abandoned_requests += 1;
                 let text = format!("no response within {:?}", self.timeout);
                 LibvirtFailure::new(FailReason::HypervisorSilent, text)
             }
@@ -209,18 +192,28 @@ impl LibvirtLink {
 
     /// Abandons the pending request together with its connection.
     pub fn abandon(&mut self) {
-        self.abandoned += 1;
+        self.abandoned_requests += 1;
         self.jobs = None;
     }
 
-    /// Returns the number of live worker threads. Each holds a clone of `connects`, and so does this link.
+    /// Returns the number of live worker threads, including the abandoned ones.
     fn thread_count(&self) -> usize {
-        Arc::strong_count(&self.connects).saturating_sub(1)
+        // One reference is the link's own.
+        Arc::strong_count(&self.thread_token).saturating_sub(1)
+    }
+
+    /// Passes a job to the active worker thread. Gives the job back if there is no such thread, or if it has exited.
+    fn send_to_worker(&self, job: Job) -> Result<(), Job> {
+        match &self.jobs {
+            Some(jobs) => jobs.send(job).map_err(|SendError(job)| job),
+            None => Err(job),
+        }
     }
 
     /// Starts a worker thread, which connects and then runs `job`.
     fn start_worker(&mut self, job: Job) -> Result<(), FailReason> {
         if self.retry_at.is_some_and(|at| clock::now() < at) {
+            // It is too early to reconnect, so the previous failure still stands.
             let last = self.last_failure.as_ref();
             return Err(last.map_or(FailReason::HypervisorSilent, |failure| failure.reason));
         }
@@ -237,8 +230,11 @@ impl LibvirtLink {
         let uri = self.uri.clone();
         let connects = Arc::clone(&self.connects);
         let thread = std::thread::Builder::new().name("libvirt".to_owned());
-        let spawned =
-            thread.spawn(move || run_worker(&uri, listener.as_ref(), &receiver, &connects));
+        let thread_token = Arc::clone(&self.thread_token);
+        let spawned = thread.spawn(move || {
+            run_worker(&uri, listener.as_ref(), &receiver, &connects);
+            drop(thread_token);
+        });
         if let Err(error) = spawned {
             let failure = LibvirtFailure::new(FailReason::HypervisorError, error.to_string());
             return Err(self.record_failure(failure));
@@ -251,15 +247,16 @@ impl LibvirtLink {
     /// Records the response time, remembers that libvirt has responded on this node, and clears the last failure.
     fn record_response(&mut self, sent_at: Instant) {
         let took = clock::now().saturating_duration_since(sent_at);
-        self.slowest = self.slowest.max(Some(took));
+        self.slowest_response = self.slowest_response.max(Some(took));
         self.memory.hypervisor_answers(&self.uri);
-        let last = self.last_failure.take();
-        if last.is_some_and(|failure| failure.reason != FailReason::HypervisorError) {
+        let last_failure = self.last_failure.take();
+        if last_failure.is_some_and(|failure| ends_connection(failure.reason)) {
             tracing::info!(uri = self.uri, "libvirt connection restored");
         }
     }
 
-    /// Records a failure, and logs it unless it repeats the previous one.
+    /// Records a failure, drops the connection if it is unusable, and returns the reason to report. The failure is
+    /// logged unless it repeats the previous one.
     fn record_failure(&mut self, failure: LibvirtFailure) -> FailReason {
         let reason = match failure.reason {
             // A missing socket means that libvirtd is dead only if it has responded on this node before. Otherwise it
@@ -269,8 +266,8 @@ impl LibvirtLink {
             }
             reason => reason,
         };
-        // An error response fails only that request; the connection is still usable.
-        if reason != FailReason::HypervisorError {
+        if ends_connection(reason) {
+            // Closing the channel makes the worker thread exit as soon as its current call returns.
             self.jobs = None;
             self.retry_at = Some(clock::now() + RECONNECT_DELAY);
         }
@@ -284,6 +281,35 @@ impl LibvirtLink {
         self.last_failure = Some(LibvirtFailure { reason, ..failure });
         reason
     }
+}
+
+/// Whether the connection is unusable after this failure. An error response from libvirt fails only its request.
+fn ends_connection(reason: FailReason) -> bool {
+    reason != FailReason::HypervisorError
+}
+
+/// Wraps a request into a job that sends the result to `response`.
+fn make_job<T: Send + 'static>(
+    mut request: impl FnMut(&LibvirtConnection) -> Result<T, LibvirtFailure> + Send + 'static,
+    response: Sender<Result<T, LibvirtFailure>>,
+) -> Job {
+    Box::new(
+        move |connection: &Result<LibvirtConnection, LibvirtFailure>, if_disconnected| {
+            let result = match connection {
+                Ok(connection) => request(connection),
+                Err(connect_failure) => Err(connect_failure.clone()),
+            };
+            let is_disconnected = result
+                .as_ref()
+                .is_err_and(|failure| failure.reason == FailReason::HypervisorSilent);
+            if is_disconnected && if_disconnected == IfDisconnected::Retry {
+                return JobOutcome::NeedsRetry;
+            }
+            // The receiver is gone if the request has timed out.
+            let _ = response.send(result);
+            JobOutcome::Responded
+        },
+    )
 }
 
 /// The worker thread: opens the connection and runs jobs until the channel closes.
@@ -331,7 +357,7 @@ mod tests {
 
     /// Returns the number of live worker threads.
     fn live_threads(link: &LibvirtLink) -> usize {
-        Arc::strong_count(&link.connects) - 1
+        link.thread_count()
     }
 
     /// Waits until at most `count` worker threads remain.

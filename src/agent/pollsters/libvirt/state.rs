@@ -5,6 +5,8 @@
 //! The names are those of `libvirt-domain.h`, in lower case and without prefix. They become metadata, so the lists are
 //! fixed: a code from a newer libvirt maps to `unknown`.
 
+use self::Effect::{Enters, Unchanged};
+
 /// `VIR_DOMAIN_RUNNING`.
 const RUNNING: i64 = 1;
 /// `VIR_DOMAIN_PAUSED`.
@@ -20,76 +22,182 @@ const PMSUSPENDED: i64 = 7;
 
 /// The name of any unlisted code.
 const UNKNOWN: &str = "unknown";
+/// The reason code that means `unknown` in every state.
+const UNKNOWN_REASON: i64 = 0;
 
-/// Space-separated reason names for each `virDomainState`, in the order of `virDomainRunningReason` and the
-/// corresponding enums of the other states.
-const REASONS: [&str; 8] = [
-    "unknown",
-    "unknown booted migrated restored from_snapshot unpaused migration_canceled save_canceled wakeup \
-     crashed postcopy postcopy_failed",
-    "unknown",
-    "unknown user migration save dump ioerror watchdog from_snapshot shutting_down snapshot crashed \
-     starting_up postcopy postcopy_failed api_error",
-    "unknown user",
-    "unknown shutdown destroyed crashed migrated saved failed from_snapshot daemon",
-    "unknown panicked",
-    "unknown",
+/// The reason names of each state, indexed by `virDomainState` and then by reason code.
+const REASONS: [&[&str]; 8] = [
+    // 0: no state
+    &["unknown"],
+    // 1: running
+    &[
+        "unknown",
+        "booted",
+        "migrated",
+        "restored",
+        "from_snapshot",
+        "unpaused",
+        "migration_canceled",
+        "save_canceled",
+        "wakeup",
+        "crashed",
+        "postcopy",
+        "postcopy_failed",
+    ],
+    // 2: blocked
+    &["unknown"],
+    // 3: paused
+    &[
+        "unknown",
+        "user",
+        "migration",
+        "save",
+        "dump",
+        "ioerror",
+        "watchdog",
+        "from_snapshot",
+        "shutting_down",
+        "snapshot",
+        "crashed",
+        "starting_up",
+        "postcopy",
+        "postcopy_failed",
+        "api_error",
+    ],
+    // 4: shutting down
+    &["unknown", "user"],
+    // 5: shut off
+    &[
+        "unknown",
+        "shutdown",
+        "destroyed",
+        "crashed",
+        "migrated",
+        "saved",
+        "failed",
+        "from_snapshot",
+        "daemon",
+    ],
+    // 6: crashed
+    &["unknown", "panicked"],
+    // 7: suspended by power management
+    &["unknown"],
 ];
 
-/// One detail of a lifecycle event: the `virDomainEventType` number and name, the detail name, and the resulting state
-/// and reason (`None` if unchanged).
-type EventDetail = (i32, &'static str, &'static str, Option<(i64, i64)>);
+/// The names of `virDomainEventWatchdogAction`, indexed by code.
+const WATCHDOG_ACTIONS: &[&str] = &[
+    "none",
+    "pause",
+    "reset",
+    "poweroff",
+    "shutdown",
+    "debug",
+    "inject_nmi",
+];
 
-/// All lifecycle events, with the columns of [`EventDetail`]. libvirt identifies a detail by a number, which is the
-/// position of its row among the rows of the same event, so their order matters.
-///
-/// The number after the state is the reason: an index into that state's names in [`REASONS`]. For example, `(PAUSED,
-/// 5)` is "paused because of `ioerror`". The reasons are those that libvirt's QEMU driver sets.
-const EVENTS: [EventDetail; 42] = [
-    (0, "defined", "added", None),
-    (0, "defined", "updated", None),
-    (0, "defined", "renamed", None),
-    (0, "defined", "from_snapshot", None),
-    (1, "undefined", "removed", None),
-    (1, "undefined", "renamed", None),
-    (2, "started", "booted", Some((RUNNING, 1))),
-    // The domain is paused while its memory is copied; `RESUMED` follows when it runs here.
-    (2, "started", "migrated", Some((PAUSED, 2))),
-    (2, "started", "restored", Some((RUNNING, 3))),
-    (2, "started", "from_snapshot", Some((RUNNING, 4))),
-    (2, "started", "wakeup", Some((RUNNING, 8))),
-    (2, "started", "recreated", Some((RUNNING, 0))),
-    (3, "suspended", "paused", Some((PAUSED, 1))),
-    (3, "suspended", "migrated", Some((PAUSED, 2))),
-    (3, "suspended", "ioerror", Some((PAUSED, 5))),
-    (3, "suspended", "watchdog", Some((PAUSED, 6))),
-    (3, "suspended", "restored", Some((PAUSED, 0))),
-    (3, "suspended", "from_snapshot", Some((PAUSED, 7))),
-    (3, "suspended", "api_error", Some((PAUSED, 14))),
-    (3, "suspended", "postcopy", Some((PAUSED, 12))),
-    (3, "suspended", "postcopy_failed", Some((PAUSED, 13))),
-    (3, "suspended", "guest_shutdown", Some((PAUSED, 8))),
-    (4, "resumed", "unpaused", Some((RUNNING, 5))),
-    (4, "resumed", "migrated", Some((RUNNING, 2))),
-    (4, "resumed", "from_snapshot", Some((RUNNING, 4))),
-    (4, "resumed", "postcopy", Some((RUNNING, 10))),
-    (4, "resumed", "postcopy_failed", Some((RUNNING, 11))),
-    (5, "stopped", "shutdown", Some((SHUTOFF, 1))),
-    (5, "stopped", "destroyed", Some((SHUTOFF, 2))),
-    (5, "stopped", "crashed", Some((SHUTOFF, 3))),
-    (5, "stopped", "migrated", Some((SHUTOFF, 4))),
-    (5, "stopped", "saved", Some((SHUTOFF, 5))),
-    (5, "stopped", "failed", Some((SHUTOFF, 6))),
-    (5, "stopped", "from_snapshot", Some((SHUTOFF, 7))),
-    (5, "stopped", "recreated", Some((SHUTOFF, 0))),
-    (6, "shutdown", "finished", Some((SHUTDOWN, 0))),
-    (6, "shutdown", "guest", Some((SHUTDOWN, 0))),
-    (6, "shutdown", "host", Some((SHUTDOWN, 0))),
-    (7, "pmsuspended", "memory", Some((PMSUSPENDED, 0))),
-    (7, "pmsuspended", "disk", Some((PMSUSPENDED, 0))),
-    // With `crashloaded`, a crash kernel is running, so libvirt leaves the domain running.
-    (8, "crashed", "panicked", Some((CRASHED, 1))),
-    (8, "crashed", "crashloaded", None),
+/// One `virDomainEventType`.
+struct EventType {
+    name: &'static str,
+    /// The name and effect of each detail, indexed by detail code.
+    details: &'static [(&'static str, Effect)],
+}
+
+/// What an event does to the domain's state.
+#[derive(Clone, Copy)]
+enum Effect {
+    Unchanged,
+    /// The new state, and the name in [`REASONS`] of the reason that libvirt's QEMU driver sets.
+    Enters(i64, &'static str),
+}
+
+/// All lifecycle events, indexed by `virDomainEventType`.
+const EVENTS: [EventType; 9] = [
+    EventType {
+        name: "defined",
+        details: &[
+            ("added", Unchanged),
+            ("updated", Unchanged),
+            ("renamed", Unchanged),
+            ("from_snapshot", Unchanged),
+        ],
+    },
+    EventType {
+        name: "undefined",
+        details: &[("removed", Unchanged), ("renamed", Unchanged)],
+    },
+    EventType {
+        name: "started",
+        details: &[
+            ("booted", Enters(RUNNING, "booted")),
+            // The domain is paused while its memory is copied; `resumed` follows when it runs here.
+            ("migrated", Enters(PAUSED, "migration")),
+            ("restored", Enters(RUNNING, "restored")),
+            ("from_snapshot", Enters(RUNNING, "from_snapshot")),
+            ("wakeup", Enters(RUNNING, "wakeup")),
+            ("recreated", Enters(RUNNING, "unknown")),
+        ],
+    },
+    EventType {
+        name: "suspended",
+        details: &[
+            ("paused", Enters(PAUSED, "user")),
+            ("migrated", Enters(PAUSED, "migration")),
+            ("ioerror", Enters(PAUSED, "ioerror")),
+            ("watchdog", Enters(PAUSED, "watchdog")),
+            ("restored", Enters(PAUSED, "unknown")),
+            ("from_snapshot", Enters(PAUSED, "from_snapshot")),
+            ("api_error", Enters(PAUSED, "api_error")),
+            ("postcopy", Enters(PAUSED, "postcopy")),
+            ("postcopy_failed", Enters(PAUSED, "postcopy_failed")),
+            ("guest_shutdown", Enters(PAUSED, "shutting_down")),
+        ],
+    },
+    EventType {
+        name: "resumed",
+        details: &[
+            ("unpaused", Enters(RUNNING, "unpaused")),
+            ("migrated", Enters(RUNNING, "migrated")),
+            ("from_snapshot", Enters(RUNNING, "from_snapshot")),
+            ("postcopy", Enters(RUNNING, "postcopy")),
+            ("postcopy_failed", Enters(RUNNING, "postcopy_failed")),
+        ],
+    },
+    EventType {
+        name: "stopped",
+        details: &[
+            ("shutdown", Enters(SHUTOFF, "shutdown")),
+            ("destroyed", Enters(SHUTOFF, "destroyed")),
+            ("crashed", Enters(SHUTOFF, "crashed")),
+            ("migrated", Enters(SHUTOFF, "migrated")),
+            ("saved", Enters(SHUTOFF, "saved")),
+            ("failed", Enters(SHUTOFF, "failed")),
+            ("from_snapshot", Enters(SHUTOFF, "from_snapshot")),
+            ("recreated", Enters(SHUTOFF, "unknown")),
+        ],
+    },
+    EventType {
+        name: "shutdown",
+        details: &[
+            ("finished", Enters(SHUTDOWN, "unknown")),
+            ("guest", Enters(SHUTDOWN, "unknown")),
+            ("host", Enters(SHUTDOWN, "unknown")),
+        ],
+    },
+    EventType {
+        name: "pmsuspended",
+        details: &[
+            ("memory", Enters(PMSUSPENDED, "unknown")),
+            ("disk", Enters(PMSUSPENDED, "unknown")),
+        ],
+    },
+    EventType {
+        name: "crashed",
+        details: &[
+            ("panicked", Enters(CRASHED, "panicked")),
+            // A crash kernel is running, so libvirt leaves the domain running.
+            ("crashloaded", Unchanged),
+        ],
+    },
 ];
 
 /// A decoded lifecycle event: its name (such as `stopped`), its detail (such as `crashed`), and the resulting state and
@@ -98,35 +206,36 @@ pub type Lifecycle = (&'static str, &'static str, Option<(i64, i64)>);
 
 /// The name of a state's reason.
 pub fn reason_name(state: i64, reason: i64) -> &'static str {
-    let reasons = usize::try_from(state)
-        .ok()
-        .and_then(|state| REASONS.get(state));
-    reasons.map_or(UNKNOWN, |reasons| name_at_index(reasons, reason))
+    entry_at(reasons_of(state), reason)
+        .copied()
+        .unwrap_or(UNKNOWN)
 }
 
-/// Decodes a `virDomainEventType` and its detail. An unknown detail gives the event's usual state with an unknown
-/// reason.
+/// Decodes a `virDomainEventType` and its detail. An unknown detail gives the state of the event's first detail, with
+/// an unknown reason.
 pub fn lifecycle(event: i32, detail: i32) -> Lifecycle {
-    let mut details = EVENTS.iter().filter(|(number, ..)| *number == event);
-    let Some(&(_, name, _, usual_state)) = details.clone().next() else {
+    let Some(event_type) = entry_at(&EVENTS, event.into()) else {
         return (UNKNOWN, UNKNOWN, None);
     };
-    let known = usize::try_from(detail)
-        .ok()
-        .and_then(|index| details.nth(index));
-    match known {
-        Some(&(_, name, detail, state)) => (name, detail, state),
-        // Reason 0 is `unknown` in every state.
-        None => (name, UNKNOWN, usual_state.map(|(state, _)| (state, 0))),
-    }
+    let Some(&(detail_name, effect)) = entry_at(event_type.details, detail.into()) else {
+        let new_state = match event_type.details.first() {
+            Some(&(_, Enters(state, _))) => Some((state, UNKNOWN_REASON)),
+            _ => None,
+        };
+        return (event_type.name, UNKNOWN, new_state);
+    };
+    let new_state = match effect {
+        Enters(state, reason) => Some((state, reason_code(state, reason))),
+        Unchanged => None,
+    };
+    (event_type.name, detail_name, new_state)
 }
 
 /// The name of a `virDomainEventWatchdogAction` (libvirt-domain.h).
 pub fn watchdog_action(action: i32) -> &'static str {
-    name_at_index(
-        "none pause reset poweroff shutdown debug inject_nmi",
-        action.into(),
-    )
+    entry_at(WATCHDOG_ACTIONS, action.into())
+        .copied()
+        .unwrap_or(UNKNOWN)
 }
 
 /// Normalizes QEMU's I/O error reason to `enospc`, `eperm` or `other`.
@@ -138,12 +247,22 @@ pub fn io_error_reason(reason: &str) -> &'static str {
     }
 }
 
-/// Returns the entry at index `code` of a space-separated list.
-fn name_at_index(words: &'static str, code: i64) -> &'static str {
-    let word = usize::try_from(code)
-        .ok()
-        .and_then(|code| words.split(' ').nth(code));
-    word.unwrap_or(UNKNOWN)
+/// The inverse of [`reason_name`].
+fn reason_code(state: i64, name: &str) -> i64 {
+    let index = reasons_of(state).iter().position(|reason| *reason == name);
+    index
+        .and_then(|index| i64::try_from(index).ok())
+        .unwrap_or(UNKNOWN_REASON)
+}
+
+/// Returns the reason names of a state; none for an unlisted state.
+fn reasons_of(state: i64) -> &'static [&'static str] {
+    entry_at(&REASONS, state).copied().unwrap_or_default()
+}
+
+/// Returns the entry of a table for one of libvirt's codes, or `None` if the code is out of range.
+fn entry_at<T>(table: &[T], code: i64) -> Option<&T> {
+    table.get(usize::try_from(code).ok()?)
 }
 
 #[cfg(test)]
@@ -173,12 +292,12 @@ mod tests {
     }
 
     fn reasons(state: u32) -> Vec<&'static str> {
-        REASONS[state as usize].split(' ').collect()
+        REASONS[state as usize].to_vec()
     }
 
     fn details(event: u32) -> Vec<&'static str> {
-        let of_event = |row: &&(i32, _, _, _)| u32::try_from(row.0) == Ok(event);
-        EVENTS.iter().filter(of_event).map(|row| row.2).collect()
+        let details = EVENTS[event as usize].details;
+        details.iter().map(|(name, _)| *name).collect()
     }
 
     #[test]
@@ -242,8 +361,7 @@ mod tests {
             VIR_DOMAIN_EVENT_UNDEFINED VIR_DOMAIN_EVENT_STARTED VIR_DOMAIN_EVENT_SUSPENDED
             VIR_DOMAIN_EVENT_RESUMED VIR_DOMAIN_EVENT_STOPPED VIR_DOMAIN_EVENT_SHUTDOWN
             VIR_DOMAIN_EVENT_PMSUSPENDED VIR_DOMAIN_EVENT_CRASHED);
-        let mut names: Vec<&str> = EVENTS.iter().map(|(_, name, ..)| *name).collect();
-        names.dedup();
+        let names: Vec<&str> = EVENTS.iter().map(|event| event.name).collect();
         assert_names(&events, names);
     }
 
@@ -365,10 +483,22 @@ mod tests {
     }
 
     fn of_names(event: &str, detail: &str) -> Lifecycle {
-        let (number, ..) = EVENTS.iter().find(|row| row.1 == event).unwrap();
-        let mut details = EVENTS.iter().filter(|row| row.1 == event);
-        let detail = details.position(|row| row.2 == detail).unwrap();
-        lifecycle(*number, i32::try_from(detail).unwrap())
+        let event = EVENTS.iter().position(|row| row.name == event).unwrap();
+        let details = EVENTS[event].details;
+        let detail = details.iter().position(|row| row.0 == detail).unwrap();
+        lifecycle(
+            i32::try_from(event).unwrap(),
+            i32::try_from(detail).unwrap(),
+        )
+    }
+
+    #[test]
+    fn events_name_only_listed_reasons() {
+        for &(detail, effect) in EVENTS.iter().flat_map(|event| event.details) {
+            if let Enters(state, reason) = effect {
+                assert!(reasons_of(state).contains(&reason), "{detail}: {reason}");
+            }
+        }
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Polls Ceilometer's instance statistics over a dedicated libvirt connection.
 //!
 //! These calls contact each guest's QEMU and block if it is frozen, so guests are queried one at a time. A query times
-//! out after [`GUEST_LIMIT`] or half of `libvirt_timeout`, whichever is shorter. Its thread is then abandoned, and the
-//! guest is skipped until it responds.
+//! out after [`GUEST_TIMEOUT_MAX`] or half of `libvirt_timeout`, whichever is shorter. Its thread is then abandoned,
+//! and the guest is skipped until it responds.
 //!
 //! Each blocked call also occupies one of libvirtd's twenty workers, so polling pauses while [`THREADS_MAX`] guests are
 //! hung.
@@ -24,12 +24,12 @@ use super::{conversion, read_definition};
 pub const NAME: &str = "instance.statistics";
 
 /// Timeout for one guest's QEMU, which normally responds within milliseconds.
-const GUEST_LIMIT: Duration = Duration::from_secs(2);
+const GUEST_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// Maximum fraction of `libvirt_timeout` that the query of one guest may take. This limit expires before libvirtd
 /// itself would count as unresponsive, which would delay the queries of all guests.
 const GUEST_TIMEOUT_FRACTION: f64 = 0.5;
 /// The domain states that have a QEMU process: running, blocked, paused, shutting down, suspended by power management.
-const WITH_QEMU: [i64; 5] = [1, 2, 3, 4, 7];
+const STATES_WITH_QEMU: [i64; 5] = [1, 2, 3, 4, 7];
 
 /// A guest's XML and statistics; `None` if the guest no longer exists.
 type GuestAnswer = Option<(String, Counters)>;
@@ -51,7 +51,7 @@ impl Statistics {
         Statistics {
             host: context.settings.host.clone(),
             link: LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory),
-            guest_timeout: GUEST_LIMIT
+            guest_timeout: GUEST_TIMEOUT_MAX
                 .min(settings.libvirt_timeout.mul_f64(GUEST_TIMEOUT_FRACTION)),
             hung_guests: BTreeMap::new(),
         }
@@ -65,7 +65,8 @@ impl Statistics {
         }
         let pending = self.link.begin(move |connection| {
             let xml = connection.xml_of(uuid)?;
-            Ok(xml.zip(connection.statistics_of(uuid)?))
+            let counters = connection.statistics_of(uuid)?;
+            Ok(xml.zip(counters))
         })?;
         let answer = self
             .link
@@ -90,6 +91,7 @@ impl Statistics {
         // Keep the request, whose late response shows when the guest has recovered.
         self.hung_guests.insert(uuid, pending);
         if self.has_too_many_hung_guests() {
+            // The poll stops here, so no connection is needed.
             return Ok(());
         }
         // Reconnect now, so that the time to connect does not count against the next guest's timeout.
@@ -128,10 +130,11 @@ impl Pollster for Statistics {
         let mut samples = Vec::new();
         for guest in guests
             .iter()
-            .filter(|guest| WITH_QEMU.contains(&guest.state))
+            .filter(|guest| STATES_WITH_QEMU.contains(&guest.state))
         {
             match self.query_guest(guest) {
-                Ok(read) => samples.extend(read),
+                Ok(guest_samples) => samples.extend(guest_samples),
+                // Only this guest is hung or returned an error, so go on with the others.
                 Err(reason @ (FailReason::InstanceSilent | FailReason::HypervisorError)) => {
                     samples.push(self.failure_sample(&format!("{NAME}/{}", guest.uuid), reason));
                 }

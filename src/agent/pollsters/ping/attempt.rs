@@ -22,7 +22,7 @@ metrics! {
     METRICS:
     PROBES = Counter::new("ceilometer_ha_probes_total", &["source", "pollster", "result"],
         "Scheduled ICMP probes, by result")
-        .last_label_is(|| counts_by_result(ProbeTally::default(), 0, 0).map(|(result, _)| result).into());
+        .last_label_is(|| counts_by_result(None, 0, false).map(|(result, _)| result).into());
 }
 
 /// Probe counts by result label.
@@ -58,9 +58,11 @@ impl<T> Attempt<T> {
     }
 
     /// Returns the outgoing interface, if there is a path to send on.
-    fn interface(&self) -> Option<u32> {
-        let path = self.path.ok().filter(|path| path.state.can_send())?;
-        path.interface
+    fn usable_interface(&self) -> Option<u32> {
+        match self.path {
+            Ok(path) if path.state.can_send() => path.interface,
+            _ => None,
+        }
     }
 }
 
@@ -69,13 +71,13 @@ impl<T> Attempt<T> {
 pub fn probe<T>(
     attempts: &mut [Attempt<T>],
     is_well: impl Fn(IpAddr) -> bool,
-    probe: impl FnOnce(Vec<ProbeTarget>) -> ProbeResults,
+    send_probes: impl FnOnce(Vec<ProbeTarget>) -> ProbeResults,
 ) -> Option<FailReason> {
     let mut probed = Vec::new();
     let mut targets = Vec::new();
     for attempt in attempts {
         let address = attempt.address;
-        if let Some(interface) = attempt.interface() {
+        if let Some(interface) = attempt.usable_interface() {
             targets.push(ProbeTarget {
                 address,
                 interface,
@@ -84,11 +86,12 @@ pub fn probe<T>(
             probed.push(attempt);
         }
     }
-    let findings = probe(targets);
-    for (attempt, tally) in probed.into_iter().zip(findings.tallies) {
+    // The tallies are in the order of the targets.
+    let results = send_probes(targets);
+    for (attempt, tally) in probed.into_iter().zip(results.tallies) {
         attempt.tally = Some(tally);
     }
-    findings.void
+    results.void
 }
 
 /// Looks up the path again for attempts that lost probes, because a link may have gone down during the round. The
@@ -113,8 +116,8 @@ pub fn look_again<T>(
 
 /// Adds a round's probe counts to the metrics of a source's pollster.
 pub fn record(probes: Probes, [source, pollster]: [&str; 2]) {
-    for (result, probes) in probes {
-        PROBES.add(&[source, pollster, result], probes);
+    for (result, count) in probes {
+        PROBES.add(&[source, pollster, result], count);
     }
 }
 
@@ -125,31 +128,31 @@ pub fn count_probes(
     tallies: impl IntoIterator<Item = Option<ProbeTally>>,
     is_void: bool,
 ) -> Probes {
-    let due = u32::from(due);
     let mut probes = Probes::new();
     for tally in tallies {
-        let counts = if is_void {
-            counts_by_result(ProbeTally::default(), 0, due)
-        } else {
-            counts_by_result(tally.unwrap_or_default(), due, 0)
-        };
-        for (result, number) in counts {
-            *probes.entry(result).or_default() += number;
+        for (result, count) in counts_by_result(tally, u32::from(due), is_void) {
+            *probes.entry(result).or_default() += count;
         }
     }
     probes
 }
 
-/// Counts one target's probes by result label. In a normal round, `due` is the number of scheduled probes and `void` is
-/// 0. In a void round, whose results are discarded, the tally is empty, `due` is 0 and `void` is the number of
-/// scheduled probes.
-///
-/// Most labels are the names of [`GatewayStatus`](ha_model::GatewayStatus) values, applied here to single probes
-/// instead of rounds.
-fn counts_by_result(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
+/// Divides one target's `scheduled` probes among the result labels. Every label is returned, even with a count of 0.
+fn counts_by_result(
+    tally: Option<ProbeTally>,
+    scheduled: u32,
+    is_void: bool,
+) -> [(&'static str, u32); 11] {
+    let mut tally = tally.unwrap_or_default();
+    let mut void = 0;
+    if is_void {
+        // Discard the results, and count every probe as void.
+        tally = ProbeTally::default();
+        void = scheduled;
+    }
     let errors = tally.unreachable + tally.prohibited + tally.time_exceeded + tally.path_error;
     let responses = tally.answered + errors + tally.too_late;
-    let accounted_for = tally.sent + tally.local_path + tally.spared;
+    let accounted_for = tally.sent + tally.local_path + tally.spared + void;
     [
         ("answered", tally.answered),
         ("silent", tally.sent.saturating_sub(responses)),
@@ -164,7 +167,7 @@ fn counts_by_result(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u
         // Skipped because earlier probes had decided the result.
         ("spared", tally.spared),
         // Not sent because of another local fault.
-        ("not_sent", due.saturating_sub(accounted_for)),
+        ("not_sent", scheduled.saturating_sub(accounted_for)),
         // Part of a void round: the timers were late, or the socket dropped replies.
         ("void", void),
     ]

@@ -69,16 +69,37 @@ pub struct ProbeReply {
 
 /// Maps an ICMP type and code to a status; `None` for a message that is not a probe error, such as a redirect.
 pub fn error_of(family: Family, kind: u8, code: u8) -> Option<GatewayStatus> {
-    match (family, kind, code) {
-        // Destination unreachable: administratively prohibited.
-        (Family::V4, 3, 9 | 10 | 13) | (Family::V6, 1, 1 | 5 | 6) => {
-            Some(GatewayStatus::Prohibited)
-        }
-        // Destination unreachable, for any other reason.
-        (Family::V4, 3, _) | (Family::V6, 1, _) => Some(GatewayStatus::Unreachable),
-        (Family::V4, 11, _) | (Family::V6, 3, _) => Some(GatewayStatus::TimeExceeded),
-        // Parameter problem, or packet too big.
-        (Family::V4, 12, _) | (Family::V6, 2 | 4, _) => Some(GatewayStatus::PathError),
+    match family {
+        Family::V4 => icmpv4_error(kind, code),
+        Family::V6 => icmpv6_error(kind, code),
+    }
+}
+
+fn icmpv4_error(icmp_type: u8, code: u8) -> Option<GatewayStatus> {
+    const DESTINATION_UNREACHABLE: u8 = 3;
+    const TIME_EXCEEDED: u8 = 11;
+    const PARAMETER_PROBLEM: u8 = 12;
+    match (icmp_type, code) {
+        // The network, the host or the communication is administratively prohibited.
+        (DESTINATION_UNREACHABLE, 9 | 10 | 13) => Some(GatewayStatus::Prohibited),
+        (DESTINATION_UNREACHABLE, _) => Some(GatewayStatus::Unreachable),
+        (TIME_EXCEEDED, _) => Some(GatewayStatus::TimeExceeded),
+        (PARAMETER_PROBLEM, _) => Some(GatewayStatus::PathError),
+        _ => None,
+    }
+}
+
+fn icmpv6_error(icmp_type: u8, code: u8) -> Option<GatewayStatus> {
+    const DESTINATION_UNREACHABLE: u8 = 1;
+    const PACKET_TOO_BIG: u8 = 2;
+    const TIME_EXCEEDED: u8 = 3;
+    const PARAMETER_PROBLEM: u8 = 4;
+    match (icmp_type, code) {
+        // Administratively prohibited, source address refused by a policy, or a reject route.
+        (DESTINATION_UNREACHABLE, 1 | 5 | 6) => Some(GatewayStatus::Prohibited),
+        (DESTINATION_UNREACHABLE, _) => Some(GatewayStatus::Unreachable),
+        (TIME_EXCEEDED, _) => Some(GatewayStatus::TimeExceeded),
+        (PACKET_TOO_BIG | PARAMETER_PROBLEM, _) => Some(GatewayStatus::PathError),
         _ => None,
     }
 }
@@ -96,9 +117,18 @@ pub fn echo_request(
     payload.copy_from_slice(cookie);
     let [ident_high, ident_low] = ident.to_be_bytes();
     let [seq_high, seq_low] = seq.to_be_bytes();
-    let (kind, _) = family.echo_types();
+    let (request_type, _) = family.echo_types();
     // The three zeros are the ICMP code and the checksum, which is filled in afterwards.
-    header.copy_from_slice(&[kind, 0, 0, 0, ident_high, ident_low, seq_high, seq_low]);
+    header.copy_from_slice(&[
+        request_type,
+        0,
+        0,
+        0,
+        ident_high,
+        ident_low,
+        seq_high,
+        seq_low,
+    ]);
     if family == Family::V4 {
         fill_in_checksum(&mut packet);
     }
@@ -122,17 +152,18 @@ pub fn read(
     };
     let icmp_type = *icmp.first()?;
     let (_, reply_type) = family.echo_types();
-    let is_echo = icmp_type == reply_type;
-    if is_echo && icmp.get(HEADER_LEN..PROBE_LEN)? != cookie {
+    let is_echo_reply = icmp_type == reply_type;
+    // An ICMP error need not quote the probe's payload, so only an echo reply must have the cookie.
+    if is_echo_reply && icmp.get(HEADER_LEN..PROBE_LEN)? != cookie {
         return None;
     }
     let packet = decode(from, kind, bytes)?;
-    // The kernel matches datagram sockets by an identifier that it chose itself.
+    // Only a raw socket sees other programs' pings. For a datagram socket, the kernel has checked the identifier.
     if kind == SocketKind::Raw && packet.ident != ident {
         return None;
     }
     // An error usually comes from a router, so it is attributed to the destination of the probe that it quotes.
-    let (address, error) = if is_echo {
+    let (address, error) = if is_echo_reply {
         (from, None)
     } else {
         let status = error_of(family, icmp_type, packet.code)?;
@@ -147,7 +178,9 @@ pub fn read(
 
 /// Extracts the sequence number from the request that the kernel returns with an error on a datagram socket.
 pub fn sequence_of_request(request: &[u8]) -> Option<u16> {
-    Some(u16::from_be_bytes(request.get(6..8)?.try_into().ok()?))
+    // The sequence number is the last field of the header.
+    let &[.., seq_high, seq_low] = request.first_chunk::<HEADER_LEN>()?;
+    Some(u16::from_be_bytes([seq_high, seq_low]))
 }
 
 /// The fields of a received packet that identify its probe.
@@ -202,8 +235,9 @@ pub(super) fn strip_ip_header(bytes: &[u8]) -> Option<&[u8]> {
 /// Computes and stores a packet's Internet checksum (RFC 1071).
 pub(super) fn fill_in_checksum(packet: &mut [u8]) {
     let sum = checksum(packet, CHECKSUM_WORD).to_be_bytes();
-    for (to, from) in packet.iter_mut().skip(2 * CHECKSUM_WORD).zip(sum) {
-        *to = from;
+    let checksum_field = packet.iter_mut().skip(2 * CHECKSUM_WORD);
+    for (field_byte, sum_byte) in checksum_field.zip(sum) {
+        *field_byte = sum_byte;
     }
 }
 

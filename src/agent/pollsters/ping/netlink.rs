@@ -24,6 +24,26 @@ const HOP_LEN: usize = 8;
 const LINK_LEN: usize = 16;
 /// Size of `struct ifaddrmsg`.
 const ADDRESS_LEN: usize = 8;
+/// Size of `struct rtattr`: an attribute's length and kind.
+const ATTRIBUTE_HEADER_LEN: usize = 4;
+/// Messages, attributes and next hops start at multiples of this many bytes.
+const ALIGNMENT: usize = 4;
+
+// Byte offsets of the fields that are read, named after the fields of the C structures.
+const NLMSG_LEN_OFFSET: usize = 0;
+const NLMSG_TYPE_OFFSET: usize = 4;
+const NLMSG_FLAGS_OFFSET: usize = 6;
+const RTA_LEN_OFFSET: usize = 0;
+const RTA_TYPE_OFFSET: usize = 2;
+const RTM_DST_LEN_OFFSET: usize = 1;
+const RTM_TYPE_OFFSET: usize = 7;
+const RTNH_LEN_OFFSET: usize = 0;
+const RTNH_IFINDEX_OFFSET: usize = 4;
+const IFI_FLAGS_OFFSET: usize = 8;
+const IFA_INDEX_OFFSET: usize = 4;
+const NDM_STATE_OFFSET: usize = 8;
+const RTVIA_ADDR_OFFSET: usize = 2;
+
 /// The attribute that holds the MTU within a route's `RTA_METRICS`.
 const RTAX_MTU: u16 = 2;
 /// The attribute of a link request whose flags select what the response includes.
@@ -119,9 +139,7 @@ pub(crate) fn read_addresses(mut datagram: &[u8], addresses: &mut Vec<KernelAddr
             libc::NLMSG_ERROR => return Dump::Failed,
             _ => addresses.extend(read_address(datagram)),
         }
-        // Messages are aligned to four bytes.
-        let rest = datagram.get(length.next_multiple_of(4)..);
-        datagram = rest.unwrap_or_default();
+        datagram = skip_aligned(datagram, length);
     }
     Dump::More
 }
@@ -136,14 +154,14 @@ struct Header {
 
 impl Header {
     fn read(message: &[u8]) -> Option<Self> {
-        let length = usize::try_from(u32_at(message, 0)?).ok()?;
+        let length = usize::try_from(u32_at(message, NLMSG_LEN_OFFSET)?).ok()?;
         if length < HEADER_LEN {
             return None;
         }
         Some(Header {
             length,
-            kind: u16_at(message, 4)?,
-            flags: u16_at(message, 6)?,
+            kind: u16_at(message, NLMSG_TYPE_OFFSET)?,
+            flags: u16_at(message, NLMSG_FLAGS_OFFSET)?,
         })
     }
 }
@@ -161,16 +179,23 @@ fn read_address(message: &[u8]) -> Option<KernelAddress> {
         prefix,
         flags,
         scope,
-        interface: u32_at(body, 4)?,
+        interface: u32_at(body, IFA_INDEX_OFFSET)?,
     })
 }
 
 /// Whether a link response describes an interface that is enabled but has no carrier.
 pub(crate) fn lacks_carrier(answer: &[u8]) -> bool {
-    // The flags are at byte 8 of `struct ifinfomsg`. `IFF_UP` means enabled, and `IFF_LOWER_UP` means carrier.
-    let flags = body_of(answer, libc::RTM_NEWLINK).and_then(|body| u32_at(body, 8));
-    let state = libc::IFF_UP | libc::IFF_LOWER_UP;
-    flags.is_some_and(|flags| flags.cast_signed() & state == libc::IFF_UP)
+    let Some(body) = body_of(answer, libc::RTM_NEWLINK) else {
+        return false;
+    };
+    let is_enabled = has_link_flag(body, libc::IFF_UP);
+    let has_carrier = has_link_flag(body, libc::IFF_LOWER_UP);
+    is_enabled && !has_carrier
+}
+
+/// Whether an `IFF_*` flag is set in the body of a link response.
+fn has_link_flag(body: &[u8], flag: i32) -> bool {
+    u32_at(body, IFI_FLAGS_OFFSET).is_some_and(|flags| flags.cast_signed() & flag != 0)
 }
 
 /// Builds a route request for `target`, optionally with a source address and an outgoing interface.
@@ -217,8 +242,7 @@ pub fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
 /// Parses a route response; `None` for an error or a malformed message.
 pub fn read_route(answer: &[u8]) -> Option<KernelRoute> {
     let body = body_of(answer, libc::RTM_NEWROUTE)?;
-    // In `struct rtmsg`, byte 1 is the prefix length and byte 7 the route's type.
-    let kind = *body.get(7)?;
+    let kind = *body.get(RTM_TYPE_OFFSET)?;
     if kind != libc::RTN_UNICAST && kind != libc::RTN_LOCAL {
         return None;
     }
@@ -234,51 +258,57 @@ pub fn read_route(answer: &[u8]) -> Option<KernelRoute> {
     let mtu = metrics.and_then(|metrics| find_attribute(metrics, RTAX_MTU));
     Some(KernelRoute {
         hops,
-        bits: *body.get(1)?,
+        bits: *body.get(RTM_DST_LEN_OFFSET)?,
         is_ours: kind == libc::RTN_LOCAL,
         from: find_attribute(attributes, libc::RTA_PREFSRC).and_then(decode_address),
         mtu: mtu.and_then(|value| u32_at(value, 0)),
     })
 }
 
-/// Parses the next hops of a multipath route. Each has a length, an interface and attributes.
+/// Parses the next hops of a multipath route, up to the first malformed one. Each is a `struct rtnexthop`, followed by
+/// attributes.
 fn read_hops(mut bytes: &[u8]) -> Vec<Hop> {
-    let next = || {
-        let length = usize::from(u16_at(bytes, 0)?);
-        let hop = Hop {
-            interface: u32_at(bytes, 4)?,
-            router: read_router(bytes.get(HOP_LEN..length)?),
+    let mut hops = Vec::new();
+    while let Some(length) = u16_at(bytes, RTNH_LEN_OFFSET).map(usize::from) {
+        let Some(interface) = u32_at(bytes, RTNH_IFINDEX_OFFSET) else {
+            break;
         };
-        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some(hop)
-    };
-    std::iter::from_fn(next).collect()
+        let Some(attributes) = bytes.get(HOP_LEN..length) else {
+            break;
+        };
+        hops.push(Hop {
+            interface,
+            router: read_router(attributes),
+        });
+        bytes = skip_aligned(bytes, length);
+    }
+    hops
 }
 
 /// Extracts the router from the attributes of a route or next hop. A router of another address family is in `RTA_VIA`,
 /// after a family field.
 fn read_router(attributes: &[u8]) -> Option<IpAddr> {
-    let of_another_family = || find_attribute(attributes, libc::RTA_VIA)?.get(2..);
-    find_attribute(attributes, libc::RTA_GATEWAY)
-        .or_else(of_another_family)
-        .and_then(decode_address)
+    if let Some(gateway) = find_attribute(attributes, libc::RTA_GATEWAY) {
+        return decode_address(gateway);
+    }
+    let via = find_attribute(attributes, libc::RTA_VIA)?;
+    decode_address(via.get(RTVIA_ADDR_OFFSET..)?)
 }
 
 /// Parses a link response.
 pub fn read_link(answer: &[u8]) -> Option<KernelLink> {
     let body = body_of(answer, libc::RTM_NEWLINK)?;
-    let running = u32::try_from(libc::IFF_UP | libc::IFF_RUNNING).ok()?;
+    let attributes = body.get(LINK_LEN..)?;
+    let mtu = find_attribute(attributes, libc::IFLA_MTU)?;
     Some(KernelLink {
-        // The flags are at byte 8 of `struct ifinfomsg`, and both must be set.
-        is_running: u32_at(body, 8)? & running == running,
-        mtu: u32_at(find_attribute(body.get(LINK_LEN..)?, libc::IFLA_MTU)?, 0)?,
+        is_running: has_link_flag(body, libc::IFF_UP) && has_link_flag(body, libc::IFF_RUNNING),
+        mtu: u32_at(mtu, 0)?,
     })
 }
 
 /// Parses a neighbour response, and returns whether the kernel's latest ARP or NDP request went unanswered.
 pub fn is_silent(answer: &[u8]) -> bool {
-    // The entry's state is at byte 8 of `struct ndmsg`.
-    let state = body_of(answer, libc::RTM_NEWNEIGH).and_then(|body| u16_at(body, 8));
+    let state = body_of(answer, libc::RTM_NEWNEIGH).and_then(|body| u16_at(body, NDM_STATE_OFFSET));
     state.is_some_and(|state| state & (libc::NUD_INCOMPLETE | libc::NUD_FAILED) != 0)
 }
 
@@ -297,6 +327,7 @@ fn simple_request(kind: u16, body: &[u8]) -> Vec<u8> {
 
 /// Builds a netlink message: `struct nlmsghdr`, followed by `body`.
 fn build_request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
+    // Neither conversion can fail: requests are short, and netlink's flags have 16 bits.
     let length = u32::try_from(HEADER_LEN + body.len()).unwrap_or(0);
     let flags = u16::try_from(libc::NLM_F_REQUEST | flags).unwrap_or(1);
     let mut message = length.to_ne_bytes().to_vec();
@@ -309,23 +340,32 @@ fn build_request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
 
 /// Appends an attribute: its length, kind and value, padded to four bytes.
 fn append_attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    let length = u16::try_from(4 + value.len()).unwrap_or(4);
+    let length = u16::try_from(ATTRIBUTE_HEADER_LEN + value.len()).unwrap_or(4);
     body.extend(length.to_ne_bytes());
     body.extend(kind.to_ne_bytes());
     body.extend(value);
-    body.resize(body.len().next_multiple_of(4), 0);
+    body.resize(body.len().next_multiple_of(ALIGNMENT), 0);
 }
 
 /// Returns the value of the first attribute of the wanted kind.
 fn find_attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    loop {
-        let length = usize::from(u16_at(bytes, 0)?);
-        let value = bytes.get(4..length)?;
-        if u16_at(bytes, 2)? == wanted {
+    while !bytes.is_empty() {
+        let length = usize::from(u16_at(bytes, RTA_LEN_OFFSET)?);
+        let kind = u16_at(bytes, RTA_TYPE_OFFSET)?;
+        let value = bytes.get(ATTRIBUTE_HEADER_LEN..length)?;
+        if kind == wanted {
             return Some(value);
         }
-        bytes = bytes.get(length.next_multiple_of(4)..)?;
+        bytes = skip_aligned(bytes, length);
     }
+    None
+}
+
+/// Returns what follows an item of `length` bytes and its padding.
+fn skip_aligned(bytes: &[u8], length: usize) -> &[u8] {
+    bytes
+        .get(length.next_multiple_of(ALIGNMENT)..)
+        .unwrap_or_default()
 }
 
 /// Returns the address family and octets of an address.

@@ -51,6 +51,7 @@ pub(super) fn run(
         // Read the clock before the socket, so that every reply that had arrived by `now` is processed before the round
         // can end. Otherwise a process pause between the two would leave replies unread and the target marked as down.
         let now = clock::now();
+        // This marks the round as late if the thread has overslept.
         round.looked_at(now);
         sockets.drain(&mut round);
         if round.is_over(now) {
@@ -87,7 +88,8 @@ fn send_due(round: &mut ProbeRound, sockets: &Sockets) {
     }
 }
 
-/// The sockets of one round: one for each family that has a target.
+/// The sockets of one round: one for each family that has a target. If a socket could not be opened, each probe of that
+/// family fails with the stored reason.
 struct Sockets(BTreeMap<Family, Result<IcmpSocket, FailReason>>);
 
 impl Sockets {
@@ -100,14 +102,21 @@ impl Sockets {
         Sockets(families.into_iter().map(open).collect())
     }
 
+    /// Returns the sockets that were opened successfully.
+    fn opened(&self) -> impl Iterator<Item = &IcmpSocket> {
+        self.0.values().flatten()
+    }
+
     fn send(&self, target: ProbeTarget, seq: u16) -> Result<(), SendFault> {
         match self.0.get(&Family::of(target.address)) {
             Some(Ok(socket)) => socket.send(target.address, target.interface, seq),
             Some(Err(reason)) => Err(SendFault::Ours(*reason)),
+            // Cannot happen, because `open` covers the family of every target.
             None => Err(SendFault::Ours(FailReason::SystemError)),
         }
     }
 
+    /// Passes all replies and ICMP errors that have arrived to the round.
     fn drain(&mut self, round: &mut ProbeRound) {
         let mut replies = Vec::new();
         for socket in self.0.values_mut().flatten() {
@@ -120,8 +129,8 @@ impl Sockets {
 
     /// Sleeps until something arrives, at most for `limit`.
     fn wait(&self, limit: Duration) {
-        let sockets = self.0.values().flatten();
-        let mut fds: Vec<PollFd<'_>> = sockets
+        let mut fds: Vec<PollFd<'_>> = self
+            .opened()
             .map(|socket| PollFd::new(socket.socket.as_fd(), PollFlags::POLLIN))
             .collect();
         // An interrupted or failed sleep only causes an early check.
@@ -134,7 +143,7 @@ impl Sockets {
             return Some(FailReason::TimersLate);
         }
         // A dropped reply would look like packet loss on the network.
-        let has_dropped = self.0.values().flatten().any(|socket| socket.dropped > 0);
+        let has_dropped = self.opened().any(|socket| socket.dropped > 0);
         has_dropped.then_some(FailReason::ReceiveOverflow)
     }
 }

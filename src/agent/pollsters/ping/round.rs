@@ -69,9 +69,13 @@ enum Probe {
     Due,
     /// The probe was skipped, because the target's result was already certain.
     Spared,
-    /// The probe was sent and has no reply within its timeout so far. Holds the send time, and the first ICMP error or
-    /// late reply. A probe that is still in this state when the round ends is lost.
-    Waiting(Instant, Option<GatewayStatus>),
+    /// The probe was sent and has no reply within its timeout so far. A probe that is still in this state when the
+    /// round ends is lost.
+    Waiting {
+        sent_at: Instant,
+        /// The first ICMP error, or `TooLate` for a reply after the timeout.
+        first_error: Option<GatewayStatus>,
+    },
     /// A reply arrived in time. Holds the round-trip time.
     Answered(Duration),
     /// The probe could not be sent.
@@ -130,12 +134,12 @@ pub struct ProbeRound {
     targets: Vec<ProbeTarget>,
     start: Instant,
     burst_pause: Duration,
-    /// Indexed by sequence number: probe `k` is for target `k % targets` in phase `k / targets`.
+    /// Indexed by sequence number, phase after phase. With targets A and B, the probes go to A, B, A, B and so on.
     probes: Vec<Probe>,
-    /// The index in `probes` of the next probe to send.
-    next: usize,
+    /// The sequence number of the next probe to send.
+    next_seq: usize,
     /// The number of sent probes that have no timely reply yet.
-    waiting: usize,
+    unanswered: usize,
     /// When the most recently sent probe times out.
     last_deadline: Instant,
     /// Whether the prober woke up more than [`LATENESS_MAX`] too late at some point, so that the round's results must
@@ -155,8 +159,8 @@ impl ProbeRound {
             burst_pause: BURST_PAUSE.min(plan.spacing / bursts),
             probes: vec![Probe::Due; total],
             targets,
-            next: 0,
-            waiting: 0,
+            next_seq: 0,
+            unanswered: 0,
             last_deadline: start,
             is_late: false,
         }
@@ -164,18 +168,21 @@ impl ProbeRound {
 
     /// Returns the target and sequence number of the next probe, if one is due at `now`.
     pub fn due(&self, now: Instant) -> Option<(ProbeTarget, u16)> {
-        if self.next >= self.probes.len() || now < self.due_at(self.next) {
+        if !self.has_unsent_probes() || now < self.due_at(self.next_seq) {
             return None;
         }
-        let target = *self.targets.get(self.next % self.targets.len())?;
-        Some((target, u16::try_from(self.next).ok()?))
+        let target = *self.targets.get(self.target_index(self.next_seq))?;
+        Some((target, u16::try_from(self.next_seq).ok()?))
     }
 
     /// Records that the due probe was sent. `sent` is the time just before the send.
     pub fn sent(&mut self, sent: Instant) {
-        self.waiting += 1;
+        self.unanswered += 1;
         self.last_deadline = self.last_deadline.max(sent + self.plan.timeout);
-        self.finish_due_probe(Probe::Waiting(sent, None));
+        self.finish_due_probe(Probe::Waiting {
+            sent_at: sent,
+            first_error: None,
+        });
     }
 
     /// Records that the due probe could not be sent.
@@ -187,7 +194,7 @@ impl ProbeRound {
     /// the wrong address.
     pub fn heard(&mut self, reply: ProbeReply, arrived: Instant) {
         let seq = usize::from(reply.seq);
-        let target = self.targets.get(seq % self.targets.len().max(1));
+        let target = self.targets.get(self.target_index(seq));
         let is_from_target = target.is_some_and(|target| target.address == reply.address);
         if !is_from_target {
             return;
@@ -195,31 +202,40 @@ impl ProbeRound {
         let Some(probe) = self.probes.get_mut(seq) else {
             return;
         };
-        let Probe::Waiting(sent, error) = *probe else {
+        let Probe::Waiting {
+            sent_at,
+            first_error,
+        } = *probe
+        else {
             return;
         };
-        let rtt = arrived.saturating_duration_since(sent);
+        let rtt = arrived.saturating_duration_since(sent_at);
         if reply.error.is_none() && rtt <= self.plan.timeout {
             *probe = Probe::Answered(rtt);
-            self.waiting -= 1;
+            self.unanswered -= 1;
             self.skip_decided_probes();
         } else {
             // The probe keeps waiting, because a reply in time overrides an error. Its first error is kept.
             let status = reply.error.unwrap_or(GatewayStatus::TooLate);
-            let error = error.or(Some(status));
-            *probe = Probe::Waiting(sent, error);
+            *probe = Probe::Waiting {
+                sent_at,
+                first_error: first_error.or(Some(status)),
+            };
         }
     }
 
     /// Whether the result is final.
     pub fn is_over(&self, now: Instant) -> bool {
-        self.next >= self.probes.len() && (self.waiting == 0 || now >= self.last_deadline)
+        if self.has_unsent_probes() {
+            return false;
+        }
+        self.unanswered == 0 || now >= self.last_deadline
     }
 
     /// Returns the next wake-up time if no reply arrives: the next probe's send time, or the last deadline.
     pub fn wake_at(&self) -> Instant {
-        if self.next < self.probes.len() {
-            self.due_at(self.next)
+        if self.has_unsent_probes() {
+            self.due_at(self.next_seq)
         } else {
             self.last_deadline
         }
@@ -227,7 +243,7 @@ impl ProbeRound {
 
     /// Records a wake-up at `now`, and marks the round as late if a pending send or deadline is overdue.
     pub fn looked_at(&mut self, now: Instant) {
-        if self.next < self.probes.len() || self.waiting > 0 {
+        if self.has_unsent_probes() || self.unanswered > 0 {
             self.woke(self.wake_at(), now);
         }
     }
@@ -256,7 +272,7 @@ impl ProbeRound {
                 Probe::Fault(SendFault::NeighbourSilent) => tally.unreachable += 1,
                 Probe::Fault(SendFault::LocalPath) => tally.local_path += 1,
                 Probe::Fault(SendFault::Ours(reason)) => tally.fault = tally.fault.or(Some(reason)),
-                Probe::Waiting(_, error) => match error {
+                Probe::Waiting { first_error, .. } => match first_error {
                     None => silent += 1,
                     Some(GatewayStatus::Unreachable) => tally.unreachable += 1,
                     Some(GatewayStatus::Prohibited) => tally.prohibited += 1,
@@ -274,53 +290,71 @@ impl ProbeRound {
         tally
     }
 
-    fn probes_of(&self, target: usize) -> impl Iterator<Item = &Probe> {
-        let targets = self.targets.len().max(1);
-        self.probes.iter().skip(target).step_by(targets)
+    fn has_unsent_probes(&self) -> bool {
+        self.next_seq < self.probes.len()
     }
 
-    /// Returns when to send the probe with this index. Each phase starts `spacing` after the previous one, and each
-    /// burst within a phase `burst_pause` after the previous burst.
-    fn due_at(&self, index: usize) -> Instant {
-        let targets = self.targets.len().max(1);
-        let phase = u32::try_from(index / targets).unwrap_or(u32::MAX);
-        let burst = u32::try_from(index % targets / BURST).unwrap_or(u32::MAX);
+    /// Returns the number of probes in one phase. It is at least 1, so that it is a valid divisor without targets.
+    fn phase_len(&self) -> usize {
+        self.targets.len().max(1)
+    }
+
+    /// Returns the index in `targets` of the target of probe `seq`.
+    fn target_index(&self, seq: usize) -> usize {
+        seq % self.phase_len()
+    }
+
+    fn probes_of(&self, target: usize) -> impl Iterator<Item = &Probe> {
+        self.probes.iter().skip(target).step_by(self.phase_len())
+    }
+
+    /// Returns when to send probe `seq`. Each phase starts `spacing` after the previous one, and each burst within a
+    /// phase `burst_pause` after the previous burst.
+    fn due_at(&self, seq: usize) -> Instant {
+        let phase = u32::try_from(seq / self.phase_len()).unwrap_or(u32::MAX);
+        let burst = u32::try_from(self.target_index(seq) / BURST).unwrap_or(u32::MAX);
         self.start + self.plan.spacing * phase + self.burst_pause * burst
     }
 
     /// Sets the state of the probe that was due, and advances to the next probe that must be sent.
     fn finish_due_probe(&mut self, state: Probe) {
-        if let Some(probe) = self.probes.get_mut(self.next) {
+        if let Some(probe) = self.probes.get_mut(self.next_seq) {
             *probe = state;
-            self.next += 1;
+            self.next_seq += 1;
         }
         self.skip_decided_probes();
     }
 
     /// Skips the upcoming probes whose target's result is already certain.
     fn skip_decided_probes(&mut self) {
-        while self.next < self.probes.len() && self.is_decided(self.next % self.targets.len()) {
-            if let Some(probe) = self.probes.get_mut(self.next) {
+        while self.has_unsent_probes() && self.is_decided(self.target_index(self.next_seq)) {
+            if let Some(probe) = self.probes.get_mut(self.next_seq) {
                 *probe = Probe::Spared;
             }
-            self.next += 1;
+            self.next_seq += 1;
         }
     }
 
     /// Whether a target's result is certain without further probes.
     fn is_decided(&self, target: usize) -> bool {
-        let is_well = self
-            .targets
-            .get(target)
-            .is_some_and(|target| target.is_well);
-        let is_tried = |probe: &&Probe| !matches!(probe, Probe::Due | Probe::Spared);
-        let is_answered = |probe: &&Probe| matches!(probe, Probe::Answered(_));
-        let answered = self.probes_of(target).filter(is_answered).count();
+        let mut answered: usize = 0;
+        let mut has_unanswered_probe = false;
+        for probe in self.probes_of(target) {
+            match probe {
+                Probe::Answered(_) => answered += 1,
+                Probe::Waiting { .. } | Probe::Fault(_) => has_unanswered_probe = true,
+                Probe::Due | Probe::Spared => {}
+            }
+        }
         if answered >= usize::from(self.plan.enough) {
             return true;
         }
         // One reply is enough from a target that has lost no probe in this round or the previous one.
-        is_well && answered > 0 && answered == self.probes_of(target).filter(is_tried).count()
+        let was_previous_round_lossless = self
+            .targets
+            .get(target)
+            .is_some_and(|target| target.is_well);
+        was_previous_round_lossless && answered > 0 && !has_unanswered_probe
     }
 }
 
@@ -360,7 +394,7 @@ mod tests {
     /// Sends all probes on time, and returns the sequence number, target and send time of each.
     fn send_all(round: &mut ProbeRound) -> Vec<(u16, ProbeTarget, Instant)> {
         let mut sent = Vec::new();
-        while round.next < round.probes.len() {
+        while round.has_unsent_probes() {
             let now = round.wake_at();
             let (target, seq) = round.due(now).expect("due when it asked to be woken");
             round.sent(now);
@@ -536,7 +570,7 @@ mod tests {
         round.heard(error(sent[1].0), sent[1].2);
         let tally = round.tallies()[0];
         assert_eq!((tally.answered, tally.prohibited), (1, 1));
-        assert_eq!(round.waiting, 3);
+        assert_eq!(round.unanswered, 3);
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Routes {
         if source.is_some_and(|source| !may_send_from(source)) {
             return Ok(LocalPath::unusable(PathState::NoAddress));
         }
-        let pinned = match interface.map(if_nametoindex).transpose() {
+        let required_interface = match interface.map(if_nametoindex).transpose() {
             Ok(index) => index,
             Err(Errno::ENODEV) => return Ok(LocalPath::unusable(PathState::NoInterface)),
             Err(errno) => return Err(errno.into()),
@@ -54,20 +54,21 @@ impl Routes {
         // If an interface is given and has no route to the address, a plain lookup still succeeds: the kernel assumes
         // that the address is directly on that link. Ask for the routing table's entry instead, which fails in that
         // case.
-        let lookup = if pinned.is_some() {
+        let lookup = if required_interface.is_some() {
             RouteLookup::Entry
         } else {
             RouteLookup::Route
         };
-        let Some(route) = self.lookup(lookup, target, source, pinned)? else {
+        let Some(route) = self.query_route(lookup, target, source, required_interface)? else {
             return Ok(LocalPath::unusable(PathState::NoRoute));
         };
         // The matching table entry may list other interfaces than the requested one.
-        let is_wanted = |hop: &&Hop| pinned.is_none_or(|wanted| wanted == hop.interface);
+        let is_wanted =
+            |hop: &&Hop| required_interface.is_none_or(|wanted| wanted == hop.interface);
         let Some(hop) = route.hops.iter().find(is_wanted) else {
             return Ok(LocalPath::unusable(PathState::NoRoute));
         };
-        let Some(link) = self.link(hop.interface)? else {
+        let Some(link) = self.link_state(hop.interface)? else {
             return Ok(LocalPath::unusable(PathState::NoInterface));
         };
         Ok(LocalPath {
@@ -91,34 +92,36 @@ impl Routes {
     ) -> io::Result<LocalPath> {
         let mut path = self.path(target, source, interface)?;
         if let Some(interface) = path.interface {
-            path.route = self.route(target, source, interface)?;
+            path.route = self.route_details(target, source, interface)?;
         }
         Ok(path)
     }
 
     /// Whether the address is local to this node.
     pub fn is_ours(&mut self, address: IpAddr) -> io::Result<bool> {
-        let route = self.lookup(RouteLookup::Route, address, None, None)?;
+        let route = self.query_route(RouteLookup::Route, address, None, None)?;
         Ok(route.is_some_and(|route| route.is_ours))
     }
 
-    /// Returns the route to `target` via this interface, if there is one.
+    /// Returns the type and local address of the route to `target` via this interface, if there is one.
     ///
     /// The route type comes from the routing table, so an ICMP redirect cannot make a host count as on-link.
-    fn route(
+    fn route_details(
         &mut self,
         target: IpAddr,
         source: Option<IpAddr>,
         interface: u32,
     ) -> io::Result<Option<Route>> {
-        let Some(entry) = self.lookup(RouteLookup::Entry, target, source, Some(interface))? else {
+        let Some(entry) = self.query_route(RouteLookup::Entry, target, source, Some(interface))?
+        else {
             return Ok(None);
         };
         let has_router = entry
             .hops
             .iter()
             .any(|hop| hop.interface == interface && hop.router.is_some());
-        let directness = if entry.bits == 0 {
+        let is_default_route = entry.bits == 0;
+        let directness = if is_default_route {
             Directness::DefaultRoute
         } else if has_router {
             Directness::OwnRoute
@@ -127,7 +130,7 @@ impl Routes {
         };
         // Look the route up again without the configured source address. The kernel then reports the source address
         // that it would choose itself, which identifies the local network through which the packets leave.
-        let route = self.lookup(RouteLookup::Route, target, None, Some(interface))?;
+        let route = self.query_route(RouteLookup::Route, target, None, Some(interface))?;
         let from = route.and_then(|route| route.from);
         Ok(from.map(|from| Route { directness, from }))
     }
@@ -135,12 +138,14 @@ impl Routes {
     /// Whether the next hop to `target` fails to answer ARP or NDP. Call this right after sending to `target`. Always
     /// false on links without neighbour resolution, such as tunnels.
     pub fn next_hop_is_silent(&mut self, target: IpAddr) -> io::Result<bool> {
-        let route = self.lookup(RouteLookup::Route, target, None, None)?;
+        let route = self.query_route(RouteLookup::Route, target, None, None)?;
         let Some(hop) = route.and_then(|route| route.hops.first().copied()) else {
             return Ok(false);
         };
-        let neighbour = netlink::ask_neighbour(hop.interface, hop.router.unwrap_or(target));
-        Ok(netlink::is_silent(self.query(&neighbour)?))
+        // Without a router, the target is on the link and is its own next hop.
+        let next_hop = hop.router.unwrap_or(target);
+        let response = self.query(&netlink::ask_neighbour(hop.interface, next_hop))?;
+        Ok(netlink::is_silent(response))
     }
 
     /// The interface and source address with which packets to `target` leave; None if there is no route.
@@ -151,7 +156,8 @@ impl Routes {
         interface: Option<&str>,
     ) -> Option<(u32, IpAddr)> {
         let interface = interface.map(if_nametoindex).transpose().ok()?;
-        let Ok(Some(route)) = self.lookup(RouteLookup::Route, target, source, interface) else {
+        let Ok(Some(route)) = self.query_route(RouteLookup::Route, target, source, interface)
+        else {
             return None;
         };
         let hop = route.hops.first()?;
@@ -179,12 +185,12 @@ impl Routes {
 
     /// Whether the interface is enabled but has no carrier.
     pub(crate) fn lacks_carrier(&mut self, index: u32) -> io::Result<bool> {
-        Ok(netlink::lacks_carrier(
-            self.query(&netlink::ask_link(index))?,
-        ))
+        let response = self.query(&netlink::ask_link(index))?;
+        Ok(netlink::lacks_carrier(response))
     }
 
-    fn lookup(
+    /// Asks the kernel for a route; `None` if it has none.
+    fn query_route(
         &mut self,
         lookup: RouteLookup,
         target: IpAddr,
@@ -196,7 +202,7 @@ impl Routes {
     }
 
     /// Returns the state of the interface with this index, from the cache if possible; `None` if it does not exist.
-    fn link(&mut self, index: u32) -> io::Result<Option<KernelLink>> {
+    fn link_state(&mut self, index: u32) -> io::Result<Option<KernelLink>> {
         if let Some(cached) = self.links.get(&index) {
             return Ok(Some(*cached));
         }
@@ -223,14 +229,16 @@ pub fn interface_name(path: LocalPath) -> Option<String> {
 
 /// Returns the subnet of a local address, or a host-length subnet if the kernel reports no netmask.
 pub fn subnet_of(local: IpAddr) -> SourceNetwork {
-    SourceNetwork::of(local, prefix_length(local).unwrap_or(u32::MAX))
+    let host_bits = if local.is_ipv4() { 32 } else { 128 };
+    SourceNetwork::of(local, prefix_length(local).unwrap_or(host_bits))
 }
 
 fn prefix_length(local: IpAddr) -> Option<u32> {
     let assigned = getifaddrs()
         .ok()?
         .find(|assigned| assigned.address.as_ref().and_then(ip_of) == Some(local))?;
-    match ip_of(assigned.netmask.as_ref()?)? {
+    let netmask = assigned.netmask.as_ref()?;
+    match ip_of(netmask)? {
         IpAddr::V4(mask) => Some(mask.to_bits().count_ones()),
         IpAddr::V6(mask) => Some(mask.to_bits().count_ones()),
     }

@@ -97,10 +97,11 @@ pub struct IcmpSocket {
 impl IcmpSocket {
     /// Opens a socket for one family.
     pub fn open(family: Family) -> Result<Self, FailReason> {
-        keep_timestamps();
+        keep_kernel_timestamps_enabled();
         let to_reason = |errno| reason_of("opening an ICMP socket", errno);
         let (socket, kind) = open_datagram_or_raw(family).map_err(to_reason)?;
         let cookie = (u128::from(random()) << 64 | u128::from(random())).to_ne_bytes();
+        // The cookie is random, so two of its bytes also serve as the identifier.
         let [low, high, ..] = cookie;
         let opened = IcmpSocket {
             socket,
@@ -151,8 +152,8 @@ impl IcmpSocket {
             // This failure may be the pending error of an earlier probe, which says nothing about this one. The failed
             // send has cleared the pending error, and the error queue still attributes it to the right probe, so it is
             // enough to send again.
-            let may_be_stale = errno == Errno::EINTR || self.has_queued_error();
-            if tries == SEND_TRIES_MAX || !may_be_stale {
+            let is_worth_retrying = errno == Errno::EINTR || self.has_queued_error();
+            if tries == SEND_TRIES_MAX || !is_worth_retrying {
                 return Err(classify_send_error(errno));
             }
         }
@@ -333,6 +334,7 @@ fn queued_error(
             | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error),
             _ => None,
         })?;
+    // An error that this host generated has no ICMP type and code.
     if error.ee_origin == libc::SO_EE_ORIGIN_LOCAL {
         Some(GatewayStatus::Unreachable)
     } else {
@@ -345,9 +347,9 @@ fn queued_error(
 /// The kernel timestamps arriving packets only while some socket requests timestamps, and enabling them takes a moment.
 /// Packets that arrive before then get the time at which they are read. Without a permanent socket, this would happen
 /// in every round, because each round opens new sockets.
-fn keep_timestamps() {
-    static KEPT: OnceLock<nix::Result<OwnedFd>> = OnceLock::new();
-    KEPT.get_or_init(|| {
+fn keep_kernel_timestamps_enabled() {
+    static PERMANENT_SOCKET: OnceLock<nix::Result<OwnedFd>> = OnceLock::new();
+    PERMANENT_SOCKET.get_or_init(|| {
         let flags = SockFlag::SOCK_CLOEXEC;
         let socket = socket(AddressFamily::Inet, SockType::Datagram, flags, None)?;
         setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
@@ -357,6 +359,7 @@ fn keep_timestamps() {
 
 /// Returns a random number that an off-path attacker cannot guess.
 pub(crate) fn random() -> u64 {
+    // The standard library keys each hasher from the system's random source.
     RandomState::new().build_hasher().finish()
 }
 
@@ -364,15 +367,20 @@ pub(crate) fn random() -> u64 {
 /// now. A timestamp outside that range indicates a wall clock step, and is replaced by the current time.
 fn arrival_time(last_read: Instant, stamp: Option<Duration>) -> Instant {
     let now = clock::now();
-    let age = stamp.and_then(|stamp| clock::wall().checked_sub(stamp));
-    let age = age.filter(|age| *age <= now.saturating_duration_since(last_read));
-    now.checked_sub(age.unwrap_or_default()).unwrap_or(now)
+    if let Some(stamp) = stamp
+        && let Some(age) = clock::wall().checked_sub(stamp)
+        && age <= now.saturating_duration_since(last_read)
+    {
+        now.checked_sub(age).unwrap_or(now)
+    } else {
+        now
+    }
 }
 
 /// Whether `net.ipv4.ping_group_range` lets this process open ICMP sockets of both families without `CAP_NET_RAW`. An
 /// unsupported family, such as disabled IPv6, counts as allowed.
 pub fn needs_no_privilege() -> bool {
-    let is_granted = |family| match open_as(SockType::Datagram, family) {
+    let is_granted = |family| match open_icmp_socket(SockType::Datagram, family) {
         Ok(_) => true,
         Err(errno) => errno == Errno::EAFNOSUPPORT,
     };
@@ -381,13 +389,13 @@ pub fn needs_no_privilege() -> bool {
 
 /// Opens an unprivileged ICMP socket, or a raw one if that fails.
 fn open_datagram_or_raw(family: Family) -> nix::Result<(OwnedFd, SocketKind)> {
-    match open_as(SockType::Datagram, family) {
+    match open_icmp_socket(SockType::Datagram, family) {
         Ok(socket) => Ok((socket, SocketKind::Datagram)),
-        Err(_) => open_as(SockType::Raw, family).map(|socket| (socket, SocketKind::Raw)),
+        Err(_) => open_icmp_socket(SockType::Raw, family).map(|socket| (socket, SocketKind::Raw)),
     }
 }
 
-fn open_as(kind: SockType, family: Family) -> nix::Result<OwnedFd> {
+fn open_icmp_socket(kind: SockType, family: Family) -> nix::Result<OwnedFd> {
     let (domain, protocol) = match family {
         Family::V4 => (AddressFamily::Inet, SockProtocol::Icmp),
         Family::V6 => (AddressFamily::Inet6, SockProtocol::IcmpV6),
@@ -444,41 +452,53 @@ pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
 /// receives it. Without a filter, a raw socket receives all ICMP traffic of the host. This one accepts only errors, and
 /// echo replies with this identifier, so that other traffic causes no wake-ups and cannot fill the buffer.
 fn build_bpf_filter(family: Family, ident: u16) -> Vec<SockFilter> {
-    const X_IS_IP_HEADER: u16 = 0xb1; // BPF_LDX | BPF_B | BPF_MSH
-    const LOAD_BYTE: u16 = 0x50; // BPF_LD | BPF_B | BPF_IND
-    const LOAD_HALF: u16 = 0x48; // BPF_LD | BPF_H | BPF_IND
+    const SET_X_TO_IPV4_HEADER_LEN: u16 = 0xb1; // BPF_LDX | BPF_B | BPF_MSH
+    const LOAD_U8: u16 = 0x50; // BPF_LD | BPF_B | BPF_IND
+    const LOAD_U16: u16 = 0x48; // BPF_LD | BPF_H | BPF_IND
     const JUMP_EQUAL: u16 = 0x15; // BPF_JMP | BPF_JEQ | BPF_K
     const JUMP_GREATER_EQUAL: u16 = 0x35; // BPF_JMP | BPF_JGE | BPF_K
     const RETURN: u16 = 0x06; // BPF_RET | BPF_K
-    let (request, reply) = family.echo_types();
-    // `first` is an extra first step for IPv4. It loads the length of the IP header into the index register X, to which
-    // the later loads add their offsets. `errors_end` is the first ICMP type after the error types.
-    let (first, errors_end) = match family {
-        Family::V4 => (Some((X_IS_IP_HEADER, 0, 0, 0)), 13),
-        // IPv6 packets are delivered without their IP header, so the BPF index register X stays 0.
-        Family::V6 => (None, 128),
+    const ICMP_TYPE_OFFSET: u32 = 0;
+    const ICMP_IDENT_OFFSET: u32 = 4;
+    // A filter returns how many bytes of the packet to keep.
+    const ACCEPT: u32 = u32::MAX;
+    const DROP: u32 = 0;
+
+    let statement = |opcode, operand| SockFilter::new(opcode, 0, 0, operand);
+    // A jump compares the loaded value with its operand, and then skips the given number of instructions.
+    let jump = |opcode, operand, skip_if_true, skip_if_false| {
+        SockFilter::new(opcode, skip_if_true, skip_if_false, operand)
     };
-    // Each step is an opcode, the number of steps that a jump skips if true and if false, and an operand.
-    let steps = [
-        // Load the ICMP type.
-        (LOAD_BYTE, 0, 0, 0),
-        // If the type is an echo reply, load its identifier (at byte 4), and jump to "Accept" if it is `ident` and to
-        // "Drop" if not. Any other type skips these two steps.
-        (JUMP_EQUAL, 0, 2, reply.into()),
-        (LOAD_HALF, 0, 0, 4),
-        (JUMP_EQUAL, 2, 3, ident.into()),
-        // Drop the types after the errors, and echo requests.
-        (JUMP_GREATER_EQUAL, 2, 0, errors_end),
-        (JUMP_EQUAL, 1, 0, request.into()),
-        // Accept.
-        (RETURN, 0, 0, u32::MAX),
-        // Drop.
-        (RETURN, 0, 0, 0),
-    ];
-    let steps = first.into_iter().chain(steps);
-    steps
-        .map(|(code, yes, no, value)| SockFilter::new(code, yes, no, value))
-        .collect()
+    let (request_type, reply_type) = family.echo_types();
+    let first_type_after_errors = match family {
+        Family::V4 => 13,
+        Family::V6 => 128,
+    };
+
+    let mut program = Vec::new();
+    // Loads are relative to the register X, which starts at 0. Only IPv4 packets arrive with their IP header.
+    if family == Family::V4 {
+        program.push(statement(SET_X_TO_IPV4_HEADER_LEN, 0));
+    }
+    program.extend([
+        // 0: Load the ICMP type.
+        statement(LOAD_U8, ICMP_TYPE_OFFSET),
+        // 1: Unless it is an echo reply, go to 4.
+        jump(JUMP_EQUAL, u32::from(reply_type), 0, 2),
+        // 2: Load the reply's identifier.
+        statement(LOAD_U16, ICMP_IDENT_OFFSET),
+        // 3: If it is ours, go to 6, and otherwise to 7.
+        jump(JUMP_EQUAL, u32::from(ident), 2, 3),
+        // 4: If the type is beyond the error types, go to 7.
+        jump(JUMP_GREATER_EQUAL, first_type_after_errors, 2, 0),
+        // 5: If it is an echo request, go to 7.
+        jump(JUMP_EQUAL, u32::from(request_type), 1, 0),
+        // 6
+        statement(RETURN, ACCEPT),
+        // 7
+        statement(RETURN, DROP),
+    ]);
+    program
 }
 
 #[cfg(test)]

@@ -6,14 +6,21 @@
 
 use super::icmp::{HEADER_LEN, fill_in_checksum, strip_ip_header};
 
+/// The ICMP type of a timestamp request.
 const REQUEST: u8 = 13;
+/// The ICMP type of a timestamp reply.
 const REPLY: u8 = 14;
 /// Message length: the header and three timestamps.
 const LEN: usize = HEADER_LEN + 12;
+/// Offset of the time at which the remote host received the request.
+const RECEIVE_TIME_OFFSET: usize = HEADER_LEN + 4;
+/// Offset of the time at which the remote host sent the reply.
+const TRANSMIT_TIME_OFFSET: usize = HEADER_LEN + 8;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// Builds a timestamp request for a raw socket.
 pub fn request(ident: u16) -> Vec<u8> {
+    // The type, the code and two bytes for the checksum. The sequence number and timestamps stay 0.
     let mut packet = vec![REQUEST, 0, 0, 0];
     packet.extend(ident.to_be_bytes());
     packet.resize(LEN, 0);
@@ -25,16 +32,20 @@ pub fn request(ident: u16) -> Vec<u8> {
 /// milliseconds. Returns `None` if it is not a reply to `ident`, or has non-standard timestamps (highest bit set).
 pub fn read(ident: u16, bytes: &[u8]) -> Option<(i64, i64)> {
     let icmp = strip_ip_header(bytes)?;
-    let is_answer = *icmp.first()? == REPLY && icmp.get(4..6)? == ident.to_be_bytes();
-    if !is_answer {
+    let &[icmp_type, _code, _, _, ident_high, ident_low] = icmp.first_chunk::<6>()?;
+    if icmp_type != REPLY || u16::from_be_bytes([ident_high, ident_low]) != ident {
         return None;
     }
-    let stamp = |at: usize| {
-        let stamp = u32::from_be_bytes(icmp.get(at..at + 4)?.try_into().ok()?);
-        Some(i64::from(stamp)).filter(|stamp| *stamp < DAY_MS)
-    };
-    // The receive timestamp is at byte 12 of the ICMP message, and the transmit timestamp at byte 16.
-    Some((stamp(12)?, stamp(16)?))
+    let received_ms = timestamp_at(icmp, RECEIVE_TIME_OFFSET)?;
+    let transmitted_ms = timestamp_at(icmp, TRANSMIT_TIME_OFFSET)?;
+    Some((received_ms, transmitted_ms))
+}
+
+/// Returns `None` if the message is too short, or if the value is not a time of day.
+fn timestamp_at(icmp: &[u8], offset: usize) -> Option<i64> {
+    let bytes = icmp.get(offset..)?.first_chunk::<4>()?;
+    let timestamp_ms = i64::from(u32::from_be_bytes(*bytes));
+    (timestamp_ms < DAY_MS).then_some(timestamp_ms)
 }
 
 /// Returns how many milliseconds the local clock is behind the remote one; negative if it is ahead.
@@ -49,6 +60,7 @@ pub fn behind_ms((received_ms, answered_ms): (i64, i64), request_ms: i64, reply_
     (outbound + inbound) / 2
 }
 
+/// Adds or subtracts whole days until the difference is within half a day of zero. For example, 23 h becomes -1 h.
 fn within_half_a_day(difference_ms: i64) -> i64 {
     (difference_ms + DAY_MS / 2).rem_euclid(DAY_MS) - DAY_MS / 2
 }

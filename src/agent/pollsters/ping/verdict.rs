@@ -46,8 +46,8 @@ pub type PingVerdict = Result<PingResult, FailReason>;
 /// however much loss is accepted.
 pub fn enough(count: u16, accepted_loss: f64) -> u16 {
     let is_enough = |answered: &u16| {
-        let lost = f64::from(count - answered) / f64::from(count.max(1));
-        lost <= accepted_loss + RATIO_EPSILON
+        let loss_ratio = loss_ratio(u32::from(count), u32::from(*answered));
+        is_acceptable(loss_ratio, accepted_loss)
     };
     (1..=count).find(is_enough).unwrap_or(count)
 }
@@ -58,17 +58,20 @@ pub fn weigh(tally: Option<&ProbeTally>, count: u16, accepted_loss: f64) -> Ping
     let Some(tally) = tally else {
         return Ok(PingResult::LOCAL_PATH_LOST);
     };
+    // A local fault, such as a lack of buffers, says nothing about the target.
     if let Some(fault) = tally.fault {
         return Err(fault);
     }
+    // A send failed because the link, address or route went away during the round.
     if tally.local_path > 0 {
         return Ok(PingResult::LOCAL_PATH_LOST);
     }
+    // Spared probes were skipped on purpose, because the result was already certain.
     if tally.sent + tally.spared < u32::from(count) {
         return Err(FailReason::ProbesNotSent);
     }
-    let loss_ratio = f64::from(tally.sent - tally.answered) / f64::from(tally.sent.max(1));
-    let status = if tally.answered > 0 && loss_ratio <= accepted_loss + RATIO_EPSILON {
+    let loss_ratio = loss_ratio(tally.sent, tally.answered);
+    let status = if tally.answered > 0 && is_acceptable(loss_ratio, accepted_loss) {
         GatewayStatus::Answered
     } else {
         cause_of_loss(tally)
@@ -78,6 +81,15 @@ pub fn weigh(tally: Option<&ProbeTally>, count: u16, accepted_loss: f64) -> Ping
         loss_ratio,
         rtt: tally.rtt,
     })
+}
+
+/// Returns the fraction of the sent probes that went unanswered; 0 if none was sent.
+fn loss_ratio(sent: u32, answered: u32) -> f64 {
+    f64::from(sent - answered) / f64::from(sent.max(1))
+}
+
+fn is_acceptable(loss_ratio: f64, accepted_loss: f64) -> bool {
+    loss_ratio <= accepted_loss + RATIO_EPSILON
 }
 
 /// Returns the most informative error received instead of replies.

@@ -41,7 +41,7 @@ pub(super) struct PluginItems {
     /// The valid items.
     pub(super) items: Vec<PluginItem>,
     /// The number of rejected items.
-    pub(super) refused: u64,
+    pub(super) rejected_count: u64,
     /// The first rejections, each with its reason.
     pub(super) rejections: Vec<String>,
     /// The meter and resource of every accepted item, to detect duplicates.
@@ -74,7 +74,7 @@ impl PluginItems {
 
     /// Counts a rejected item, and keeps its name and the reason if it is among the first few.
     fn reject(&mut self, name: &str, why: &str) {
-        self.refused += 1;
+        self.rejected_count += 1;
         if self.rejections.len() < LOGGED_REJECTIONS_MAX {
             let name: String = name.chars().take(METER_CHARS_MAX).collect();
             let why: String = why.chars().take(REASON_CHARS_MAX).collect();
@@ -83,20 +83,20 @@ impl PluginItems {
     }
 
     /// Returns a result in which the whole output is rejected for this reason.
-    pub(super) fn nothing(why: &'static str) -> Self {
+    pub(super) fn all_rejected(why: &'static str) -> Self {
         let mut items = PluginItems::default();
         items.reject("plug-in output", why);
         items
     }
 
     /// Whether the plug-in produced output but no valid item.
-    pub(super) fn is_garbage(&self) -> bool {
-        self.items.is_empty() && self.refused > 0
+    pub(super) fn has_only_rejections(&self) -> bool {
+        self.items.is_empty() && self.rejected_count > 0
     }
 }
 
 /// Whether a text has at most `chars_max` characters and no control characters.
-pub(super) fn is_short(text: &str, chars_max: usize) -> bool {
+pub(super) fn is_short_and_printable(text: &str, chars_max: usize) -> bool {
     text.chars().count() <= chars_max && !text.chars().any(char::is_control)
 }
 
@@ -121,7 +121,7 @@ mod tests {
         for (meter, resource) in [("a", None), ("a", Some("x")), ("b", None), ("a", Some("x"))] {
             found.add("x", item(meter, resource));
         }
-        assert_eq!((found.items.len(), found.refused), (3, 1));
+        assert_eq!((found.items.len(), found.rejected_count), (3, 1));
         assert_eq!(found.rejections, ["x: duplicate meter and resource"]);
     }
 
@@ -131,12 +131,12 @@ mod tests {
         for number in 0..=ITEMS_MAX {
             found.add("x", item(&format!("a.{number}"), None));
         }
-        assert_eq!((found.items.len(), found.refused), (ITEMS_MAX, 1));
+        assert_eq!((found.items.len(), found.rejected_count), (ITEMS_MAX, 1));
     }
 
     #[test]
     fn empty_output_is_not_garbage() {
-        assert!(!PluginItems::default().is_garbage());
-        assert!(PluginItems::nothing("why").is_garbage());
+        assert!(!PluginItems::default().has_only_rejections());
+        assert!(PluginItems::all_rejected("why").has_only_rejections());
     }
 }

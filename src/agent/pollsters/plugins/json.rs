@@ -13,7 +13,9 @@ use ha_model::{MeterType, Value, Volume};
 use serde::Deserialize;
 use serde_json::{Number, Value as Json};
 
-use super::item::{METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX, is_short};
+use super::item::{
+    METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX, is_short_and_printable,
+};
 
 /// Maximum length of a resource ID, as limited by the database. An item with a longer one is rejected.
 const RESOURCE_CHARS_MAX: usize = 255;
@@ -42,13 +44,13 @@ struct JsonSample {
 /// rejected.
 pub(super) fn read(name: &str, output: &[u8], reserved: &[String]) -> PluginItems {
     let Ok(text) = std::str::from_utf8(output) else {
-        return PluginItems::nothing("invalid UTF-8");
+        return PluginItems::all_rejected("invalid UTF-8");
     };
     let text = text.trim();
     let mut parsed = PluginItems::default();
     if text.starts_with('[') {
         let Ok(items) = serde_json::from_str::<Vec<Json>>(text) else {
-            return PluginItems::nothing("invalid JSON array");
+            return PluginItems::all_rejected("invalid JSON array");
         };
         for value in &items {
             parsed.add(&label_of(value), parse_item(name, value, reserved));
@@ -82,7 +84,7 @@ fn parse_item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginIte
         ));
     }
     if let Some(resource) = &sample.resource_id
-        && (resource.is_empty() || !is_short(resource, RESOURCE_CHARS_MAX))
+        && (resource.is_empty() || !is_short_and_printable(resource, RESOURCE_CHARS_MAX))
     {
         return Err("resource_id must have 1 to 255 printable characters".to_owned());
     }
@@ -94,7 +96,7 @@ fn parse_item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginIte
     }
     let kind =
         MeterType::from_name(&sample.kind).ok_or("type must be gauge, delta or cumulative")?;
-    if !is_short(&sample.unit, UNIT_CHARS_MAX) {
+    if !is_short_and_printable(&sample.unit, UNIT_CHARS_MAX) {
         return Err("unit is too long or contains control characters".to_owned());
     }
     let volume = parse_volume(&sample.volume).ok_or("volume must be a finite number")?;
@@ -142,7 +144,9 @@ fn parse_metadata_value(value: &Json) -> Option<Value> {
             Volume::Int(number) => Value::Int(number.into()),
             Volume::Float(number) => Value::Float(number),
         }),
-        Json::String(text) if is_short(text, TEXT_CHARS_MAX) => Some(text.as_str().into()),
+        Json::String(text) if is_short_and_printable(text, TEXT_CHARS_MAX) => {
+            Some(text.as_str().into())
+        }
         _ => None,
     }
 }
@@ -227,10 +231,14 @@ mod tests {
             "[".repeat(100_000),
         ] {
             let found = read_one(&bad);
-            assert!(found.is_garbage(), "{bad:.80}: {found:?}");
+            assert!(found.has_only_rejections(), "{bad:.80}: {found:?}");
             if !bad.starts_with('[') {
                 let found = read_one(&format!("{bad}\n{GOOD}"));
-                assert_eq!((found.items.len(), found.refused), (1, 1), "{bad:.80}");
+                assert_eq!(
+                    (found.items.len(), found.rejected_count),
+                    (1, 1),
+                    "{bad:.80}"
+                );
             }
         }
         let many: Vec<String> = (0..=METADATA_MAX).map(|n| format!("\"k{n}\": 1")).collect();
@@ -241,9 +249,9 @@ mod tests {
                 &metadata(count),
             )
         };
-        assert!(!read_one(&with_keys(METADATA_MAX)).is_garbage());
-        assert!(read_one(&with_keys(METADATA_MAX + 1)).is_garbage());
-        assert!(read("p", b"\xff", &[]).is_garbage());
+        assert!(!read_one(&with_keys(METADATA_MAX)).has_only_rejections());
+        assert!(read_one(&with_keys(METADATA_MAX + 1)).has_only_rejections());
+        assert!(read("p", b"\xff", &[]).has_only_rejections());
     }
 
     fn assert_bounded(found: &PluginItems) {
@@ -282,7 +290,7 @@ mod tests {
             .map(|n| GOOD.replace("sda", &n.to_string()))
             .collect();
         let found = read_one(&lines.join("\n"));
-        assert_eq!((found.items.len(), found.refused), (ITEMS_MAX, 20));
+        assert_eq!((found.items.len(), found.rejected_count), (ITEMS_MAX, 20));
         assert_bounded(&found);
     }
 
@@ -300,7 +308,7 @@ mod tests {
             assert_bounded(&read_one(&noise));
             let found = read_one(&samples.join("\n"));
             assert_bounded(&found);
-            let rejected = usize::try_from(found.refused).unwrap();
+            let rejected = usize::try_from(found.rejected_count).unwrap();
             prop_assert_eq!(found.items.len() + rejected, samples.len());
         }
 

@@ -89,9 +89,9 @@ impl Plugin {
         parsed: PluginItems,
         timestamp: UtcTime,
     ) -> Result<Vec<Sample>, FailReason> {
-        self.refused += parsed.refused;
+        self.refused += parsed.rejected_count;
         tracing::debug!(name = self.spec.name, refused = ?parsed.rejections, "parsed plug-in output");
-        if parsed.is_garbage() {
+        if parsed.has_only_rejections() {
             return Err(FailReason::PluginGarbage);
         }
         let sample = |item: PluginItem| {

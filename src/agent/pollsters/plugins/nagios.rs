@@ -19,12 +19,12 @@ const DIGITS_MAX: usize = 64;
 /// Parses the exit status and output of one run of plug-in `name`.
 pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
     let Some(status_name) = usize::try_from(status).ok().and_then(|at| STATUS.get(at)) else {
-        return PluginItems::nothing("exit status must be 0, 1, 2 or 3");
+        return PluginItems::all_rejected("exit status must be 0, 1, 2 or 3");
     };
     let text = String::from_utf8_lossy(output);
     // A crashed program typically prints nothing and exits with 1, which must not be read as a warning.
     if text.trim().is_empty() {
-        return PluginItems::nothing("the status line is missing");
+        return PluginItems::all_rejected("the status line is missing");
     }
     let mut parsed = PluginItems::default();
     let verdict = PluginItem {
@@ -206,7 +206,7 @@ mod tests {
     fn empty_output_and_unknown_exit_status_are_rejected() {
         for (status, text) in [(0, ""), (1, "  \n"), (4, "OK"), (-1, "OK"), (139, "OK")] {
             assert!(
-                read("p", status, text.as_bytes()).is_garbage(),
+                read("p", status, text.as_bytes()).has_only_rejections(),
                 "{status} {text:?}"
             );
         }
@@ -269,7 +269,7 @@ mod tests {
             ("OK|", &[]),
         ] {
             assert_eq!(numbers(text), owned(expected), "{text}");
-            assert_eq!(read("p", 0, text.as_bytes()).refused, 0, "{text}");
+            assert_eq!(read("p", 0, text.as_bytes()).rejected_count, 0, "{text}");
         }
         assert_eq!(
             read("p", 0, b"OK|n=12c").items[1].kind,
@@ -297,9 +297,9 @@ mod tests {
         ] {
             let text = format!("OK|a=1 {bad}");
             let found = read("p", 0, text.as_bytes());
-            let read = found.items.len() + usize::try_from(found.refused).unwrap();
+            let read = found.items.len() + usize::try_from(found.rejected_count).unwrap();
             assert_eq!(read, 3, "{bad}: {found:?}");
-            assert!(!found.is_garbage());
+            assert!(!found.has_only_rejections());
         }
         let label = "x".repeat(METER_CHARS_MAX - 2);
         assert_eq!(numbers(&format!("OK|{label}=1")).len(), 1);

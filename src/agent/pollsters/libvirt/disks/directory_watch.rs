@@ -167,7 +167,7 @@ impl Directory {
         let mut next = self.with_stores(resolver.directory_storage(path));
         let is_on_shared_storage = next.stores.iter().any(|store| is_shared_directory(store));
         if is_on_shared_storage
-            && let Some(located) = resolver.locate(path)
+            && let Some(located) = resolver.resolve_host_path(path)
             && let Some(mount) = resolver.mount(&located)
         {
             next.fault = match io_probe::stat(&mount.point, TIMEOUT) {

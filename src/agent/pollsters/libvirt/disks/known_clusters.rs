@@ -4,8 +4,8 @@
 //! therefore noted while a configuration file still lists them, and remembered for as long as the guest is on this host.
 //! An address alone is never remembered, since another cluster may get it later.
 //!
-//! An fsid is the unique ID of a Ceph cluster. A *list* is one entry of an instance's `rbd_monitors`: the
-//! comma-separated monitor addresses of a disk.
+//! An fsid is the unique ID of a Ceph cluster. A *monitor list* holds the monitor addresses of one disk, such as
+//! `10.0.0.1:6789,10.0.0.2:6789`. An instance's `rbd_monitors` metadata has one entry for each distinct monitor list.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,11 +20,12 @@ use crate::pollsters::storage_memory::SharedMemory;
 
 /// Maximum number of monitor lists for which an instance's fsids are reported, so that its state reading fits into a
 /// small datagram. With more, the decider compares the monitors.
-const LISTS_MAX: usize = 4;
+const MONITOR_LISTS_MAX: usize = 4;
 
 /// The clusters that Nova's and Cinder's files describe now, and those that guests were seen on earlier.
 pub(crate) struct KnownClusters {
     configured_clusters: Vec<CephCluster>,
+    /// Holds the fsids that were found earlier, by instance and monitor list.
     memory: SharedMemory,
 }
 
@@ -35,9 +36,13 @@ impl KnownClusters {
         container: &[ContainerMount],
         memory: &SharedMemory,
     ) -> Self {
-        let nova = NovaConfig::read().map(|config| config.ceph);
+        let nova_client = match NovaConfig::read() {
+            Some(config) => config.ceph,
+            None => CephClient::default(),
+        };
+        // A file that cannot be read is skipped.
         let mut configured_clusters = Vec::new();
-        configured_clusters.extend(nova.unwrap_or_default().read_as_nova(container));
+        configured_clusters.extend(nova_client.read_as_nova(container));
         if let Some(directory) = directory {
             for conf in conf_files(&directory.join("ceph")).unwrap_or_default() {
                 configured_clusters.extend(CephClient::of_cinder(conf).read());
@@ -49,13 +54,18 @@ impl KnownClusters {
         }
     }
 
-    /// Returns `rbd_fsids` for an instance's `rbd_monitors`: one entry for each list, or none if no fsid is known.
-    pub(in crate::pollsters::libvirt) fn fsids(&self, uuid: &str, lists: &[String]) -> Vec<String> {
-        let fsids: Vec<Option<String>> = lists
+    /// Returns the fsid, or `unknown`, for each monitor list of instance `uuid`. The result is empty if no fsid is
+    /// known, or if there are too many lists to report.
+    pub(in crate::pollsters::libvirt) fn fsids(
+        &self,
+        uuid: &str,
+        monitor_lists: &[String],
+    ) -> Vec<String> {
+        let fsids: Vec<Option<String>> = monitor_lists
             .iter()
-            .map(|list| self.find_fsid(uuid, list))
+            .map(|monitor_list| self.find_and_remember_fsid(uuid, monitor_list))
             .collect();
-        if lists.len() > LISTS_MAX || fsids.iter().all(Option::is_none) {
+        if monitor_lists.len() > MONITOR_LISTS_MAX || fsids.iter().all(Option::is_none) {
             return Vec::new();
         }
         fsids
@@ -64,63 +74,78 @@ impl KnownClusters {
             .collect()
     }
 
-    /// Returns the currently configured monitors, as `HOST:PORT`, of the cluster that `list` belongs to. `list` is an
-    /// entry of the `rbd_monitors` of instance `uuid`.
-    pub(super) fn current_monitors(&self, uuid: &str, list: &str) -> Option<Vec<String>> {
-        let fsid = self.find_fsid(uuid, list)?;
+    /// Returns the currently configured monitors, as `HOST:PORT`, of the cluster that holds a disk of instance `uuid`.
+    /// They can differ from the disk's `monitor_list`, which is as old as the guest.
+    pub(super) fn current_monitors(&self, uuid: &str, monitor_list: &str) -> Option<Vec<String>> {
+        let fsid = self.find_and_remember_fsid(uuid, monitor_list)?;
         let cluster = self
             .configured_clusters
             .iter()
             .find(|cluster| cluster.fsid.as_ref() == Some(&fsid) && !cluster.monitors.is_empty())?;
-        let prefix = ProbeKind::Ceph.prefix();
-        Some(
-            cluster
-                .monitors
-                .iter()
-                .map(|name| name.trim_start_matches(prefix).to_owned())
-                .collect(),
-        )
+        // The cluster's monitors have the form `ceph://HOST:PORT`.
+        let scheme = ProbeKind::Ceph.prefix();
+        let addresses = cluster
+            .monitors
+            .iter()
+            .map(|monitor| monitor.trim_start_matches(scheme).to_owned());
+        Some(addresses.collect())
     }
 
-    /// Returns the fsid of the cluster that holds the disks of instance `uuid` with the monitors in `list`. The first
-    /// match with a configured cluster is remembered.
-    fn find_fsid(&self, uuid: &str, list: &str) -> Option<String> {
+    /// Returns the fsid of the cluster that holds the disks of instance `uuid` with these monitors, and remembers it.
+    fn find_and_remember_fsid(&self, uuid: &str, monitor_list: &str) -> Option<String> {
         // Prefer the remembered fsid. A disk never moves to another cluster, but another cluster may take over the
         // addresses of the disk's old monitors.
-        if let Some(fsid) = self.memory.ceph_fsid(uuid, list) {
+        if let Some(fsid) = self.memory.ceph_fsid(uuid, monitor_list) {
             return Some(fsid);
         }
-        let monitors = services_of(ProbeKind::Ceph, list);
-        let matching = self
+        let fsid = self.configured_fsid(monitor_list)?;
+        self.memory.remember_ceph_fsid(uuid, monitor_list, fsid);
+        Some(fsid.clone())
+    }
+
+    /// Returns the fsid that the configuration files give for these monitors, if they give exactly one.
+    fn configured_fsid(&self, monitor_list: &str) -> Option<&String> {
+        let monitors = services_of(ProbeKind::Ceph, monitor_list);
+        let fsids: BTreeSet<&String> = self
             .configured_clusters
             .iter()
-            .filter(|cluster| cluster.lists_most_of(&monitors));
-        let mut fsids: BTreeSet<&String> = matching.flat_map(|cluster| &cluster.fsid).collect();
-        let fsid = fsids.pop_first()?;
-        if !fsids.is_empty() {
+            .filter(|cluster| cluster.has_majority_of(&monitors))
+            .filter_map(|cluster| cluster.fsid.as_ref())
+            .collect();
+        if fsids.len() > 1 {
             // Two files claim these monitors for different clusters, so one is outdated.
             return None;
         }
-        self.memory.remember_ceph_fsid(uuid, list, fsid);
-        Some(fsid.clone())
+        fsids.first().copied()
     }
 }
 
 impl CephCluster {
-    /// Whether the cluster's configuration lists more than half of `monitors`. One match among several is not enough,
+    /// Whether the cluster's configuration has more than half of `monitors`. One match among several is not enough,
     /// because it could be an outdated line in the file.
-    fn lists_most_of(&self, monitors: &[String]) -> bool {
-        let is_listed = |monitor: &&String| {
-            self.monitors.iter().any(|configured| {
-                // A monitor can listen on both standard ports, and the two lists may name different ones.
-                let have_standard_ports =
-                    other_port(configured).is_some() && other_port(monitor).is_some();
-                configured == *monitor
-                    || (have_standard_ports && server(configured) == server(monitor))
-            })
-        };
-        2 * monitors.iter().filter(is_listed).count() > monitors.len()
+    fn has_majority_of(&self, monitors: &[String]) -> bool {
+        let matching = monitors.iter().filter(|monitor| self.has_monitor(monitor));
+        matching.count() > monitors.len() / 2
     }
+
+    fn has_monitor(&self, monitor: &str) -> bool {
+        self.monitors
+            .iter()
+            .any(|configured| is_same_monitor(configured, monitor))
+    }
+}
+
+/// Whether two addresses belong to the same monitor, which can listen on both standard ports, 3300 and 6789.
+fn is_same_monitor(first: &str, second: &str) -> bool {
+    if has_standard_port(first) && has_standard_port(second) {
+        server(first) == server(second)
+    } else {
+        first == second
+    }
+}
+
+fn has_standard_port(monitor: &str) -> bool {
+    other_port(monitor).is_some()
 }
 
 #[cfg(test)]
@@ -152,7 +177,7 @@ mod tests {
             (&[ours, ("other", "10.0.0.2 10.0.0.3")], None),
             (&[], None),
         ] {
-            let fsid = clusters(files, &SharedMemory::default()).find_fsid("web", OLD);
+            let fsid = clusters(files, &SharedMemory::default()).find_and_remember_fsid("web", OLD);
             assert_eq!(fsid.as_deref(), expected, "{files:?}");
         }
     }
@@ -173,10 +198,10 @@ mod tests {
         assert!(after.fsids("db", &lists).is_empty());
 
         let reused = clusters(&[("ours", "10.0.0.4"), ("other", OLD)], &memory);
-        assert_eq!(reused.find_fsid("web", OLD).unwrap(), "ours");
-        assert_eq!(reused.find_fsid("db", OLD).unwrap(), "other");
+        assert_eq!(reused.find_and_remember_fsid("web", OLD).unwrap(), "ours");
+        assert_eq!(reused.find_and_remember_fsid("db", OLD).unwrap(), "other");
 
         memory.retain_ceph_fsids(|uuid| uuid != "web");
-        assert_eq!(after.find_fsid("web", OLD), None);
+        assert_eq!(after.find_and_remember_fsid("web", OLD), None);
     }
 }

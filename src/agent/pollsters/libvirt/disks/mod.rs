@@ -35,6 +35,7 @@ pub(crate) use self::known_clusters::KnownClusters;
 pub(super) use self::nfs_mounts::NfsMount;
 pub(super) use self::nova_config::NovaConfig;
 pub(super) use self::nova_storage::HostStorage;
+use self::nova_storage::instances_directory;
 use self::services::Disks;
 use super::domain::{self, DiskSource, Domain};
 use super::link::LibvirtLink;
@@ -85,7 +86,7 @@ impl Backing {
 
 /// Returns the backing storage of a file, given its path without symbolic links.
 pub(crate) fn of_mounted_file(path: &Path) -> Vec<String> {
-    let backings = Resolver::new().file_system(path);
+    let backings = Resolver::new().file_system_backing(path);
     backings.iter().map(Backing::text).collect()
 }
 
@@ -107,12 +108,13 @@ pub(crate) fn of_guests(
     let mut servers_by_storage = Disks::new();
     for domain in &domains {
         for disk in &domain.disk_sources {
-            let current_monitors = resolver
-                .rbd_monitors(slice::from_ref(disk))
+            // A disk has one monitor list if it is on Ceph, and none otherwise.
+            let monitor_lists = resolver.rbd_monitors(slice::from_ref(disk));
+            let current_monitors = monitor_lists
                 .first()
-                .and_then(|list| clusters.current_monitors(&domain.uuid, list));
-            let servers = current_monitors.unwrap_or_else(|| disk_servers(disk));
-            for backing in resolver.resolve(disk) {
+                .and_then(|monitor_list| clusters.current_monitors(&domain.uuid, monitor_list));
+            let servers = current_monitors.unwrap_or_else(|| servers_in_xml(disk));
+            for backing in resolver.disk_backing(disk) {
                 let storage_servers = servers_by_storage.entry(backing.text()).or_default();
                 storage_servers.extend(servers.iter().cloned());
             }
@@ -145,7 +147,7 @@ fn read_domains(link: &mut LibvirtLink) -> Result<Vec<Domain>, FailReason> {
 
 /// Returns the servers that the domain XML names for a disk: the hosts of a network disk, or the portal of an iSCSI
 /// device.
-fn disk_servers(disk: &DiskSource) -> Vec<String> {
+fn servers_in_xml(disk: &DiskSource) -> Vec<String> {
     match disk {
         DiskSource::Network { servers, .. } => servers.clone(),
         DiskSource::Block(path) => {
@@ -171,11 +173,13 @@ pub(super) struct DiskReport {
     pub(super) rbd_monitors: Vec<String>,
     /// The fsid (the unique ID of a Ceph cluster) for each entry of `rbd_monitors`, from [`KnownClusters`].
     pub(super) rbd_fsids: Vec<String>,
-    /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
+    /// Locations of the disks other than Cinder volumes and swap. An evacuation rebuilds these disks unless the new
+    /// host can access them. Unlike in `disks`, a shared file system is named with its directory, such as
+    /// `nfs:filer:/nova/instances`.
     pub(super) nova_storage: Vec<String>,
     /// Locations of the disks that Nova itself created, other than files. They show where Nova stores disks on this
     /// host.
-    pub(super) host_storage: Vec<String>,
+    pub(super) non_file_storage: Vec<String>,
     /// For the disks that Nova created as files, the instances directories that hold them, such as
     /// `/var/lib/nova/instances`. The paths are those that Nova sees.
     pub(super) directories: BTreeSet<PathBuf>,
@@ -191,8 +195,8 @@ impl DiskReport {
 
 /// Sorts the entries and removes duplicates. Entries beyond [`LIST_BYTES_MAX`] are replaced by a single
 /// `unknown:truncated`.
-fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
-    let distinct: BTreeSet<String> = entries.collect();
+fn sort_and_truncate(entries: impl IntoIterator<Item = String>) -> Vec<String> {
+    let distinct: BTreeSet<String> = entries.into_iter().collect();
     let mut kept = BTreeSet::new();
     let mut bytes = 0;
     for text in distinct {
@@ -228,64 +232,78 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
+    /// Creates a resolver for the host's own paths.
     fn new() -> Self {
         Self::for_nova(&[])
     }
 
-    /// Creates a resolver for the paths that Nova and libvirt name.
+    /// Creates a resolver for paths as Nova and libvirt see them, from inside their containers if they have any.
     pub(super) fn for_nova(container: &[ContainerMount]) -> Self {
         // kolla-ansible shares this directory with the host, wherever the rest of /var/lib/nova comes from.
-        let volumes = ContainerMount {
+        let volume_directory = ContainerMount {
             host: NOVA_MOUNTS.into(),
             container: NOVA_MOUNTS.into(),
         };
         Resolver {
             mounts: OnceCell::new(),
             devices: BlockDevices::new("/sys".into()),
-            container: [&[volumes], container].concat(),
+            container: [&[volume_directory], container].concat(),
         }
     }
 
     /// Resolves the backing storage of an instance's disks.
     pub(super) fn report(&self, domain: &Domain) -> DiskReport {
-        let stores_of = |disk| self.nova_storage(disk, &domain.uuid);
-        // Nova puts the instance's UUID into the path or name of each disk that it creates.
-        let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
+        let disks = self.backing_storage_list(&domain.disk_sources);
+        let rbd_monitors = self.rbd_monitors(&domain.disk_sources);
+
+        let mut all_locations = Vec::new();
+        let mut non_file_locations = Vec::new();
         let mut directories = BTreeSet::new();
-        let mut non_file_disks = Vec::new();
-        for disk in domain.nova_disks.iter().filter(is_named_by_nova) {
-            if let DiskSource::File(path) = disk {
-                let path = Path::new(path);
-                let levels = nova_storage::depth(path, &domain.uuid);
-                directories.extend(path.ancestors().nth(levels).map(Path::to_owned));
-            } else {
-                non_file_disks.push(disk);
+        for disk in &domain.nova_disks {
+            let locations = self.nova_storage(disk, &domain.uuid);
+            // Nova puts the instance's UUID into the path or name of each disk that it creates.
+            let is_created_by_nova = disk.location().contains(&domain.uuid);
+            if is_created_by_nova {
+                match disk {
+                    DiskSource::File(path) => {
+                        directories.extend(instances_directory(Path::new(path), &domain.uuid));
+                    }
+                    _ => non_file_locations.extend(locations.iter().cloned()),
+                }
             }
+            all_locations.extend(locations);
         }
         DiskReport {
-            disks: self.describe(&domain.disk_sources),
-            rbd_monitors: self.rbd_monitors(&domain.disk_sources),
+            disks,
+            rbd_monitors,
+            // The caller fills these in from `KnownClusters`.
             rbd_fsids: Vec::new(),
-            nova_storage: bounded(domain.nova_disks.iter().flat_map(stores_of)),
-            host_storage: bounded(non_file_disks.into_iter().flat_map(stores_of)),
+            nova_storage: sort_and_truncate(all_locations),
+            non_file_storage: sort_and_truncate(non_file_locations),
             directories,
         }
     }
 
-    /// Returns the backing storage of these disks, sorted and deduplicated. Local swap disks are omitted.
-    fn describe(&self, disks: &[DiskSource]) -> Vec<String> {
-        let backings = disks.iter().flat_map(|disk| {
-            let backings = self.resolve(disk).into_iter();
-            backings.filter(|backing| !(disk.is_swap() && backing.is_local()))
-        });
-        bounded(backings.map(|backing| backing.text()))
+    /// Returns the backing storage of these disks, sorted and deduplicated. Local swap disks are omitted, because
+    /// they hold nothing that survives a reboot.
+    fn backing_storage_list(&self, disks: &[DiskSource]) -> Vec<String> {
+        let mut entries = Vec::new();
+        for disk in disks {
+            for backing in self.disk_backing(disk) {
+                let is_local_swap = disk.is_swap() && backing.is_local();
+                if !is_local_swap {
+                    entries.push(backing.text());
+                }
+            }
+        }
+        sort_and_truncate(entries)
     }
 
     /// Returns the backing storage of one disk. A RAID or device-mapper device can have several.
-    fn resolve(&self, disk: &DiskSource) -> Vec<Backing> {
+    fn disk_backing(&self, disk: &DiskSource) -> Vec<Backing> {
         match disk {
-            DiskSource::File(path) => match self.locate(Path::new(path)) {
-                Some(path) => self.file_system(&path),
+            DiskSource::File(path) => match self.resolve_host_path(Path::new(path)) {
+                Some(path) => self.file_system_backing(&path),
                 None => Backing::unknown("file"),
             },
             DiskSource::Block(path) => self.devices.by_path(path),
@@ -303,7 +321,7 @@ impl Resolver {
     }
 
     /// Returns the host's path, without symlinks, for a path that Nova or libvirt names.
-    fn locate(&self, path: &Path) -> Option<PathBuf> {
+    fn resolve_host_path(&self, path: &Path) -> Option<PathBuf> {
         self.resolve_symlinks(&ContainerMount::host_path(&self.container, path), LINKS_MAX)
     }
 
@@ -314,32 +332,36 @@ impl Resolver {
     /// libvirt may run in a container, where the same path refers to a different file, so calling it local could be
     /// wrong.
     fn resolve_symlinks(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
-        let mut walked = PathBuf::new();
+        let mut prefix = PathBuf::new();
         let mut components = path.components();
         while let Some(component) = components.next() {
             if component == Component::ParentDir {
                 // The prefix resolved so far contains no symlinks, so `..` refers to its parent directory.
-                let parent = walked.parent().unwrap_or(&walked);
+                let parent = prefix.parent().unwrap_or(&prefix);
                 return self.resolve_symlinks(&parent.join(components), links_left);
             }
-            walked.push(component);
+            prefix.push(component);
 
-            match self.inspect(&walked) {
+            match self.inspect(&prefix) {
                 PathEntry::Plain => {
+                    let is_last_component = prefix == path;
                     // Existing on a local disk proves nothing below `NOVA_MOUNTS`, where a volume may just not be
                     // mounted at the moment.
-                    if walked == path && !walked.starts_with(NOVA_MOUNTS) {
-                        return Some(walked);
+                    if is_last_component && !prefix.starts_with(NOVA_MOUNTS) {
+                        return Some(prefix);
                     }
                 }
                 PathEntry::Symlink(target) if links_left > 0 => {
-                    walked.pop();
-                    let resolved = self.follow_link(&walked, target.join(components));
+                    // Replace the link by its target, keep the remaining components, and start over.
+                    prefix.pop();
+                    let resolved = self.follow_link(&prefix, target.join(components));
                     return self.resolve_symlinks(&resolved, links_left - 1);
                 }
                 // Only root may search a container engine's volumes, so a path below `container_mounts` is accepted as
-                // it is.
-                PathEntry::Inaccessible if self.is_in_container_mount(path) => {
+                // it is. `NOVA_MOUNTS` is excluded for the same reason as above.
+                PathEntry::Inaccessible
+                    if self.is_mounted_into_container(path) && !path.starts_with(NOVA_MOUNTS) =>
+                {
                     return Some(path.to_owned());
                 }
                 PathEntry::Symlink(_) | PathEntry::Inaccessible | PathEntry::Missing => break,
@@ -373,42 +395,36 @@ impl Resolver {
     /// Returns the host's path for the `target` of a symlink in `directory`.
     fn follow_link(&self, directory: &Path, mut target: PathBuf) -> PathBuf {
         // A link inside a container's mount names its target as the container sees it.
-        if self
-            .container
-            .iter()
-            .any(|mount| directory.starts_with(&mount.host))
-        {
+        if self.is_mounted_into_container(directory) {
             target = ContainerMount::host_path(&self.container, &target);
         }
         directory.join(target)
     }
 
     fn is_on_local_disk(&self, path: &Path) -> bool {
-        self.file_system(path).iter().all(Backing::is_local)
+        self.file_system_backing(path).iter().all(Backing::is_local)
     }
 
-    /// Whether `container_mounts` says that libvirt sees this path of the host.
-    fn is_in_container_mount(&self, path: &Path) -> bool {
-        !path.starts_with(NOVA_MOUNTS)
-            && self
-                .container
-                .iter()
-                .any(|mount| path.starts_with(&mount.host))
+    /// Whether this path of the host is visible inside the containers of Nova and libvirt.
+    fn is_mounted_into_container(&self, path: &Path) -> bool {
+        self.container
+            .iter()
+            .any(|mount| path.starts_with(&mount.host))
     }
 
     fn mounts(&self) -> &[Mount] {
         self.mounts.get_or_init(|| {
             let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
-            Mount::all(&String::from_utf8_lossy(&table))
+            Mount::parse_table(&String::from_utf8_lossy(&table))
         })
     }
 
     fn mount(&self, path: &Path) -> Option<&Mount> {
-        Mount::among(path, self.mounts())
+        Mount::containing(path, self.mounts())
     }
 
     /// Returns the backing storage of the file system that contains `path`, according to the mount table.
-    fn file_system(&self, path: &Path) -> Vec<Backing> {
+    fn file_system_backing(&self, path: &Path) -> Vec<Backing> {
         let Some(mount) = self.mount(path) else {
             return Backing::unknown("file");
         };

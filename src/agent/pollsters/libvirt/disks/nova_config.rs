@@ -27,8 +27,8 @@ pub(super) enum ImageBackend {
 }
 
 impl NovaConfig {
-    /// Reads Nova's configuration files. Few users may read them, so this falls back to an excerpt that the systemd
-    /// unit creates.
+    /// Reads Nova's configuration files. The agent's user may lack the permission, so this falls back to an excerpt of
+    /// them that the systemd unit creates.
     pub(in crate::pollsters::libvirt) fn read() -> Option<Self> {
         Self::read_from(Path::new("/etc/nova"), Some(&excerpt("nova.conf")))
     }
@@ -43,12 +43,9 @@ impl NovaConfig {
 
     /// Reads Nova's files in `directory`, or the file `excerpt` if they are missing or unreadable.
     pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
-        let from_files = read_config_files(directory)
-            .ok()
-            .filter(|text| !text.is_empty());
-        let text = match from_files {
-            Some(text) => text,
-            None => read_file(excerpt?).ok()?,
+        let text = match read_config_files(directory) {
+            Ok(text) if !text.is_empty() => text,
+            _ => read_file(excerpt?).ok()?,
         };
         if text.is_empty() {
             return None;
@@ -58,30 +55,51 @@ impl NovaConfig {
 
     fn parse(text: &str) -> Self {
         let entries = ini::read(text).entries;
-        let get = |section, key, default| option_value(&entries, section, key).unwrap_or(default);
-        let backend = match get("libvirt", "images_type", "default") {
-            "rbd" => ImageBackend::Rbd {
-                pool: get("libvirt", "images_rbd_pool", "rbd").to_owned(),
-            },
-            "lvm" => ImageBackend::Lvm,
-            _ => {
-                let state = get("DEFAULT", "state_path", "/var/lib/nova");
-                let path = get("DEFAULT", "instances_path", "$state_path/instances");
-                let path = path.replace("${state_path}", state);
-                ImageBackend::Files(path.replace("$state_path", state).into())
-            }
-        };
-        let CephClient { conf, user } = CephClient::default();
-        let ceph = CephClient {
-            conf: option_value(&entries, "libvirt", "images_rbd_ceph_conf")
-                .map_or(conf, PathBuf::from),
-            user: option_value(&entries, "libvirt", "rbd_user").map_or(user, str::to_owned),
-        };
-        NovaConfig { backend, ceph }
+        NovaConfig {
+            backend: image_backend(&entries),
+            ceph: ceph_client(&entries),
+        }
     }
 }
 
-/// Returns an option's value. The last assignment wins.
+/// Returns the configured backend. An option that is not set has Nova's default.
+fn image_backend(entries: &[Entry]) -> ImageBackend {
+    match option_value(entries, "libvirt", "images_type") {
+        Some("rbd") => {
+            let pool = option_value(entries, "libvirt", "images_rbd_pool").unwrap_or("rbd");
+            ImageBackend::Rbd {
+                pool: pool.to_owned(),
+            }
+        }
+        Some("lvm") => ImageBackend::Lvm,
+        _ => ImageBackend::Files(instances_path(entries)),
+    }
+}
+
+/// Returns Nova's `instances_path`, with references to `state_path` expanded.
+fn instances_path(entries: &[Entry]) -> PathBuf {
+    let state_path = option_value(entries, "DEFAULT", "state_path").unwrap_or("/var/lib/nova");
+    let template =
+        option_value(entries, "DEFAULT", "instances_path").unwrap_or("$state_path/instances");
+    template
+        .replace("${state_path}", state_path)
+        .replace("$state_path", state_path)
+        .into()
+}
+
+/// Returns the `ceph.conf` and the user with which Nova connects to Ceph.
+fn ceph_client(entries: &[Entry]) -> CephClient {
+    let mut client = CephClient::default();
+    if let Some(conf) = option_value(entries, "libvirt", "images_rbd_ceph_conf") {
+        client.conf = conf.into();
+    }
+    if let Some(user) = option_value(entries, "libvirt", "rbd_user") {
+        client.user = user.to_owned();
+    }
+    client
+}
+
+/// Returns an option's value. The last assignment wins, and an empty value counts as not set.
 fn option_value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
     let is_match = |entry: &&Entry| entry.section.eq_ignore_ascii_case(section) && entry.key == key;
     let value = entries.iter().rfind(is_match).map(|entry| &*entry.value);
@@ -95,7 +113,10 @@ fn read_config_files(directory: &Path) -> io::Result<String> {
     let main = ["nova.conf", "nova-compute.conf"].map(|name| directory.join(name));
     let mut texts = Vec::new();
     for path in main.iter().chain(&drop_ins) {
-        texts.extend(existing(read_file(path))?);
+        // `existing` turns "file not found" into `None`.
+        if let Some(text) = existing(read_file(path))? {
+            texts.push(text);
+        }
     }
     Ok(texts.join("\n\n"))
 }

@@ -6,10 +6,10 @@
 //! A *storage location*, or *store*, is a string such as `rbd:vms`, `nfs:filer:/nova/instances` or `local:sda`.
 
 use std::collections::BTreeSet;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use super::nova_config::{ImageBackend, NovaConfig};
-use super::{Backing, Resolver, bounded};
+use super::{Backing, Resolver, sort_and_truncate};
 use crate::pollsters::libvirt::domain::DiskSource;
 use crate::pollsters::mounts::Mount;
 
@@ -29,26 +29,37 @@ impl Resolver {
         guest_stores: impl Iterator<Item = &'a String>,
         config: Option<NovaConfig>,
     ) -> HostStorage {
-        let mut stores = bounded(guest_stores.cloned());
-        if stores.is_empty() {
-            stores = match config.as_ref().map(|config| &config.backend) {
-                Some(ImageBackend::Rbd { pool }) => vec![Backing::Rbd(pool.clone()).text()],
-                Some(ImageBackend::Files(directory)) => self.directory_storage(directory),
-                Some(ImageBackend::Lvm) => vec![Backing::Local("lvm".to_owned()).text()],
-                None => Vec::new(),
+        let mut stores = sort_and_truncate(guest_stores.cloned());
+        let Some(config) = config else {
+            return HostStorage {
+                stores,
+                ceph_fsid: None,
             };
-        }
-        let ceph_fsid = match config {
-            Some(NovaConfig {
-                backend: ImageBackend::Rbd { .. },
-                ceph,
-            }) => ceph
-                .read_as_nova(&self.container)
-                .ok()
-                .and_then(|cluster| cluster.fsid),
-            _ => None,
         };
-        HostStorage { stores, ceph_fsid }
+        if stores.is_empty() {
+            stores = self.configured_storage(&config.backend);
+        }
+        HostStorage {
+            stores,
+            ceph_fsid: self.configured_ceph_fsid(&config),
+        }
+    }
+
+    /// Returns the storage locations in which this backend creates disks.
+    fn configured_storage(&self, backend: &ImageBackend) -> Vec<String> {
+        match backend {
+            ImageBackend::Rbd { pool } => vec![Backing::Rbd(pool.clone()).text()],
+            ImageBackend::Files(directory) => self.directory_storage(directory),
+            ImageBackend::Lvm => vec![Backing::Local("lvm".to_owned()).text()],
+        }
+    }
+
+    /// Returns the fsid (the unique ID) of the Ceph cluster in which Nova creates disks, if it uses one.
+    fn configured_ceph_fsid(&self, config: &NovaConfig) -> Option<String> {
+        match config.backend {
+            ImageBackend::Rbd { .. } => config.ceph.read_as_nova(&self.container).ok()?.fsid,
+            ImageBackend::Files(_) | ImageBackend::Lvm => None,
+        }
     }
 
     /// Returns the storage locations of a disk of the instance with this UUID.
@@ -56,11 +67,15 @@ impl Resolver {
         match disk {
             DiskSource::File(path) => {
                 let path = Path::new(path);
-                self.ancestor_storage(path, depth(path, uuid))
+                self.ancestor_storage(path, levels_to_instances_directory(path, uuid))
             }
-            DiskSource::Block(_) => self.resolve(disk).iter().map(describe_as_local).collect(),
+            DiskSource::Block(_) => self
+                .disk_backing(disk)
+                .iter()
+                .map(describe_as_local)
+                .collect(),
             DiskSource::Network { .. } | DiskSource::Other(_) => {
-                self.resolve(disk).iter().map(Backing::text).collect()
+                self.disk_backing(disk).iter().map(Backing::text).collect()
             }
         }
     }
@@ -70,30 +85,38 @@ impl Resolver {
         self.ancestor_storage(directory, 0)
     }
 
-    /// Returns the storage locations of the directory `levels` above `path`.
-    fn ancestor_storage(&self, path: &Path, levels: usize) -> Vec<String> {
-        let Some(path) = self.locate(path) else {
+    /// Returns the storage locations of the directory `levels_up` above `path`.
+    ///
+    /// For example, with `filer:/nova` mounted at `/mnt`, two levels above `/mnt/instances/UUID/disk` is
+    /// `nfs:filer:/nova/instances`. A file system that is not shared is named by its disks, such as `local:sda`.
+    fn ancestor_storage(&self, path: &Path, levels_up: usize) -> Vec<String> {
+        let Some(host_path) = self.resolve_host_path(path) else {
             return Backing::unknown("file").iter().map(Backing::text).collect();
         };
-        let shared = self.mount(&path).and_then(|mount| {
-            let below = path.strip_prefix(&mount.point).ok()?;
-            // Go up by `levels`, but not beyond the mount point.
-            let directory = below.ancestors().take(levels + 1).last()?;
-            shared_directory(mount, directory)
-        });
-        match shared {
-            Some(directory) => vec![directory],
-            None => self
-                .file_system(&path)
-                .iter()
-                .map(describe_as_local)
-                .collect(),
+        if let Some(mount) = self.mount(&host_path)
+            && let Some(share) = NetworkShare::mounted_by(mount)
+            && let Ok(path_in_mount) = host_path.strip_prefix(&mount.point)
+        {
+            // Going up stops at the mount point, which is the empty path here.
+            let directory = path_in_mount
+                .ancestors()
+                .nth(levels_up)
+                .unwrap_or(Path::new(""));
+            return vec![share.location_of(directory)];
         }
+        let backings = self.file_system_backing(&host_path);
+        backings.iter().map(describe_as_local).collect()
     }
 }
 
-/// Returns how many levels a disk of the instance with this UUID is below the instances directory.
-pub(super) fn depth(disk: &Path, uuid: &str) -> usize {
+/// Returns the instances directory that holds a disk file of the instance with this UUID.
+pub(super) fn instances_directory(disk: &Path, uuid: &str) -> Option<PathBuf> {
+    let levels_up = levels_to_instances_directory(disk, uuid);
+    disk.ancestors().nth(levels_up).map(Path::to_owned)
+}
+
+/// Returns 2 for Nova's layout, `INSTANCES/UUID/disk`. Any other file is taken to be directly in the directory.
+fn levels_to_instances_directory(disk: &Path, uuid: &str) -> usize {
     let is_in_own_directory = disk.parent().is_some_and(|parent| parent.ends_with(uuid));
     if is_in_own_directory { 2 } else { 1 }
 }
@@ -107,34 +130,66 @@ fn describe_as_local(backing: &Backing) -> String {
     }
 }
 
-/// Returns `KIND:SERVER:/DIRECTORY` for a shared directory, independent of which part of the export is mounted.
-fn shared_directory(mount: &Mount, below: &Path) -> Option<String> {
-    let (kind, (server, export)) = match mount.kind.as_str() {
-        "nfs" | "nfs4" => ("nfs", mount.source.split_once(":/")?),
-        "fuse.glusterfs" => ("glusterfs", mount.source.rsplit_once(':')?),
-        // USER@FSID.NAME=/PATH, or MONITORS:/PATH
-        "ceph" => match mount.source.split_once('@') {
-            Some((_user, rest)) => ("cephfs", rest.split_once('=')?),
-            None => ("cephfs", mount.source.split_once(":/")?),
-        },
-        _ => return None,
-    };
-    // Sort the servers, so that hosts that list them in different orders report the same location.
-    let servers: BTreeSet<&str> = server.split(',').collect();
-    let servers = servers.into_iter().collect::<Vec<_>>().join(",");
-    // A loopback NFS server is a different server on each host.
-    let is_loopback = server == "localhost" || server.starts_with("127.") || server == "[::1]";
-    if kind == "nfs" && is_loopback {
-        return Some(format!("local:nfs:{server}:/{export}"));
-    }
-    let names: Vec<&str> = Path::new(export)
-        .components()
-        .chain(mount.root.components())
-        .chain(below.components())
-        .filter_map(|component| match component {
-            Component::Normal(name) => name.to_str(),
-            _ => None,
+/// A mounted network file system.
+struct NetworkShare<'m> {
+    /// `nfs`, `glusterfs` or `cephfs`.
+    kind: &'static str,
+    /// The servers, separated by commas. A CephFS mount may name its cluster instead.
+    servers: &'m str,
+    /// The exported directory.
+    export: &'m str,
+    /// The part of the export that is mounted, which is a subdirectory in the case of a bind mount.
+    mounted_directory: &'m Path,
+}
+
+impl<'m> NetworkShare<'m> {
+    /// Parses the source of a mount. Returns `None` for any other type of file system.
+    fn mounted_by(mount: &'m Mount) -> Option<Self> {
+        let (kind, (servers, export)) = match mount.kind.as_str() {
+            "nfs" | "nfs4" => ("nfs", mount.source.split_once(":/")?),
+            "fuse.glusterfs" => ("glusterfs", mount.source.rsplit_once(':')?),
+            "ceph" => ("cephfs", split_cephfs_source(&mount.source)?),
+            _ => return None,
+        };
+        Some(NetworkShare {
+            kind,
+            servers,
+            export,
+            mounted_directory: &mount.root,
         })
-        .collect();
-    Some(format!("{kind}:{servers}:/{}", names.join("/")))
+    }
+
+    /// Returns `KIND:SERVERS:/PATH` for a directory that is given relative to the mount point. `PATH` is the
+    /// directory's path on the server, so hosts that mount different parts of the export get the same result.
+    fn location_of(&self, directory: &Path) -> String {
+        // A loopback NFS server is a different server on each host.
+        if self.kind == "nfs" && is_loopback(self.servers) {
+            return format!("local:nfs:{}:/{}", self.servers, self.export);
+        }
+        // Sort the servers, so that hosts that list them in different orders report the same location.
+        let sorted_servers: BTreeSet<&str> = self.servers.split(',').collect();
+        let servers = sorted_servers.into_iter().collect::<Vec<_>>().join(",");
+        let names: Vec<&str> = Path::new(self.export)
+            .components()
+            .chain(self.mounted_directory.components())
+            .chain(directory.components())
+            .filter_map(|component| match component {
+                Component::Normal(name) => name.to_str(),
+                _ => None,
+            })
+            .collect();
+        format!("{}:{servers}:/{}", self.kind, names.join("/"))
+    }
+}
+
+/// Splits `USER@FSID.NAME=/PATH` or `MONITORS:/PATH` into the cluster and the path.
+fn split_cephfs_source(source: &str) -> Option<(&str, &str)> {
+    match source.split_once('@') {
+        Some((_user, cluster_and_path)) => cluster_and_path.split_once('='),
+        None => source.split_once(":/"),
+    }
+}
+
+fn is_loopback(server: &str) -> bool {
+    server == "localhost" || server.starts_with("127.") || server == "[::1]"
 }

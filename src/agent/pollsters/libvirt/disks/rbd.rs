@@ -20,17 +20,24 @@ impl Resolver {
     /// Returns one entry for each distinct list of monitors, sorted. A kernel-mapped disk has no monitors in the domain
     /// XML and yields `unknown`.
     pub(super) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
-        let is_rbd = |disk: &&DiskSource| {
-            self.resolve(disk)
-                .iter()
-                .any(|backing| matches!(backing, Backing::Rbd(_)))
-        };
-        let entries: BTreeSet<String> = disks.iter().filter(is_rbd).map(monitor_list).collect();
-        if entries.iter().map(String::len).sum::<usize>() <= LIST_BYTES_MAX {
+        let entries: BTreeSet<String> = disks
+            .iter()
+            .filter(|disk| self.is_on_rbd(disk))
+            .map(monitor_list)
+            .collect();
+        let total_bytes: usize = entries.iter().map(String::len).sum();
+        if total_bytes <= LIST_BYTES_MAX {
             entries.into_iter().collect()
         } else {
             vec![UNKNOWN.to_owned()]
         }
+    }
+
+    fn is_on_rbd(&self, disk: &DiskSource) -> bool {
+        let backings = self.disk_backing(disk);
+        backings
+            .iter()
+            .any(|backing| matches!(backing, Backing::Rbd(_)))
     }
 }
 

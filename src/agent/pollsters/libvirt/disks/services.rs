@@ -1,8 +1,8 @@
 //! Derives the storage services that a host depends on from its configuration and its guests' disks.
 //!
 //! A *service* is a Ceph monitor, an NFS server or an iSCSI portal. It is identified by its *probe name*, which
-//! consists of its kind, host and port. Monitors come from three sources: Nova's `ceph.conf`, Cinder's files in the
-//! `ceph` directory next to the agent's configuration, and the guests' XML.
+//! consists of its kind, host and port, such as `ceph://10.0.0.1:3300`. Monitors come from three sources: Nova's
+//! `ceph.conf`, Cinder's files in the `ceph` directory next to the agent's configuration, and the guests' XML.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,30 +38,34 @@ pub(crate) struct Search {
 }
 
 /// Searches for this host's storage services. Ceph's configuration files and Nova's instance directory are used even if
-/// the host has no guest. An empty host thus probes the storage too, and can be a witness that it works.
+/// the host has no guest. An empty host thus probes the storage too, and can confirm that it works.
 pub(crate) fn discover(guest_disks: &Disks, settings: &AllSettings) -> Search {
     let resolver = Resolver::for_nova(&settings.storage_probes.container_mounts);
     let nova = NovaConfig::read();
     let mut search = Search::default();
-    let client = nova
-        .as_ref()
-        .map(|config| config.ceph.clone())
-        .unwrap_or_default();
-    let nova_monitors =
-        search.monitors_or_miss(&client.conf, client.read_as_nova(&resolver.container));
-    let cinder_clusters = search.cinder_clusters(&settings.directory.join("ceph"));
+
+    let nova_client = match &nova {
+        Some(config) => config.ceph.clone(),
+        None => CephClient::default(),
+    };
+    let nova_cluster = nova_client.read_as_nova(&resolver.container);
+    let nova_monitors = search.take_monitors_or_record_miss(&nova_client.conf, nova_cluster);
+    let cinder_clusters = search.read_cinder_clusters(&settings.directory.join("ceph"));
+
     let mut disks = guest_disks.clone();
-    // Without guests' disks, `host_storage` returns the location in Nova's configuration.
-    for store in resolver.host_storage(std::iter::empty(), nova).stores {
-        disks.entry(store).or_default();
+    // Add the storage that Nova is configured to use, as if a guest had a disk there.
+    let configured_storage = resolver.host_storage(std::iter::empty(), nova);
+    for location in configured_storage.stores {
+        disks.entry(location).or_default();
     }
+
     search.services = merge_services(&nova_monitors, &cinder_clusters, &disks);
     search
 }
 
 impl Search {
-    /// Returns the monitors in each file of the directory.
-    fn cinder_clusters(&mut self, directory: &Path) -> Vec<Vec<String>> {
+    /// Returns the monitors in each file of the directory, and records the misses.
+    fn read_cinder_clusters(&mut self, directory: &Path) -> Vec<Vec<String>> {
         let files = match conf_files(directory) {
             Ok(files) => files,
             Err(error) => {
@@ -72,24 +76,32 @@ impl Search {
         if files.is_empty() {
             self.record_miss(directory, "no *.conf file");
         }
-        files
-            .into_iter()
-            .map(CephClient::of_cinder)
-            .map(|client| self.monitors_or_miss(&client.conf, client.read()))
-            .collect()
+        let mut clusters = Vec::new();
+        for file in files {
+            let client = CephClient::of_cinder(file);
+            clusters.push(self.take_monitors_or_record_miss(&client.conf, client.read()));
+        }
+        clusters
     }
 
     /// Returns the monitors of the cluster that was read from `path`. If there are none, records the reason in
     /// `misses`.
-    fn monitors_or_miss(&mut self, path: &Path, cluster: io::Result<CephCluster>) -> Vec<String> {
-        match cluster {
-            Ok(cluster) if !cluster.monitors.is_empty() => {
-                return cluster.monitors.into_iter().take(SERVICES_MAX).collect();
+    fn take_monitors_or_record_miss(
+        &mut self,
+        path: &Path,
+        cluster: io::Result<CephCluster>,
+    ) -> Vec<String> {
+        let monitors = match cluster {
+            Ok(cluster) => cluster.monitors,
+            Err(error) => {
+                self.record_miss(path, &error.to_string());
+                return Vec::new();
             }
-            Ok(_) => self.record_miss(path, "no valid mon_host or mon_addr"),
-            Err(error) => self.record_miss(path, &error.to_string()),
+        };
+        if monitors.is_empty() {
+            self.record_miss(path, "no valid mon_host or mon_addr");
         }
-        Vec::new()
+        monitors.into_iter().take(SERVICES_MAX).collect()
     }
 
     /// Records why no Ceph monitor was found at `path`.
@@ -108,19 +120,15 @@ fn merge_services(
     cinder_clusters: &[Vec<String>],
     disks: &Disks,
 ) -> Services {
-    let configured: Vec<&String> = cinder_clusters
-        .iter()
-        .flatten()
-        .chain(nova_monitors)
-        .collect();
-    let preferred_names = |monitors: &[String]| -> BTreeSet<String> {
-        let names = monitors
+    let configured = ConfiguredMonitors(
+        cinder_clusters
             .iter()
-            .filter_map(|name| find_same_monitor(&configured, name));
-        names.cloned().collect()
-    };
+            .flatten()
+            .chain(nova_monitors)
+            .collect(),
+    );
 
-    let mut used = preferred_names(nova_monitors);
+    let mut used = configured.preferred_names(nova_monitors);
     let mut unused = BTreeSet::new();
 
     let disk_services = disks
@@ -129,8 +137,9 @@ fn merge_services(
     for name in disk_services {
         let is_monitor = ProbeKind::of(&name) == ProbeKind::Ceph;
         if !is_monitor || configured.is_empty() {
+            // No file can confirm or contradict this service, so the disk is trusted.
             used.insert(name);
-        } else if let Some(monitor) = find_guest_monitor(&configured, &name) {
+        } else if let Some(monitor) = configured.name_for_guest_monitor(&name) {
             used.insert(monitor.clone());
         } else {
             // A guest's XML is as old as the guest, so a monitor that no file lists may no longer exist.
@@ -139,7 +148,7 @@ fn merge_services(
     }
 
     for cluster in cinder_clusters {
-        let monitors = preferred_names(cluster);
+        let monitors = configured.preferred_names(cluster);
         // If any monitor of a cluster is in use, all of them are.
         if monitors.is_disjoint(&used) {
             unused.extend(monitors);
@@ -147,38 +156,57 @@ fn merge_services(
             used.extend(monitors);
         }
     }
+    // Several files may list the same monitor. It is used if any of their clusters is.
     unused.retain(|name| !used.contains(name));
     Services { used, unused }
 }
 
-/// Returns the first configured name for the monitor `name`, which may have the monitor's other standard port.
-fn find_same_monitor<'a>(configured: &[&'a String], name: &str) -> Option<&'a String> {
-    let on_other_port = match (server(name), other_port(name)) {
-        (Some(host), Some(port)) => Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix())),
-        _ => None,
-    };
-    configured
-        .iter()
-        .copied()
-        .find(|monitor| monitor.as_str() == name || Some(*monitor) == on_other_port.as_ref())
+/// The probe names of the monitors in all configuration files, the preferred files first.
+struct ConfiguredMonitors<'a>(Vec<&'a String>);
+
+impl<'a> ConfiguredMonitors<'a> {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn preferred_names(&self, monitors: &[String]) -> BTreeSet<String> {
+        let names = monitors.iter().filter_map(|name| self.preferred_name(name));
+        names.cloned().collect()
+    }
+
+    /// Returns the first configured name for a monitor. A monitor can listen on both standard ports, so
+    /// `ceph://a:3300` and `ceph://a:6789` count as the same.
+    fn preferred_name(&self, name: &str) -> Option<&'a String> {
+        let alias = name_with_other_standard_port(name);
+        self.0
+            .iter()
+            .copied()
+            .find(|configured| configured.as_str() == name || alias.as_ref() == Some(*configured))
+    }
+
+    /// Returns the configured name for a monitor in a guest's XML. The XML has the port of Ceph's older protocol (v1),
+    /// which need not be the standard one, so this falls back to any configured monitor on the same host.
+    fn name_for_guest_monitor(&self, name: &str) -> Option<&'a String> {
+        if let Some(preferred) = self.preferred_name(name) {
+            return Some(preferred);
+        }
+        self.0
+            .iter()
+            .copied()
+            .find(|configured| server(configured) == server(name))
+    }
 }
 
-/// Returns the configured name for a monitor in a guest's XML. The XML has the port of Ceph's older protocol (v1),
-/// which need not be the standard one, so this falls back to any configured monitor on the same host.
-fn find_guest_monitor<'a>(configured: &[&'a String], name: &str) -> Option<&'a String> {
-    let is_on_same_host = |monitor: &&String| server(monitor) == server(name);
-    find_same_monitor(configured, name).or_else(|| configured.iter().copied().find(is_on_same_host))
+/// Swaps port 3300 for 6789, or the reverse. Returns `None` for any other port.
+fn name_with_other_standard_port(name: &str) -> Option<String> {
+    let host = server(name)?;
+    let port = other_port(name)?;
+    Some(format!("{}{host}:{port}", ProbeKind::Ceph.prefix()))
 }
 
 /// Returns the probe names of a disk's servers.
 fn disk_probe_names(disk: &str, servers: &BTreeSet<String>) -> Vec<String> {
-    let kind_and_source = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi]
-        .into_iter()
-        .find_map(|kind| {
-            let source = disk.strip_prefix(kind.disk_prefix()?)?;
-            Some((kind, source))
-        });
-    let Some((kind, source)) = kind_and_source else {
+    let Some((kind, source)) = split_network_disk(disk) else {
         return Vec::new();
     };
     // For a file on an NFS mount, libvirt names no server, but the export does.
@@ -192,6 +220,19 @@ fn disk_probe_names(disk: &str, servers: &BTreeSet<String>) -> Vec<String> {
         .iter()
         .flat_map(|server| services_of(kind, server))
         .collect()
+}
+
+/// Splits a storage identifier such as `nfs:filer:/nova` into the kind of service and the rest. Returns `None` for
+/// storage that has no service to probe, such as `local:sda`.
+fn split_network_disk(disk: &str) -> Option<(ProbeKind, &str)> {
+    for kind in [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi] {
+        if let Some(prefix) = kind.disk_prefix()
+            && let Some(source) = disk.strip_prefix(prefix)
+        {
+            return Some((kind, source));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ impl Host {
             container: container.into(),
         });
         Resolver {
-            mounts: Mount::all(&table).into(),
+            mounts: Mount::parse_table(&table).into(),
             devices: BlockDevices::new(self.root.join("sys")),
             ..Resolver::for_nova(&container)
         }

@@ -1,4 +1,7 @@
 //! Runs libvirt's event loop and converts its callbacks into events.
+//!
+//! Each callback is registered with an `opaque` pointer, which libvirt passes back on every call. Here it always points
+//! to a boxed `Weak<EventListener>`.
 
 use std::ffi::{c_char, c_int, c_void};
 use std::mem::transmute;
@@ -34,7 +37,7 @@ pub(super) fn start_event_loop() -> Result<(), LibvirtFailure> {
 
 /// Frees a callback's opaque data. libvirt does not always call this function: a driver that does not support close
 /// events never releases the data of the close callback.
-pub(super) unsafe extern "C" fn release(opaque: *mut c_void) {
+pub(super) unsafe extern "C" fn free_listener(opaque: *mut c_void) {
     // SAFETY: libvirt calls this once per registration, with the pointer that was registered.
     drop(unsafe { Box::from_raw(opaque.cast::<Weak<EventListener>>()) });
 }
@@ -44,7 +47,7 @@ pub(super) unsafe extern "C" fn release(opaque: *mut c_void) {
 /// # Safety
 /// `opaque` must be the pointer that libvirt passed to a callback.
 unsafe fn dispatch(opaque: *mut c_void, event: Event) {
-    // SAFETY: the pointee is valid until `release`, which libvirt calls after the last callback.
+    // SAFETY: the pointee is valid until libvirt calls `free_listener`, after the last callback.
     let listener = unsafe { opaque.cast::<Weak<EventListener>>().as_ref() };
     if let Some(listener) = listener.and_then(Weak::upgrade) {
         listener(event);
@@ -67,13 +70,13 @@ unsafe fn dispatch_domain(domain: sys::virDomainPtr, event: DomainEvent, opaque:
 pub(super) fn domain_uuid(domain: sys::virDomainPtr) -> Option<Uuid> {
     let mut bytes = [0; 16];
     // SAFETY: the domain is valid, and the buffer has `VIR_UUID_BUFLEN` bytes.
-    let got = unsafe { sys::virDomainGetUUID(domain, bytes.as_mut_ptr()) };
-    (got == 0).then_some(Uuid::from_bytes(bytes))
+    let status = unsafe { sys::virDomainGetUUID(domain, bytes.as_mut_ptr()) };
+    (status == 0).then_some(Uuid::from_bytes(bytes))
 }
 
 // SAFETY (all callbacks): libvirt passes valid pointers.
 
-pub(super) unsafe extern "C" fn closed(_: Connection, _reason: c_int, opaque: *mut c_void) {
+pub(super) unsafe extern "C" fn on_close(_: Connection, _reason: c_int, opaque: *mut c_void) {
     unsafe { dispatch(opaque, Event::Closed) };
 }
 
@@ -85,6 +88,7 @@ unsafe extern "C" fn on_lifecycle(
     opaque: *mut c_void,
 ) -> c_int {
     unsafe { dispatch_domain(domain, DomainEvent::Lifecycle(event, detail), opaque) };
+    // libvirt ignores the return value.
     0
 }
 

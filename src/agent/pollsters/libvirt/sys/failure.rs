@@ -35,7 +35,8 @@ pub(super) fn last_failure() -> LibvirtFailure {
     };
     let code = u32::try_from(error.code).unwrap_or(sys::VIR_ERR_INTERNAL_ERROR);
     let is_rpc_error = u32::try_from(error.domain) == Ok(sys::VIR_FROM_RPC);
-    let reason = match reason_of(code, error.int1) {
+    let reason = match reason_for_error_code(code, error.int1) {
+        // An error from libvirt's RPC layer concerns the connection, and is not a response from libvirtd.
         FailReason::HypervisorError if is_rpc_error => FailReason::HypervisorSilent,
         other => other,
     };
@@ -45,10 +46,11 @@ pub(super) fn last_failure() -> LibvirtFailure {
 }
 
 /// Maps a libvirt error code to a failure reason. For a system error, libvirt stores the errno in `int1`.
-fn reason_of(code: u32, errno: c_int) -> FailReason {
+fn reason_for_error_code(code: u32, errno: c_int) -> FailReason {
     match code {
         sys::VIR_ERR_SYSTEM_ERROR => match errno {
             libc::EACCES | libc::EPERM => FailReason::HypervisorDenied,
+            // libvirtd's socket does not exist.
             libc::ENOENT => FailReason::HypervisorNeverSeen,
             _ => FailReason::HypervisorSilent,
         },

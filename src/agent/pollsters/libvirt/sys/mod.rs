@@ -19,7 +19,7 @@ use uuid::Uuid;
 use virt::connect::Connect;
 use virt_sys as sys;
 
-use self::events::{closed, event_callbacks, release, start_event_loop};
+use self::events::{event_callbacks, free_listener, on_close, start_event_loop};
 pub use self::failure::LibvirtFailure;
 use self::failure::{last_failure, text_of};
 use self::statistics::{counters_of, state_of, take_records};
@@ -70,23 +70,28 @@ impl LibvirtConnection {
     pub fn listen(&mut self, listener: &Weak<EventListener>) -> Result<(), LibvirtFailure> {
         let connection = self.ptr();
         // SAFETY: the connection is valid, each callback has the signature that libvirt documents for its event, and
-        // only `release` frees `opaque`, once.
+        // only `free_listener` frees `opaque`, once.
         register(listener, |opaque| unsafe {
-            sys::virConnectRegisterCloseCallback(connection, Some(closed), opaque, Some(release))
+            sys::virConnectRegisterCloseCallback(
+                connection,
+                Some(on_close),
+                opaque,
+                Some(free_listener),
+            )
         })?;
         for (event, callback) in event_callbacks() {
             let all_domains = ptr::null_mut();
-            let registered = register(listener, |opaque| unsafe {
+            let callback_id = register(listener, |opaque| unsafe {
                 sys::virConnectDomainEventRegisterAny(
                     connection,
                     all_domains,
                     event,
                     callback,
                     opaque,
-                    Some(release),
+                    Some(free_listener),
                 )
             })?;
-            self.callbacks.push(registered);
+            self.callbacks.push(callback_id);
         }
         Ok(())
     }
@@ -94,12 +99,14 @@ impl LibvirtConnection {
     /// Checks that libvirtd responds, using the cheapest request that makes a round trip.
     pub fn ping(&self) -> Result<(), LibvirtFailure> {
         let domains = self.connect.num_of_domains();
-        domains.map(drop).map_err(|_| self.failure())
+        domains.map(drop).map_err(|_| self.last_call_failure())
     }
 
     /// Returns the host name of the machine that libvirtd runs on.
     pub(super) fn host_name(&self) -> Result<String, LibvirtFailure> {
-        self.connect.hostname().map_err(|_| self.failure())
+        self.connect
+            .hostname()
+            .map_err(|_| self.last_call_failure())
     }
 
     /// Returns the state of every domain, running or not, in one call that does not contact QEMU.
@@ -110,7 +117,7 @@ impl LibvirtConnection {
         let count =
             unsafe { sys::virConnectGetAllDomainStats(self.ptr(), group, &raw mut records, 0) };
         if count < 0 {
-            return Err(self.failure());
+            return Err(self.last_call_failure());
         }
         let states = take_records(records, count, state_of);
         if states.len() > DOMAINS_MAX {
@@ -160,6 +167,7 @@ impl LibvirtConnection {
                     0,
                 )
             };
+            // One domain yields one record, and a failed call none.
             take_records(records, count, |record| Some(counters_of(record))).pop()
         })
     }
@@ -183,21 +191,21 @@ impl LibvirtConnection {
             // A domain that vanished during the call yields neither statistics nor an error.
             let code = u32::try_from(sys::virGetLastErrorCode());
             let is_gone = matches!(code, Ok(sys::VIR_ERR_NO_DOMAIN | sys::VIR_ERR_OK));
-            let answer = match answer {
+            let result = match answer {
                 Some(answer) => Ok(Some(answer)),
                 None if is_gone => Ok(None),
-                None => Err(self.failure()),
+                None => Err(self.last_call_failure()),
             };
             if !domain.is_null() {
                 sys::virDomainFree(domain);
             }
-            answer
+            result
         }
     }
 
     /// Returns the last error. If the connection is dead, the reason is `HypervisorSilent` regardless of the error
     /// code.
-    fn failure(&self) -> LibvirtFailure {
+    fn last_call_failure(&self) -> LibvirtFailure {
         let LibvirtFailure { reason, text } = last_failure();
         // SAFETY: the connection is valid.
         let is_alive = unsafe { sys::virConnectIsAlive(self.ptr()) } != 0;
@@ -227,7 +235,7 @@ impl Drop for LibvirtConnection {
             for callback in &self.callbacks {
                 sys::virConnectDomainEventDeregisterAny(self.ptr(), *callback);
             }
-            sys::virConnectUnregisterCloseCallback(self.ptr(), Some(closed));
+            sys::virConnectUnregisterCloseCallback(self.ptr(), Some(on_close));
             sys::virConnectClose(self.ptr());
         }
     }
@@ -267,7 +275,8 @@ fn open_read_only(uri: &str) -> Result<Connect, LibvirtFailure> {
     })
 }
 
-/// Registers a callback whose opaque argument points to the listener.
+/// Boxes a reference to the listener, and passes the pointer to `register_with_libvirt` as the callback's opaque
+/// argument. Returns that call's result, which is the callback's ID for a domain event. On failure, frees the box.
 fn register(
     listener: &Weak<EventListener>,
     register_with_libvirt: impl FnOnce(*mut c_void) -> c_int,
@@ -279,6 +288,6 @@ fn register(
     }
     let failure = last_failure();
     // SAFETY: registration failed, so libvirt did not take ownership.
-    unsafe { release(opaque) };
+    unsafe { free_listener(opaque) };
     Err(failure)
 }

@@ -35,23 +35,29 @@ pub(super) fn take_records<T>(
 
 /// Returns a domain's state. A domain that vanished during the call has none.
 pub(super) fn state_of(record: &sys::virDomainStatsRecord) -> Option<DomainState> {
-    let number = |wanted: &CStr| match parameters(record).find(|(name, _)| *name == wanted)? {
-        (_, Value::Int(number)) => i64::try_from(number).ok(),
-        _ => None,
-    };
     Some(DomainState {
         uuid: domain_uuid(record.dom)?,
-        state: number(c"state.state")?,
-        reason: number(c"state.reason")?,
+        state: integer_parameter(record, c"state.state")?,
+        reason: integer_parameter(record, c"state.reason")?,
     })
 }
 
+fn integer_parameter(record: &sys::virDomainStatsRecord, wanted: &CStr) -> Option<i64> {
+    let (_, value) = parameters(record).find(|(name, _)| *name == wanted)?;
+    match value {
+        Value::Int(number) => i64::try_from(number).ok(),
+        _ => None,
+    }
+}
+
+/// Copies all integer and string statistics of a record.
 pub(super) fn counters_of(record: &sys::virDomainStatsRecord) -> Counters {
     let named =
         parameters(record).map(|(name, value)| (name.to_string_lossy().into_owned(), value));
     Counters(named.collect())
 }
 
+/// Returns the name and value of each integer and string in a record.
 fn parameters(record: &sys::virDomainStatsRecord) -> impl Iterator<Item = (&CStr, Value)> {
     let all = match usize::try_from(record.nparams) {
         // SAFETY: `params` has `nparams` entries, which live as long as the record.
