@@ -63,57 +63,69 @@ impl From<&CredentialSettings> for Credentials {
             let secret = settings.application_credential_secret.clone();
             return Credentials::Application { id, secret };
         }
-        let reference = |name: &str, domain: &Option<String>, domain_id: &str| Reference::Name {
-            name: name.to_owned(),
-            domain: match domain {
-                Some(domain) => Named::Name(domain.clone()),
-                None => Named::Id(domain_id.to_owned()),
-            },
-        };
-        Credentials::Password {
-            user: reference(
-                &settings.username,
-                &settings.user_domain_name,
+        let user = Reference::Name {
+            name: settings.username.clone(),
+            domain: domain_by_name_or_id(
+                settings.user_domain_name.as_deref(),
                 &settings.user_domain_id,
             ),
-            password: settings.password.clone(),
-            project: reference(
-                &settings.project_name,
-                &settings.project_domain_name,
+        };
+        let project = Reference::Name {
+            name: settings.project_name.clone(),
+            domain: domain_by_name_or_id(
+                settings.project_domain_name.as_deref(),
                 &settings.project_domain_id,
             ),
+        };
+        Credentials::Password {
+            user,
+            password: settings.password.clone(),
+            project,
         }
+    }
+}
+
+/// Identifies a domain by its name if one is configured, and otherwise by its ID.
+fn domain_by_name_or_id(name: Option<&str>, id: &str) -> Named {
+    match name {
+        Some(name) => Named::Name(name.to_owned()),
+        None => Named::Id(id.to_owned()),
     }
 }
 
 impl Credentials {
     /// The body of `POST /v3/auth/tokens`.
-    pub(super) fn request(&self) -> Value {
-        // Keystone expects the method's name twice: `{"methods": ["password"], "password": {…}}`.
-        let identity = |method: &str, fields: Value| json!({"methods": [method], method: fields});
-        let application =
-            |fields| json!({"auth": {"identity": identity("application_credential", fields)}});
+    pub(super) fn login_body(&self) -> Value {
         match self {
             Credentials::Password {
                 user,
                 password,
                 project,
-            } => {
-                let mut user = user.to_json();
-                if let Some(fields) = user.as_object_mut() {
-                    fields.insert("password".to_owned(), json!(password.expose()));
-                }
-                let identity = identity("password", json!({"user": user}));
-                json!({"auth": {"identity": identity, "scope": {"project": project.to_json()}}})
-            }
+            } => password_login(user, password, project),
             Credentials::Application { id, secret } => {
-                application(json!({"id": id, "secret": secret.expose()}))
+                application_login(&json!({"id": id, "secret": secret.expose()}))
             }
-            Credentials::NamedApplication { name, user, secret } => application(
-                json!({"name": name, "user": user.to_json(), "secret": secret.expose()}),
+            Credentials::NamedApplication { name, user, secret } => application_login(
+                &json!({"name": name, "user": user.to_json(), "secret": secret.expose()}),
             ),
         }
     }
+}
+
+fn password_login(user: &Reference, password: &Secret, project: &Reference) -> Value {
+    let mut user = user.to_json();
+    if let Some(fields) = user.as_object_mut() {
+        fields.insert("password".to_owned(), json!(password.expose()));
+    }
+    let identity = json!({"methods": ["password"], "password": {"user": user}});
+    json!({"auth": {"identity": identity, "scope": {"project": project.to_json()}}})
+}
+
+/// This request has no scope, because an application credential belongs to one project.
+fn application_login(credential: &Value) -> Value {
+    let identity =
+        json!({"methods": ["application_credential"], "application_credential": credential});
+    json!({"auth": {"identity": identity}})
 }
 
 impl Reference {
@@ -128,11 +140,11 @@ impl Reference {
     }
 }
 
+/// The project that a token is scoped to, if any. `token` is the body of Keystone's response to a login.
 pub(super) fn project(token: &Value) -> Option<Project> {
-    let field = |path| Some(token.pointer(path)?.as_str()?.to_owned());
     Some(Project {
-        id: field("/token/project/id")?,
-        name: field("/token/project/name")?,
+        id: string_at(token, "/token/project/id")?.to_owned(),
+        name: string_at(token, "/token/project/name")?.to_owned(),
     })
 }
 
@@ -147,16 +159,19 @@ pub(super) fn has_role(token: &Value, name: &str) -> bool {
 
 /// Returns how long to use a token. Both timestamps come from Keystone, so local clock skew does not matter.
 pub(super) fn usable_for(token: &Value) -> Duration {
-    let time = |path| UtcTime::parse(token.pointer(path)?.as_str()?).ok();
-    let lifetime = if let Some(issued_at) = time("/token/issued_at")
-        && let Some(expires_at) = time("/token/expires_at")
-    {
-        expires_at.seconds_since(issued_at)
-    } else {
-        ASSUMED_LIFETIME_SECONDS
-    };
+    let lifetime = lifetime_seconds(token).unwrap_or(ASSUMED_LIFETIME_SECONDS);
     // A negative lifetime gives zero, so that the token is not reused.
     Duration::try_from_secs_f64(lifetime * RENEW_AFTER).unwrap_or_default()
+}
+
+fn lifetime_seconds(token: &Value) -> Option<f64> {
+    let issued_at = UtcTime::parse(string_at(token, "/token/issued_at")?).ok()?;
+    let expires_at = UtcTime::parse(string_at(token, "/token/expires_at")?).ok()?;
+    Some(expires_at.seconds_since(issued_at))
+}
+
+fn string_at<'a>(token: &'a Value, pointer: &str) -> Option<&'a str> {
+    token.pointer(pointer)?.as_str()
 }
 
 #[cfg(test)]
@@ -165,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_login_uses_a_password_or_an_application_credential() {
-        let login = |settings: &CredentialSettings| Credentials::from(settings).request();
+        let login = |settings: &CredentialSettings| Credentials::from(settings).login_body();
         let mut credentials = CredentialSettings {
             password: Secret::new("s"),
             project_domain_name: Some("d".to_owned()),

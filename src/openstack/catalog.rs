@@ -1,5 +1,8 @@
 //! Finds a service in the catalog of a Keystone token.
 //!
+//! The catalog lists each service's endpoints. An endpoint is a URL for one region and one interface, which is
+//! `public`, `internal` or `admin`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +39,7 @@ pub enum CatalogError {
 }
 
 /// The URL of the service for the configured interface and region.
-pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, CatalogError> {
+pub(super) fn find_url<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, CatalogError> {
     let endpoints: Vec<&Value> = array_items(token.pointer("/token/catalog"))
         .filter(|service| string_field(service, "type") == wanted.service)
         .flat_map(|service| array_items(service.get("endpoints")))
@@ -45,20 +48,17 @@ pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, C
         return Err(CatalogError::NoService(wanted.service, wanted.url_option));
     }
 
-    // The configuration may use Keystone v2's names, such as `internalURL` for `internal`.
-    let interface = wanted.interface.to_ascii_lowercase();
-    let interface = interface.trim_end_matches("url");
-    let wanted_region = wanted.region.as_deref();
-    let mut matching = endpoints.iter().copied().filter(|endpoint| {
-        string_field(endpoint, "interface") == interface
-            && wanted_region.is_none_or(|name| name == region_of(endpoint))
-    });
+    let mut matching = endpoints
+        .iter()
+        .copied()
+        .filter(|endpoint| is_match(endpoint, wanted));
     let Some(first) = matching.next() else {
         return Err(CatalogError::NoMatch(
             wanted.service,
             describe_endpoints(&endpoints),
         ));
     };
+    // Several matches in one region are interchangeable, but those in different regions are not.
     if matching.any(|other| region_of(other) != region_of(first)) {
         return Err(CatalogError::SeveralRegions(
             wanted.service,
@@ -66,6 +66,19 @@ pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, C
         ));
     }
     Ok(string_field(first, "url"))
+}
+
+/// Whether an endpoint has the wanted interface, and the wanted region if one is configured.
+fn is_match(endpoint: &Value, wanted: &Endpoint) -> bool {
+    // The configuration may use Keystone v2's names, such as `internalURL` for `internal`.
+    let interface = wanted.interface.to_ascii_lowercase();
+    if string_field(endpoint, "interface") != interface.trim_end_matches("url") {
+        return false;
+    }
+    wanted
+        .region
+        .as_deref()
+        .is_none_or(|region| region == region_of(endpoint))
 }
 
 /// The endpoint URLs by service type.
@@ -148,10 +161,11 @@ mod tests {
             ("admin", Some("a"), "it has internal in \"b\""),
         ] {
             let wanted = wanted(interface, region);
-            let found = find(&token, &wanted).map_or_else(|error| error.to_string(), str::to_owned);
+            let found =
+                find_url(&token, &wanted).map_or_else(|error| error.to_string(), str::to_owned);
             assert!(found.contains(expected), "{found}");
         }
-        let none = find(&Value::Null, &wanted("public", None));
+        let none = find_url(&Value::Null, &wanted("public", None));
         assert!(matches!(none, Err(CatalogError::NoService(..))));
     }
 }

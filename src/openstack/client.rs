@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ha_support::clock;
 use reqwest::header::{HeaderMap, HeaderValue};
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, StatusCode, Url};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
@@ -38,7 +38,7 @@ pub struct Call<'a> {
     pub path: &'a [&'a str],
     pub query: &'a [(&'a str, &'a str)],
     pub body: Option<&'a Value>,
-    /// Overrides the client's default microversion.
+    /// Overrides the client's default microversion, which is the revision of the service's API.
     pub microversion: Option<&'static str>,
 }
 
@@ -63,9 +63,15 @@ struct Session {
     has_service_role: bool,
     /// The endpoint URLs by service type.
     catalog: BTreeMap<String, BTreeSet<String>>,
-    started_at: Instant,
-    /// How long after `started_at` the token is used before it is renewed.
+    logged_in_at: Instant,
+    /// How long after `logged_in_at` the token is used before it is renewed.
     usable_for: Duration,
+}
+
+impl Session {
+    fn is_due_for_renewal(&self) -> bool {
+        clock::now() - self.logged_in_at >= self.usable_for
+    }
 }
 
 impl<'a> Call<'a> {
@@ -139,6 +145,8 @@ impl Client {
             service,
             version,
             url: None,
+            // No option sets this service's URL. The advice for a missing service then ends with "register it or set
+            // another region_name".
             url_option: "another region_name",
             ..settings.endpoint
         };
@@ -160,14 +168,14 @@ impl Client {
 
     /// Like [`Client::call`], without parsing the body.
     pub async fn call_raw(&self, call: &Call<'_>, deadline: Instant) -> Result<Vec<u8>, Error> {
-        let started_at = clock::now();
+        let call_started_at = clock::now();
         let session = self.ensure_session(deadline).await?;
         let result = self.send(&session, call, deadline).await;
 
         // A token from before this call may have been revoked. `send` has then discarded the session, so the retry uses
         // a new login. If even a new token is rejected, a retry is useless.
         let is_token_rejected = result.as_ref().is_err_and(is_unauthorized);
-        let is_token_reused = session.started_at < started_at;
+        let is_token_reused = session.logged_in_at < call_started_at;
         if is_token_rejected && is_token_reused {
             let session = self.ensure_session(deadline).await?;
             return self.send(&session, call, deadline).await;
@@ -204,8 +212,9 @@ impl Client {
     pub async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
         let keystone = &self.ensure_session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
-        let sending = keystone.send(Method::GET, url, HeaderMap::new(), None, deadline);
-        sending.await?;
+        keystone
+            .send(Method::GET, url, HeaderMap::new(), None, deadline)
+            .await?;
         Ok(())
     }
 
@@ -217,6 +226,20 @@ impl Client {
         call: &Call<'_>,
         deadline: Instant,
     ) -> Result<Vec<u8>, Error> {
+        let headers = self.request_headers(session, call);
+        let api = &session.service;
+        let method = call.method.clone();
+        let url = api.url(call.path, call.query);
+        let result = api
+            .send_raw(method, url, headers, call.body, deadline)
+            .await;
+        if result.as_ref().is_err_and(needs_new_login) {
+            self.discard_session(session, deadline).await;
+        }
+        result.map(|response| response.body)
+    }
+
+    fn request_headers(&self, session: &Session, call: &Call<'_>) -> HeaderMap {
         let mut headers = self.headers.clone();
         headers.insert("x-auth-token", session.token.clone());
         if self.acts_as_service && session.has_service_role {
@@ -225,22 +248,7 @@ impl Client {
         if let Some(version) = call.microversion {
             headers.insert(MICROVERSION_HEADER, HeaderValue::from_static(version));
         }
-        let api = &session.service;
-        let method = call.method.clone();
-        let url = api.url(call.path, call.query);
-        let result = api
-            .send_raw(method, url, headers, call.body, deadline)
-            .await;
-        let is_stale = match &result {
-            // Discard the session, because the endpoint may have moved or its CA may have changed.
-            Err(Error::Connect { .. } | Error::NoResponse { .. }) => true,
-            Err(error) => is_unauthorized(error),
-            Ok(_) => false,
-        };
-        if is_stale {
-            self.discard_session(session, deadline).await;
-        }
-        result.map(|response| response.body)
+        headers
     }
 
     /// Discards `stale` if it is still the current session. Another call may already have logged in again.
@@ -255,19 +263,23 @@ impl Client {
     /// Returns the current session, and logs in if necessary. The login may use only half of the remaining time, so
     /// that the actual request is never sent just before its deadline.
     async fn ensure_session(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
-        let getting = async {
-            let mut current = self.session.lock().await;
-            if let Some(session) = current.as_ref()
-                && clock::now() - session.started_at < session.usable_for
-            {
-                return Ok(Arc::clone(session));
-            }
-            let session = Arc::new(self.log_in(deadline).await?);
-            Ok(Arc::clone(current.insert(session)))
-        };
-        let limit = deadline.saturating_duration_since(clock::now()) / 2;
-        let result = tokio::time::timeout(limit, getting).await;
-        result.unwrap_or_else(|_| Err(Error::Login("timed out".into())))
+        let time_left = deadline.saturating_duration_since(clock::now());
+        match tokio::time::timeout(time_left / 2, self.reuse_session_or_log_in(deadline)).await {
+            Ok(result) => result,
+            Err(_) => Err(Error::Login("timed out".into())),
+        }
+    }
+
+    async fn reuse_session_or_log_in(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
+        let mut current = self.session.lock().await;
+        if let Some(session) = current.as_ref()
+            && !session.is_due_for_renewal()
+        {
+            return Ok(Arc::clone(session));
+        }
+        let session = Arc::new(self.log_in(deadline).await?);
+        *current = Some(Arc::clone(&session));
+        Ok(session)
     }
 
     /// Requests a token from Keystone, and finds the service's endpoint.
@@ -278,17 +290,19 @@ impl Client {
             endpoint,
             tls,
         } = &self.settings;
-        let started_at = clock::now();
-        // The connect timeout is shorter than the time that remains after a login. An unreachable server therefore
-        // causes a connect error, which shows that the request was not sent.
+        let logged_in_at = clock::now();
+        // A login takes at most half of the timeout, so a third fits into what remains. An unreachable server therefore
+        // causes a connect error, which shows that the request was not sent, instead of an ambiguous timeout.
         let connect_timeout = self.timeout / 3;
 
-        let root = with_version(parse_url(auth_url, "auth_url")?, "v3");
-        let keystone = Api::open(root, tls, connect_timeout).await?;
+        let keystone_root = with_version(parse_url(auth_url, "auth_url")?, "v3");
+        let keystone = Api::open(keystone_root, tls, connect_timeout).await?;
         let url = keystone.url(&["auth", "tokens"], &[]);
-        let body = credentials.request();
-        let sending = keystone.send(Method::POST, url, HeaderMap::new(), Some(&body), deadline);
-        let mut response = sending.await.map_err(login_error)?;
+        let body = credentials.login_body();
+        let mut response = keystone
+            .send(Method::POST, url, HeaderMap::new(), Some(&body), deadline)
+            .await
+            .map_err(login_error)?;
         let Some(mut token) = response.headers.remove("x-subject-token") else {
             return Err(Error::Login(
                 "the response has no token; check auth_url".into(),
@@ -296,25 +310,36 @@ impl Client {
         };
         token.set_sensitive(true);
 
-        let root = match &endpoint.url {
-            Some(url) => parse_url(url, endpoint.url_option)?,
-            None => parse_url(
-                catalog::find(&response.body, endpoint)?,
-                "the endpoint in Keystone's catalog",
-            )?,
-        };
-        let root = with_version(root, endpoint.version);
+        let service_root = find_service_root(endpoint, &response.body)?;
         Ok(Session {
             keystone,
-            service: Api::open(root, tls, connect_timeout).await?,
+            service: Api::open(service_root, tls, connect_timeout).await?,
             token,
             project: auth::project(&response.body),
             has_service_role: auth::has_role(&response.body, "service"),
             catalog: catalog::urls(&response.body),
-            started_at,
+            logged_in_at,
             usable_for: auth::usable_for(&response.body),
         })
     }
+}
+
+/// Returns the service's root URL: the configured one, or else the one in the token's catalog.
+fn find_service_root(endpoint: &Endpoint, token: &Value) -> Result<Url, Error> {
+    let url = match &endpoint.url {
+        Some(configured) => parse_url(configured, endpoint.url_option)?,
+        None => {
+            let listed = catalog::find_url(token, endpoint)?;
+            parse_url(listed, "the endpoint in Keystone's catalog")?
+        }
+    };
+    Ok(with_version(url, endpoint.version))
+}
+
+/// Whether a new login may cure this error. Besides a new token, a login gets the current endpoint and CA certificates.
+fn needs_new_login(error: &Error) -> bool {
+    let is_unreachable = matches!(error, Error::Connect { .. } | Error::NoResponse { .. });
+    is_unreachable || is_unauthorized(error)
 }
 
 fn is_unauthorized(error: &Error) -> bool {

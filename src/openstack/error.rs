@@ -17,6 +17,7 @@ pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// A certificate or key file is unusable. `name` is its path.
     #[error("cannot use {name}")]
     Tls { name: String, source: io::Error },
     /// The URL is not quoted, because it may contain a password.
@@ -27,6 +28,7 @@ pub enum Error {
     /// The login failed, so the actual request was not sent.
     #[error("Keystone login failed")]
     Login(#[source] Cause),
+    /// The request was not sent.
     #[error("cannot connect to {url}")]
     Connect { url: String, source: Cause },
     /// The request may have been sent.
@@ -51,23 +53,28 @@ impl Error {
     }
 }
 
-/// Extracts the error message from a response body. Nova nests its message in an object named after the error, and
-/// Barbican uses the field `description`. Other bodies are quoted as JSON.
+/// Formats a response body as the end of an error message. A body without a recognized message is quoted as JSON.
 fn quote_body(body: &Value) -> String {
     if body.is_null() {
         return String::new();
     }
-    let nested = body.as_object().and_then(|fields| {
-        fields
-            .values()
-            .find_map(|field| field.get("message")?.as_str())
-    });
-    let description = body.get("description").and_then(Value::as_str);
-    let text = match nested.or(description) {
+    let text = match find_message(body) {
         Some(message) => message.to_owned(),
         None => body.to_string(),
     };
     format!(": {}", one_line(&text))
+}
+
+fn find_message(body: &Value) -> Option<&str> {
+    let fields = body.as_object()?;
+    // Nova nests the message in an object named after the error, as in `{"itemNotFound": {"message": "…"}}`.
+    for field in fields.values() {
+        if let Some(message) = field.get("message").and_then(Value::as_str) {
+            return Some(message);
+        }
+    }
+    // Barbican uses a top-level field.
+    fields.get("description").and_then(Value::as_str)
 }
 
 /// Joins the lines of a service's message into one line, and truncates it.

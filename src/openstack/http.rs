@@ -27,7 +27,7 @@ pub(super) struct Response<Body = Value> {
     pub(super) body: Body,
 }
 
-/// The root URL of one API.
+/// An HTTP client for one API, with that API's root URL.
 pub(super) struct Api {
     root: Url,
     client: reqwest::Client,
@@ -48,21 +48,25 @@ pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
 /// Appends `version` to the URL's path. An existing version segment, such as `v2.0`, and everything after it are
 /// removed first.
 pub fn with_version(mut url: Url, version: &str) -> Url {
-    let is_version = |segment: &&str| {
-        let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
-        !number.is_empty() && number.chars().all(|c| c.is_ascii_digit() || c == '.')
-    };
     let mut segments: Vec<&str> = url
         .path()
         .split('/')
         .filter(|segment| !segment.is_empty())
         .collect();
-    if let Some(last) = segments.iter().rposition(is_version) {
+    if let Some(last) = segments.iter().rposition(|segment| is_version(segment)) {
         segments.truncate(last);
     }
     segments.push(version);
     url.set_path(&segments.join("/"));
     url
+}
+
+/// Whether a path segment names an API version, such as `v3` or `v2.1`.
+fn is_version(segment: &str) -> bool {
+    let Some(number) = segment.strip_prefix(['v', 'V']) else {
+        return false;
+    };
+    !number.is_empty() && number.chars().all(|c| c.is_ascii_digit() || c == '.')
 }
 
 /// A client that sends each request once, on a new connection, and follows no redirect.
@@ -147,15 +151,7 @@ impl Api {
         let url = url.to_string();
         let mut response = match request.send().await {
             Ok(response) => response,
-            // Only a failure to connect shows that the request was not sent.
-            Err(error) if error.is_connect() => {
-                let source = to_cause(&error);
-                return Err(Error::Connect { url, source });
-            }
-            Err(error) => {
-                let source = to_cause(&error);
-                return Err(Error::NoResponse { url, source });
-            }
+            Err(error) => return Err(classify_send_error(url, &error)),
         };
         let headers = std::mem::take(response.headers_mut());
         let status = response.status();
@@ -167,6 +163,16 @@ impl Api {
             }
             Err(source) => Err(Error::NoResponse { url, source }),
         }
+    }
+}
+
+/// Converts the error of a request that got no response. Only a failure to connect shows that it was not sent.
+fn classify_send_error(url: String, error: &reqwest::Error) -> Error {
+    let source = to_cause(error);
+    if error.is_connect() {
+        Error::Connect { url, source }
+    } else {
+        Error::NoResponse { url, source }
     }
 }
 

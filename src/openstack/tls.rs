@@ -18,6 +18,7 @@ use super::trust::Trust;
 /// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// What an error names instead of a file if no CA file is configured.
 const SYSTEM_CAS: &str = "the system's CA certificates";
 
 /// The PEM files for HTTPS.
@@ -35,13 +36,20 @@ pub fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| tls_error(Path::new("TLS"), error))?;
-    let builder = match files {
-        Some(files) => builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(trust(files.ca.as_deref())?)),
-        None => builder.with_root_certificates(RootCertStore::empty()),
+    let Some(files) = files else {
+        return Ok(builder
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth());
     };
-    let Some((certificate, key)) = files.and_then(|files| files.identity.as_ref()) else {
+
+    // rustls calls every custom verifier dangerous. This one makes the standard checks, but also accepts a self-signed
+    // certificate that is listed in the CA file.
+    let verifier = Arc::new(trust(files.ca.as_deref())?);
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+
+    let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
     };
     let private_key = PrivateKeyDer::from_pem_slice(&read_pem_file(key)?)
@@ -62,11 +70,14 @@ pub fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(&read_pem_file(path)?).collect::<Result<Vec<_>, _>>() {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(tls_error(path, "the file contains no PEM certificate")),
-        Err(error) => Err(tls_error(path, error)),
+    let pem = read_pem_file(path)?;
+    let certificates = CertificateDer::pem_slice_iter(&pem)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| tls_error(path, error))?;
+    if certificates.is_empty() {
+        return Err(tls_error(path, "the file contains no PEM certificate"));
     }
+    Ok(certificates)
 }
 
 fn read_pem_file(path: &Path) -> Result<Vec<u8>, Error> {

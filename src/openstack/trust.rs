@@ -15,12 +15,16 @@ use rustls_connector::rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls_connector::webpki;
 
 /// The DER-encoded object identifier (OID) of the X.509 common name attribute.
-const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
+const COMMON_NAME_OID: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
 
 /// Standard WebPKI verification, with two exceptions that OpenSSL also makes.
 ///
-/// A server certificate that is itself in the trust store may have the CA flag, and may have its host name only in the
-/// subject's common name. Its validity period and its name are still checked.
+/// Both apply only to a server certificate that is itself in the trust store, as a self-signed one is:
+///
+/// 1. It may be marked as a CA certificate.
+/// 2. It may have its host name in the subject's common name, instead of in a subject alternative name.
+///
+/// Its validity period and its name are still checked.
 #[derive(Debug)]
 pub struct Trust {
     webpki_verifier: Arc<WebPkiServerVerifier>,
@@ -40,6 +44,33 @@ impl Trust {
             trusted,
         })
     }
+
+    /// Accepts a certificate that the standard verification has rejected with `error`, if an exception covers it.
+    fn accept_if_exempt(
+        &self,
+        certificate: &CertificateDer<'_>,
+        name: &ServerName<'_>,
+        error: Error,
+    ) -> Result<(), Error> {
+        let is_in_trust_store = self.trusted.iter().any(|trusted| trusted == certificate);
+        if !is_in_trust_store {
+            // For a self-signed certificate, the missing trust is a more useful cause to report than its CA flag.
+            if is_ca_flag_error(&error) {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
+            return Err(error);
+        }
+        if !is_ca_flag_error(&error) {
+            return accept_if_named_in_subject(certificate, name, error);
+        }
+
+        // Exception 1. webpki checks the validity period first, then the CA flag, and then the name. After a CA flag
+        // error, only the name remains to be checked.
+        match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
+            Ok(()) => Ok(()),
+            Err(name_error) => accept_if_named_in_subject(certificate, name, name_error),
+        }
+    }
 }
 
 impl ServerCertVerifier for Trust {
@@ -58,31 +89,10 @@ impl ServerCertVerifier for Trust {
             ocsp_response,
             now,
         );
-        let Err(mut error) = standard_result else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        let is_in_trust_store = self.trusted.iter().any(|trusted| trusted == certificate);
-
-        // First exception: the CA flag. webpki checks the validity period first, then that flag, and then the name.
-        // After a CA flag error, only the name remains to be checked.
-        if is_ca_flag_error(&error) {
-            if !is_in_trust_store {
-                return Err(CertificateError::UnknownIssuer.into());
-            }
-            match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
-                Ok(()) => return Ok(ServerCertVerified::assertion()),
-                Err(name_error) => error = name_error,
-            }
+        if let Err(error) = standard_result {
+            self.accept_if_exempt(certificate, name, error)?;
         }
-
-        // Second exception: the host name appears only in the subject.
-        if is_in_trust_store
-            && has_no_alternative_names(&error)
-            && has_common_name(certificate, name)
-        {
-            return Ok(ServerCertVerified::assertion());
-        }
-        Err(error)
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -110,6 +120,20 @@ impl ServerCertVerifier for Trust {
     }
 }
 
+/// Exception 2: accepts a certificate that was rejected for having no alternative names, if its subject has the name.
+fn accept_if_named_in_subject(
+    certificate: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    error: Error,
+) -> Result<(), Error> {
+    if has_no_alternative_names(&error) && has_common_name(certificate, name) {
+        Ok(())
+    } else {
+        Err(error)
+    }
+}
+
+/// Whether the certificate was rejected because it is marked as a CA certificate.
 fn is_ca_flag_error(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(other)) = error else {
         return false;
@@ -137,6 +161,7 @@ fn has_common_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> b
     };
     let subject = certificate.subject();
     let name = name.to_str();
+    // webpki returns the subject unparsed, so search for the attribute at every offset.
     (0..subject.len())
         .filter_map(|start| common_name_at(subject, start))
         .any(|common_name| common_name.eq_ignore_ascii_case(name.as_bytes()))
@@ -144,7 +169,8 @@ fn has_common_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> b
 
 /// The value of the common name attribute that begins at this offset of a DER-encoded subject, if there is one.
 fn common_name_at(subject: &[u8], start: usize) -> Option<&[u8]> {
-    let attribute = subject.get(start..)?.strip_prefix(&COMMON_NAME)?;
+    let attribute = subject.get(start..)?.strip_prefix(&COMMON_NAME_OID)?;
+    // In DER, the identifier is followed by one byte for the string's type, one for its length, and then the string.
     let [_string_type, length, rest @ ..] = attribute else {
         return None;
     };

@@ -1,8 +1,7 @@
 //! Turns one cloud's keys into the client's settings.
 //!
 //! A cloud is one entry of `clouds.yaml`, the file in which OpenStack's clients keep their credentials, or the `OS_`
-//! variables of an `openrc` shell script. Both are first reduced to a flat map with the keys of `clouds.yaml`. The key
-//! lists in this file are separated by spaces.
+//! variables of an `openrc` shell script. Both are first reduced to a flat map with the keys of `clouds.yaml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,22 +17,98 @@ use crate::http::parse_url;
 use crate::tls::{self, TlsFiles};
 
 /// The keys that the decider reads, either directly in a cloud's entry or in its `auth` section.
-const KEYS: &str = "auth_type auth_url username user_id password user_domain_id user_domain_name \
-    project_id project_name tenant_id tenant_name project_domain_id project_domain_name domain_id domain_name \
-    default_domain application_credential_id application_credential_name application_credential_secret \
-    region_name compute_region_name interface compute_interface endpoint_type compute_endpoint_override \
-    compute_endpoint_type cacert cert key verify insecure profile";
+const USED_KEYS: &[&str] = &[
+    "auth_type",
+    "auth_url",
+    "username",
+    "user_id",
+    "password",
+    "user_domain_id",
+    "user_domain_name",
+    "project_id",
+    "project_name",
+    "tenant_id",
+    "tenant_name",
+    "project_domain_id",
+    "project_domain_name",
+    "domain_id",
+    "domain_name",
+    "default_domain",
+    "application_credential_id",
+    "application_credential_name",
+    "application_credential_secret",
+    "region_name",
+    "compute_region_name",
+    "interface",
+    "compute_interface",
+    "endpoint_type",
+    "compute_endpoint_override",
+    "compute_endpoint_type",
+    "cacert",
+    "cert",
+    "key",
+    "verify",
+    "insecure",
+    "profile",
+];
 
 /// Keys that openstacksdk or its clients recognize but the decider does not need. They are ignored without a warning.
-const UNUSED_KEYS: &str = "cloud cloudname name description default_interface default_domain_id default_domain_name \
-    api_timeout timeout no_cache networks external_network internal_network floating_ip_source secgroup_source \
-    image_format image_api_use_tasks disable_vendor_agent force_ipv4 requires_floating_ip system_scope status message \
-    log_file log_level operation_log metrics cache timing split_loggers vendor_hook private auth_version auth_plugin \
-    auth_strategy collect_timing volume_type";
+const IGNORED_KEYS: &[&str] = &[
+    "cloud",
+    "cloudname",
+    "name",
+    "description",
+    "default_interface",
+    "default_domain_id",
+    "default_domain_name",
+    "api_timeout",
+    "timeout",
+    "no_cache",
+    "networks",
+    "external_network",
+    "internal_network",
+    "floating_ip_source",
+    "secgroup_source",
+    "image_format",
+    "image_api_use_tasks",
+    "disable_vendor_agent",
+    "force_ipv4",
+    "requires_floating_ip",
+    "system_scope",
+    "status",
+    "message",
+    "log_file",
+    "log_level",
+    "operation_log",
+    "metrics",
+    "cache",
+    "timing",
+    "split_loggers",
+    "vendor_hook",
+    "private",
+    "auth_version",
+    "auth_plugin",
+    "auth_strategy",
+    "collect_timing",
+    "volume_type",
+];
 
-/// The suffixes of service-specific keys.
-const SERVICE_SUFFIXES: &str = "_api_version _endpoint _endpoint_override _endpoint_type _interface _service_type \
-    _service_name _region_name _default_microversion _retries _retry_delay rate_limit concurrency";
+/// The suffixes of service-specific keys, such as `volume_api_version`. These are also ignored without a warning.
+const SERVICE_SUFFIXES: &[&str] = &[
+    "_api_version",
+    "_endpoint",
+    "_endpoint_override",
+    "_endpoint_type",
+    "_interface",
+    "_service_type",
+    "_service_name",
+    "_region_name",
+    "_default_microversion",
+    "_retries",
+    "_retry_delay",
+    "rate_limit",
+    "concurrency",
+];
 
 /// A cloud's non-empty values, exactly as written: the password `007` is not a number.
 #[derive(Default, Clone)]
@@ -53,7 +128,7 @@ pub(super) struct Region {
 }
 
 impl Cloud {
-    pub(super) fn of_openrc() -> Self {
+    pub(super) fn for_openrc() -> Self {
         Cloud {
             is_openrc: true,
             ..Cloud::default()
@@ -74,26 +149,29 @@ impl Cloud {
     }
 
     /// Whether the decider uses this key.
-    pub(super) fn reads(key: &str) -> bool {
-        KEYS.split(' ').any(|known| known == key)
+    pub(super) fn is_used_key(key: &str) -> bool {
+        USED_KEYS.contains(&key)
     }
 
-    /// Stores the value of a key that the decider reads. Any other key's value is ignored, and the key is remembered
-    /// for a warning unless OpenStack's clients know it.
+    /// Stores a value, unless it is empty or the decider does not use its key.
     pub(super) fn set(&mut self, key: String, value: Option<String>) {
-        if Cloud::reads(&key) {
-            if let Some(value) = value
-                && !value.is_empty()
-            {
-                self.values.insert(key, value);
-            }
+        if !Cloud::is_used_key(&key) {
+            self.record_if_unknown(key);
             return;
         }
-        let is_of_a_service = SERVICE_SUFFIXES
-            .split(' ')
-            .any(|suffix| key.ends_with(suffix));
-        let is_unused = UNUSED_KEYS.split(' ').any(|known| known == key);
-        if !is_of_a_service && !is_unused {
+        if let Some(value) = value
+            && !value.is_empty()
+        {
+            self.values.insert(key, value);
+        }
+    }
+
+    /// Remembers a key for a warning, unless the decider or OpenStack's clients know it.
+    pub(super) fn record_if_unknown(&mut self, key: String) {
+        let is_known = Cloud::is_used_key(&key)
+            || IGNORED_KEYS.contains(&key.as_str())
+            || SERVICE_SUFFIXES.iter().any(|suffix| key.ends_with(*suffix));
+        if !is_known {
             self.unknown_keys.insert(key);
         }
     }
@@ -110,8 +188,8 @@ impl Cloud {
 
     /// Applies the settings of the region named by `region_name`. If `region_name` is not set, the first region is
     /// used.
-    pub(super) fn enter_region(&mut self) {
-        let wanted = self.get(&["region_name"]);
+    pub(super) fn apply_region(&mut self) {
+        let wanted = self.get("region_name");
         let mut regions = std::mem::take(&mut self.regions).into_iter();
         let region = match wanted {
             Some(wanted) => regions.find(|region| region.name == wanted),
@@ -123,8 +201,7 @@ impl Cloud {
         }
     }
 
-    /// Returns one warning for each unknown key. A key is quoted only if it looks like a word, because a typo can cause
-    /// a password to be parsed as a key.
+    /// Returns one warning for each unknown key.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.unknown_keys
             .iter()
@@ -132,40 +209,53 @@ impl Cloud {
     }
 
     fn unknown_key_warning(&self, key: &str) -> String {
+        let written = self.spell_key(key);
+        if let Some(suggestion) = self.suggest_key(key) {
+            return format!("ignoring the unknown key {written:?}; did you mean {suggestion}?");
+        }
+        // A typo can cause a password to be parsed as a key, so only a key that looks like a word is quoted.
         let looks_like_word = key.len() <= 64
             && key
                 .bytes()
                 .all(|byte| byte.is_ascii_alphabetic() || byte == b'_');
-        // An openrc file has no sections to suggest.
-        let sections: &[&str] = if self.is_openrc {
-            &[]
+        if looks_like_word {
+            format!("ignoring the unknown key {written:?}")
         } else {
-            &["auth", "regions"]
-        };
-        let meant = nearest(key, KEYS.split(' ').chain(sections.iter().copied()));
-        let key = self.spell_key(key);
-        match meant.map(|meant| self.spell_key(meant)) {
-            Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
-            None if looks_like_word => format!("ignoring the unknown key {key:?}"),
-            None => "ignoring an unknown key".to_owned(),
+            "ignoring an unknown key".to_owned()
         }
     }
 
+    /// Returns the known key that a misspelt one resembles, if there is one.
+    fn suggest_key(&self, misspelt: &str) -> Option<String> {
+        let mut known = USED_KEYS.to_vec();
+        // Only YAML files have these sections.
+        if !self.is_openrc {
+            known.extend(["auth", "regions"]);
+        }
+        let suggestion = nearest(misspelt, known.iter().copied())?;
+        Some(self.spell_key(suggestion))
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<String> {
+        self.values.get(key).cloned()
+    }
+
     /// The value of the first of these keys that is set.
-    pub(super) fn get(&self, keys: &[&str]) -> Option<String> {
-        keys.iter().find_map(|key| self.values.get(*key)).cloned()
+    pub(super) fn first_of(&self, keys: &[&str]) -> Option<String> {
+        keys.iter().find_map(|key| self.get(key))
     }
 
     /// Returns the value of a key of the `auth` section, or an error that names the missing key.
     fn require(&self, key: &str) -> Result<String, String> {
         let missing = || format!("{} is missing", self.spell_key(&format!("auth.{key}")));
-        self.get(&[key]).ok_or_else(missing)
+        self.get(key).ok_or_else(missing)
     }
 
     /// Builds the client's settings. Relative paths of TLS files are resolved against `directory`.
     pub(super) fn settings(&self, directory: &Path) -> Result<Settings, String> {
-        let region = self.get(&["region_name"]).unwrap_or_default();
+        let region = self.get("region_name").unwrap_or_default();
         let auth_url = self.require("auth_url")?.replace("{region_name}", &region);
+        // The URL is parsed here only to report a mistake at startup.
         let url_option = if self.is_openrc {
             "OS_AUTH_URL"
         } else {
@@ -176,7 +266,7 @@ impl Cloud {
             auth_url,
             credentials: self.parse_credentials()?,
             endpoint: self.parse_endpoint()?,
-            tls: self.check_tls_files(directory)?,
+            tls: self.parse_tls_files(directory)?,
         })
     }
 
@@ -184,9 +274,9 @@ impl Cloud {
     /// named, and a password otherwise.
     fn parse_credentials(&self) -> Result<Credentials, String> {
         let application = ["application_credential_id", "application_credential_name"];
-        match self.get(&["auth_type"]).as_deref() {
+        match self.get("auth_type").as_deref() {
             Some("v3applicationcredential") => self.parse_application_credential(),
-            None if self.get(&application).is_some() => self.parse_application_credential(),
+            None if self.first_of(&application).is_some() => self.parse_application_credential(),
             None | Some("password" | "v3password") => Ok(Credentials::Password {
                 user: self.parse_user()?,
                 password: Secret::new(self.require("password")?),
@@ -202,8 +292,8 @@ impl Cloud {
     fn parse_application_credential(&self) -> Result<Credentials, String> {
         let secret = Secret::new(self.require("application_credential_secret")?);
         // A name needs its user, so it is used only if there is no ID.
-        if self.get(&["application_credential_id"]).is_none()
-            && let Some(name) = self.get(&["application_credential_name"])
+        if self.get("application_credential_id").is_none()
+            && let Some(name) = self.get("application_credential_name")
         {
             let user = self.parse_user()?;
             return Ok(Credentials::NamedApplication { name, user, secret });
@@ -213,7 +303,7 @@ impl Cloud {
     }
 
     fn parse_user(&self) -> Result<Reference, String> {
-        if let Some(id) = self.get(&["user_id"]) {
+        if let Some(id) = self.get("user_id") {
             return Ok(Reference::Id(id));
         }
         let name = self.require("username")?;
@@ -222,10 +312,10 @@ impl Cloud {
     }
 
     fn parse_project(&self) -> Result<Reference, String> {
-        if let Some(id) = self.get(&["project_id", "tenant_id"]) {
+        if let Some(id) = self.first_of(&["project_id", "tenant_id"]) {
             return Ok(Reference::Id(id));
         }
-        let name = self.get(&["project_name", "tenant_name"]);
+        let name = self.first_of(&["project_name", "tenant_name"]);
         let key = self.spell_key("auth.project_name");
         let name = name.ok_or_else(|| format!("{key} is missing; Nova needs a project scope"))?;
         let domain = self.parse_domain("project");
@@ -235,20 +325,28 @@ impl Cloud {
     /// Reads the domain of `owner`, which is `user` or `project`. A specific key, such as `user_domain_id`, takes
     /// precedence over the shared keys `domain_id` and `domain_name`.
     fn parse_domain(&self, owner: &str) -> Named {
-        for prefix in [format!("{owner}_"), String::new()] {
-            if let Some(id) = self.get(&[&format!("{prefix}domain_id")]) {
-                return Named::Id(id);
-            }
-            if let Some(name) = self.get(&[&format!("{prefix}domain_name")]) {
-                return Named::Name(name);
-            }
+        let specific = self.domain_from_keys(
+            &format!("{owner}_domain_id"),
+            &format!("{owner}_domain_name"),
+        );
+        let shared = self.domain_from_keys("domain_id", "domain_name");
+        if let Some(domain) = specific.or(shared) {
+            return domain;
         }
-        let default = self.get(&["default_domain"]);
+        let default = self.get("default_domain");
         Named::Id(default.unwrap_or_else(|| "default".to_owned()))
     }
 
+    /// Reads a domain's ID, or else its name.
+    fn domain_from_keys(&self, id_key: &str, name_key: &str) -> Option<Named> {
+        match self.get(id_key) {
+            Some(id) => Some(Named::Id(id)),
+            None => self.get(name_key).map(Named::Name),
+        }
+    }
+
     fn parse_endpoint(&self) -> Result<Endpoint, String> {
-        let url = self.get(&["compute_endpoint_override"]);
+        let url = self.get("compute_endpoint_override");
         let url_option = if self.is_openrc {
             "OS_COMPUTE_ENDPOINT_OVERRIDE"
         } else {
@@ -257,7 +355,7 @@ impl Cloud {
         if let Some(url) = &url {
             parse_url(url, url_option).map_err(|error| error.to_string())?;
         }
-        let interface = self.get(&[
+        let interface = self.first_of(&[
             "compute_interface",
             "compute_endpoint_type",
             "interface",
@@ -267,36 +365,52 @@ impl Cloud {
             service: "compute",
             version: "v2.1",
             interface: interface.unwrap_or_else(|| "public".to_owned()),
-            region: self.get(&["compute_region_name", "region_name"]),
+            region: self.first_of(&["compute_region_name", "region_name"]),
             url,
             url_option,
         })
     }
 
     /// Returns the TLS file paths. The files are also checked, so that a wrong path is reported at startup.
-    fn check_tls_files(&self, directory: &Path) -> Result<TlsFiles, String> {
-        let is_one_of = |key, words: [&str; 3]| {
-            let value = self.get(&[key]).unwrap_or_default();
-            words.contains(&value.to_ascii_lowercase().as_str())
-        };
-        if is_one_of("verify", ["false", "no", "off"])
-            || is_one_of("insecure", ["true", "yes", "on"])
-        {
+    fn parse_tls_files(&self, directory: &Path) -> Result<TlsFiles, String> {
+        if self.disables_verification() {
             return Err(format!(
                 "certificate verification cannot be disabled; set {} instead",
                 self.spell_key("cacert")
             ));
         }
-        let file = |keys: &[&str]| self.get(keys).map(|name| resolve_path(directory, &name));
-        let files = TlsFiles {
-            ca: file(&["cacert"]),
-            // Without `key`, the certificate file also holds the key.
-            identity: file(&["cert"]).zip(file(&["key", "cert"])),
+        let identity = match self.get("cert") {
+            Some(certificate) => {
+                // Without `key`, the certificate file also holds the key.
+                let key = self.get("key").unwrap_or_else(|| certificate.clone());
+                Some((
+                    resolve_path(directory, &certificate),
+                    resolve_path(directory, &key),
+                ))
+            }
+            None => None,
         };
-        if files != TlsFiles::default() {
+        let files = TlsFiles {
+            ca: self
+                .get("cacert")
+                .map(|name| resolve_path(directory, &name)),
+            identity,
+        };
+        if files.ca.is_some() || files.identity.is_some() {
             tls::config(Some(&files)).map_err(|error| Chain(&error).to_string())?;
         }
         Ok(files)
+    }
+
+    /// Whether the cloud asks to skip the verification of server certificates.
+    fn disables_verification(&self) -> bool {
+        let verify = self.get("verify").unwrap_or_default().to_ascii_lowercase();
+        let insecure = self
+            .get("insecure")
+            .unwrap_or_default()
+            .to_ascii_lowercase();
+        matches!(verify.as_str(), "false" | "no" | "off")
+            || matches!(insecure.as_str(), "true" | "yes" | "on")
     }
 }
 

@@ -43,34 +43,28 @@ pub struct CloudsError {
 
 type Clouds = BTreeMap<String, Cloud>;
 
-/// Returns the settings, and warnings about keys that are ignored.
+/// Returns the settings of the cloud `name`, and warnings about keys that are ignored. If `name` is None, the file must
+/// define exactly one cloud.
 pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), CloudsError> {
     let error = |problem| CloudsError {
         path: path.to_owned(),
         problem,
     };
     let mut clouds = read_clouds(path, name).map_err(error)?;
-    for (name, cloud) in read_beside(path, "secure")? {
-        clouds.entry(name).or_default().merge(cloud);
+    for (cloud_name, secrets) in read_companion_file(path, "secure")? {
+        clouds.entry(cloud_name).or_default().merge(secrets);
     }
     let (name, selected) = select_cloud(&clouds, name).map_err(error)?;
 
     // The profile supplies defaults, which the cloud's own keys and then those of its region override.
-    let mut cloud = Cloud::default();
     let mut warnings = Vec::new();
-    if let Some(profile) = selected.get(&["profile"]) {
-        match read_beside(path, "clouds-public")?.remove(&profile) {
-            Some(defaults) => cloud = defaults,
-            None => warnings.push(format!(
-                "ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines"
-            )),
-        }
-    }
+    let mut cloud = read_profile(path, selected, &mut warnings)?;
     cloud.merge(selected.clone());
-    cloud.enter_region();
+    cloud.apply_region();
     warnings.extend(cloud.warnings().take(LISTED_MAX));
 
-    match cloud.settings(path.parent().unwrap_or(path)) {
+    let directory = path.parent().unwrap_or(path);
+    match cloud.settings(directory) {
         Ok(settings) => {
             let located = warnings
                 .iter()
@@ -85,9 +79,28 @@ pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), 
     }
 }
 
+/// Reads the profile that `cloud` names. The result is empty if it names none, or one that is not defined.
+fn read_profile(
+    main: &Path,
+    cloud: &Cloud,
+    warnings: &mut Vec<String>,
+) -> Result<Cloud, CloudsError> {
+    let Some(profile) = cloud.get("profile") else {
+        return Ok(Cloud::default());
+    };
+    let mut profiles = read_companion_file(main, "clouds-public")?;
+    let Some(defaults) = profiles.remove(&profile) else {
+        warnings.push(format!(
+            "ignoring the profile {profile:?}, which no clouds-public.yaml beside the file defines"
+        ));
+        return Ok(Cloud::default());
+    };
+    Ok(defaults)
+}
+
 /// Reads the YAML or JSON file with this stem from the directory of `main`, if one exists. If there are several, only
 /// the first is read.
-fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
+fn read_companion_file(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
     let paths =
         ["yaml", "yml", "json"].map(|extension| main.with_file_name(format!("{stem}.{extension}")));
     let Some(path) = paths.into_iter().find(|path| path != main && path.exists()) else {
@@ -100,26 +113,33 @@ fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
 fn read_clouds(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
     let (mode, bytes) =
         read_with_mode(path).map_err(|error| format!("cannot read the file: {error}"))?;
-    let text = match str::from_utf8(&bytes) {
-        Ok(text) if !text.contains('\0') => text,
-        _ => return Err("the file is not UTF-8 text".to_owned()),
-    };
-    // Editors on other systems add a byte order mark, and end lines differently.
-    let text = text.trim_start_matches('\u{feff}');
-    let text = &text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = decode_text(&bytes)?;
 
-    let clouds = if openrc::is_script(text) {
-        Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(text)?)])
+    let clouds = if openrc::is_script(&text) {
+        Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(&text)?)])
     } else {
-        yaml::parse(text).map_err(|problem| problem + &paste_hint(text))?
+        // The hint names a character that may have slipped in when the text was pasted.
+        yaml::parse(&text).map_err(|problem| problem + &paste_hint(&text))?
     };
-    let has_secret = clouds.values().any(|cloud| cloud.get(&SECRETS).is_some());
+    let has_secret = clouds
+        .values()
+        .any(|cloud| cloud.first_of(&SECRETS).is_some());
     if has_secret && mode & READ_BY_OTHERS != 0 {
         return Err(
             "the file contains a secret and all users can read it; run chmod o-r".to_owned(),
         );
     }
     Ok(clouds)
+}
+
+/// Decodes a text file. It removes the byte order mark and the line endings that editors on other systems write.
+fn decode_text(bytes: &[u8]) -> Result<String, String> {
+    let text = match str::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => text,
+        _ => return Err("the file is not UTF-8 text".to_owned()),
+    };
+    let text = text.trim_start_matches('\u{feff}');
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Returns a file's mode and contents.

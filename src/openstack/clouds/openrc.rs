@@ -18,12 +18,12 @@ fn sets_os_variable(line: &str) -> bool {
 }
 
 pub(super) fn parse(text: &str) -> Result<Cloud, String> {
-    let mut cloud = Cloud::of_openrc();
+    let mut cloud = Cloud::for_openrc();
     for (name, Variable { line, value }) in shell::variables(text)? {
         let Some(key) = name.strip_prefix("OS_").map(str::to_ascii_lowercase) else {
             continue;
         };
-        if value.is_none() && Cloud::reads(&key) {
+        if value.is_none() && Cloud::is_used_key(&key) {
             return Err(format!(
                 "line {line}: {name} depends on input, a command, a condition or another variable, and an openrc \
                  file is never run; write the value itself, in single quotes"

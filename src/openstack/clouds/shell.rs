@@ -17,6 +17,12 @@ const VALUE_BYTES_MAX: usize = 4096;
 /// The characters that end an unquoted word.
 const WORD_ENDS: &str = " \t\n;&|";
 
+/// The characters that make a dollar sign a special parameter, such as `$?`, within double quotes.
+const SPECIAL_IN_QUOTES: &str = "$!?#*@-";
+
+/// The same outside quotes, where a dollar sign can also start `$'…'`, `$"…"` or `$[…]`.
+const SPECIAL_OUTSIDE_QUOTES: &str = "$!?#*@-'\"[";
+
 /// The last assignment to a variable.
 pub(super) struct Variable {
     pub(super) line: usize,
@@ -32,20 +38,19 @@ pub(super) fn variables(script: &str) -> Result<Variables, String> {
     let mut reader = Reader {
         chars: script.chars().peekable(),
         line: 1,
-        depth: 0,
+        block_depth: 0,
         variables: Variables::new(),
     };
+    // In `test -n "$X" && export A=1`, the second command follows an operator, so it may not run.
     let mut is_conditional = false;
     while reader.chars.peek().is_some() {
         let line = reader.line;
         let command = reader
             .read_command()
-            .ok_or(format!("line {line}: a quote or bracket is not closed"))?;
+            .map_err(|UnexpectedEnd| format!("line {line}: a quote or bracket is not closed"))?;
         reader.apply_command(&command.words, line, is_conditional)?;
 
-        // In `test -n "$X" && export A=1`, the second command may not run, so its assignments are unknown. Each `&` or
-        // `|` ends a command here, so `&&` yields an empty command between its two characters, as does a line break
-        // after it. Empty commands therefore pass the flag on to the next one.
+        // An empty command leaves the flag as it is, so that it survives a line break after `&&`.
         if command.ends_with_operator {
             is_conditional = true;
         } else if !command.words.is_empty() {
@@ -57,7 +62,8 @@ pub(super) fn variables(script: &str) -> Result<Variables, String> {
 
 struct Command {
     words: Vec<Word>,
-    /// Whether the command ends with `&` or `|`, rather than with a semicolon or the end of its line.
+    /// Whether the command ends with `&` or `|`, rather than with a semicolon or the end of its line. `&&` and `||` are
+    /// read as two such operators, with an empty command between them.
     ends_with_operator: bool,
 }
 
@@ -66,22 +72,34 @@ struct Command {
 struct Word {
     text: String,
     /// Whether a part of the word is known only when the script runs.
-    is_uncertain: bool,
+    has_unknown_part: bool,
 }
 
-/// The result of the expansion that a dollar sign starts.
+impl Word {
+    fn append(&mut self, expansion: Expansion) {
+        match expansion {
+            Expansion::Known(value) if self.text.len() <= VALUE_BYTES_MAX => self.text += &value,
+            _ => self.has_unknown_part = true,
+        }
+    }
+}
+
+/// The script ends within quotes or brackets, or after a backslash.
+struct UnexpectedEnd;
+
+/// The text that replaces a variable or a command substitution.
 enum Expansion {
     Known(String),
     /// The value cannot be determined statically.
     Unknown,
 }
 
-/// Reads a script command by command. Its parsing methods return `None` if the script ends within a word.
+/// Reads a script command by command.
 struct Reader<'a> {
     chars: Peekable<Chars<'a>>,
     line: usize,
-    /// The nesting depth of conditionals, loops and functions.
-    depth: usize,
+    /// The nesting depth of conditionals, loops and functions. A command inside one of them may not run.
+    block_depth: usize,
     variables: Variables,
 }
 
@@ -93,21 +111,23 @@ impl Reader<'_> {
         line: usize,
         is_conditional: bool,
     ) -> Result<(), String> {
-        let words = self.track_leading_keywords(words);
+        let words = self.consume_block_syntax(words);
         let [command, arguments @ ..] = words else {
             return Ok(());
         };
-        let is_certain_to_run = self.depth == 0 && !is_conditional;
+        let is_certain_to_run = self.block_depth == 0 && !is_conditional;
         match command.text.as_str() {
             "export" | "declare" | "typeset" | "readonly" => {
                 self.assign(arguments, line, is_certain_to_run)?;
             }
+            // An assignment without a keyword, such as `A=1`.
             text if text.contains('=') => self.assign(words, line, is_certain_to_run)?,
             "unset" if is_certain_to_run => {
                 for name in arguments {
                     self.variables.remove(&name.text);
                 }
             }
+            // `read NAME` sets the variable from user input.
             "read" => {
                 for name in arguments.iter().filter(|word| is_name(&word.text)) {
                     self.variables
@@ -119,24 +139,21 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Returns the words after any leading keywords, function headers and `case` patterns, and tracks the nesting.
-    fn track_leading_keywords<'w>(&mut self, mut words: &'w [Word]) -> &'w [Word] {
+    /// Skips the words before the actual command, and updates `block_depth` for the blocks that they open or close.
+    ///
+    /// For example, it returns `export A=1` for `then export A=1`.
+    fn consume_block_syntax<'w>(&mut self, mut words: &'w [Word]) -> &'w [Word] {
         while let [first, rest @ ..] = words {
             match first.text.as_str() {
-                "if" | "case" | "for" | "while" | "until" | "{" => self.depth += 1,
-                "fi" | "esac" | "done" | "}" => self.depth = self.depth.saturating_sub(1),
-                "then" | "do" | "else" | "function" => {}
-                text if text.ends_with("(){") => self.depth += 1,
-                text => {
-                    // `pattern)` in a `case`, or `name()` before a function's body.
-                    let is_label = text.ends_with(')') && !text.contains('=');
-                    let is_function_name = rest
-                        .first()
-                        .is_some_and(|next| next.text == "{" || next.text == "()");
-                    if !is_label && !is_function_name {
-                        break;
-                    }
+                "if" | "case" | "for" | "while" | "until" | "{" => self.block_depth += 1,
+                "fi" | "esac" | "done" | "}" => {
+                    self.block_depth = self.block_depth.saturating_sub(1);
                 }
+                "then" | "do" | "else" | "function" => {}
+                // The header of a function, written without spaces.
+                text if text.ends_with("(){") => self.block_depth += 1,
+                text if is_case_pattern_or_function_name(text, rest.first()) => {}
+                _ => break,
             }
             words = rest;
         }
@@ -159,7 +176,7 @@ impl Reader<'_> {
         for word in words {
             match word.text.split_once('=') {
                 Some((name, value)) if is_name(name) => {
-                    let is_known = is_certain_to_run && !word.is_uncertain;
+                    let is_known = is_certain_to_run && !word.has_unknown_part;
                     let value = is_known.then(|| value.to_owned());
                     self.variables
                         .insert(name.to_owned(), Variable { line, value });
@@ -176,7 +193,7 @@ impl Reader<'_> {
     }
 
     /// Reads the next command, including the character that ends it.
-    fn read_command(&mut self) -> Option<Command> {
+    fn read_command(&mut self) -> Result<Command, UnexpectedEnd> {
         let mut words = Vec::new();
         loop {
             match self.chars.peek() {
@@ -186,14 +203,14 @@ impl Reader<'_> {
                 Some('#') => self.skip_comment(),
                 None | Some('\n' | ';' | '&' | '|') => {
                     let ends_with_operator = matches!(self.next_char(), Some('&' | '|'));
-                    return Some(Command {
+                    return Ok(Command {
                         words,
                         ends_with_operator,
                     });
                 }
                 Some(_) => {
                     let word = self.read_word()?;
-                    if word.is_uncertain || !word.text.is_empty() {
+                    if word.has_unknown_part || !word.text.is_empty() {
                         words.push(word);
                     }
                 }
@@ -207,112 +224,127 @@ impl Reader<'_> {
     }
 
     /// Reads one word, removing its quotes and expanding its variables.
-    fn read_word(&mut self) -> Option<Word> {
+    fn read_word(&mut self) -> Result<Word, UnexpectedEnd> {
         let mut word = Word::default();
-        // The quotation mark that is open, if any.
-        let mut quote = None;
-        while quote.is_some() || !self.is_at_word_end() {
-            let next = self.next_char()?;
-            match next {
-                _ if quote == Some(next) => quote = None,
-                // Nothing is special within single quotes.
-                _ if quote == Some('\'') => word.text.push(next),
-                '\'' | '"' if quote.is_none() => quote = Some(next),
-                '\\' => self.read_escape(&mut word, quote.is_some())?,
-                '`' => {
-                    self.read_until_closed('`', '`')?;
-                    word.is_uncertain = true;
-                }
-                '$' => match self.read_expansion(quote.is_some())? {
-                    Expansion::Known(value) if word.text.len() <= VALUE_BYTES_MAX => {
-                        word.text += &value;
-                    }
-                    _ => word.is_uncertain = true,
+        while !self.is_at_word_end() {
+            match self.require_char()? {
+                '\'' => self.read_single_quoted(&mut word)?,
+                '"' => self.read_double_quoted(&mut word)?,
+                '`' => word.append(self.read_backticks()?),
+                '$' => word.append(self.read_expansion(SPECIAL_OUTSIDE_QUOTES)?),
+                '\\' => match self.require_char()? {
+                    // The word continues on the next line.
+                    '\n' => {}
+                    escaped => word.text.push(escaped),
                 },
                 // The shell would take these as a redirection or a subshell.
-                '<' | '>' | '(' | ')' if quote.is_none() => {
-                    word.is_uncertain = true;
-                    word.text.push(next);
+                operator @ ('<' | '>' | '(' | ')') => {
+                    word.has_unknown_part = true;
+                    word.text.push(operator);
                 }
-                _ => word.text.push(next),
+                literal => word.text.push(literal),
             }
         }
-        Some(word)
+        Ok(word)
     }
 
     fn is_at_word_end(&mut self) -> bool {
         self.chars.peek().is_none_or(|c| WORD_ENDS.contains(*c))
     }
 
-    /// Reads the character after a backslash into `word`.
-    fn read_escape(&mut self, word: &mut Word, is_quoted: bool) -> Option<()> {
-        match self.next_char()? {
-            // The word continues on the next line.
-            '\n' => {}
-            // Within double quotes, a backslash escapes only a few characters, and is otherwise kept.
-            next if is_quoted && !"$`\"\\".contains(next) => word.text.extend(['\\', next]),
-            next => word.text.push(next),
+    /// Appends the text up to the closing single quote. No character is special in it.
+    fn read_single_quoted(&mut self, word: &mut Word) -> Result<(), UnexpectedEnd> {
+        loop {
+            match self.require_char()? {
+                '\'' => return Ok(()),
+                literal => word.text.push(literal),
+            }
         }
-        Some(())
     }
 
-    /// Parses the expansion after a dollar sign.
-    fn read_expansion(&mut self, is_quoted: bool) -> Option<Expansion> {
+    /// Appends the text up to the closing double quote, and expands the variables in it.
+    fn read_double_quoted(&mut self, word: &mut Word) -> Result<(), UnexpectedEnd> {
+        loop {
+            match self.require_char()? {
+                '"' => return Ok(()),
+                '`' => word.append(self.read_backticks()?),
+                '$' => word.append(self.read_expansion(SPECIAL_IN_QUOTES)?),
+                '\\' => match self.require_char()? {
+                    // The word continues on the next line.
+                    '\n' => {}
+                    escaped @ ('$' | '`' | '"' | '\\') => word.text.push(escaped),
+                    // Before any other character, the backslash is kept.
+                    other => word.text.extend(['\\', other]),
+                },
+                literal => word.text.push(literal),
+            }
+        }
+    }
+
+    /// Reads a command up to its closing backtick. Its output is unknown, because it is not run.
+    fn read_backticks(&mut self) -> Result<Expansion, UnexpectedEnd> {
+        self.read_until_closed('`', '`')?;
+        Ok(Expansion::Unknown)
+    }
+
+    /// Reads what follows a dollar sign: `(command)`, `{NAME}`, `NAME`, or one of the `special` characters.
+    fn read_expansion(&mut self, special: &str) -> Result<Expansion, UnexpectedEnd> {
         if self.chars.next_if_eq(&'(').is_some() {
             self.read_until_closed('(', ')')?;
-            return Some(Expansion::Unknown);
+            return Ok(Expansion::Unknown);
         }
         let parameter = if self.chars.next_if_eq(&'{').is_some() {
             self.read_until_closed('{', '}')?
         } else {
-            std::iter::from_fn(|| self.chars.next_if(|c| is_name_char(*c))).collect()
+            self.read_name()
         };
         if !parameter.is_empty() {
-            return Some(
-                self.look_up(&parameter)
-                    .map_or(Expansion::Unknown, Expansion::Known),
-            );
+            return Ok(self.expand_parameter(&parameter));
         }
-
-        // A dollar sign without a name is a literal character, unless it starts a special parameter such as `$?`.
-        // Outside double quotes, it can also start `$'…'`, `$"…"` or `$[…]`.
-        let special = if is_quoted { "$!?#*@-" } else { "$!?#*@-'\"[" };
         if self.chars.peek().is_some_and(|c| special.contains(*c)) {
-            Some(Expansion::Unknown)
-        } else {
-            Some(Expansion::Known("$".to_owned()))
+            return Ok(Expansion::Unknown);
         }
+        // Any other dollar sign is a literal character.
+        Ok(Expansion::Known("$".to_owned()))
     }
 
-    /// The value of `NAME` or `NAME:-default`, if it is known.
-    fn look_up(&self, parameter: &str) -> Option<String> {
+    fn read_name(&mut self) -> String {
+        let mut name = String::new();
+        while let Some(next) = self.chars.next_if(|c| is_name_char(*c)) {
+            name.push(next);
+        }
+        name
+    }
+
+    /// Expands `NAME` or `NAME:-default`.
+    fn expand_parameter(&self, parameter: &str) -> Expansion {
         let (name, default) = match parameter.split_once(":-") {
             // A default that would itself need expanding is not used.
             Some((name, default)) if default.contains(['$', '`', '"', '\'', '\\']) => (name, None),
             Some((name, default)) => (name, Some(default)),
             None => (parameter, None),
         };
-        let Some(variable) = self.variables.get(name) else {
-            return default.map(str::to_owned);
+        // The default replaces both an unset variable and an empty one.
+        let value = match self.variables.get(name) {
+            None => default,
+            Some(variable) if variable.value.as_deref() == Some("") => Some(default.unwrap_or("")),
+            Some(variable) => variable.value.as_deref(),
         };
-        // The default also replaces an empty value.
-        if variable.value.as_deref() == Some("")
-            && let Some(default) = default
-        {
-            return Some(default.to_owned());
+        match value {
+            Some(value) => Expansion::Known(value.to_owned()),
+            None => Expansion::Unknown,
         }
-        variable.value.clone()
     }
 
-    /// The text up to the matching bracket.
-    fn read_until_closed(&mut self, open: char, close: char) -> Option<String> {
+    /// Returns the text up to the matching bracket, and consumes that bracket.
+    fn read_until_closed(&mut self, open: char, close: char) -> Result<String, UnexpectedEnd> {
         let mut text = String::new();
         let mut depth = 0_usize;
         loop {
-            let next = self.next_char()?;
+            let next = self.require_char()?;
             if next == close {
                 if depth == 0 {
-                    return Some(text);
+                    return Ok(text);
                 }
                 depth -= 1;
             } else if next == open {
@@ -320,6 +352,11 @@ impl Reader<'_> {
             }
             text.push(next);
         }
+    }
+
+    /// Consumes a character at a place where the script must not end.
+    fn require_char(&mut self) -> Result<char, UnexpectedEnd> {
+        self.next_char().ok_or(UnexpectedEnd)
     }
 
     /// Consumes a character, and counts lines.
@@ -330,6 +367,15 @@ impl Reader<'_> {
         }
         next
     }
+}
+
+/// Whether a word is `pattern)` in a `case`, or the name that begins a function's definition.
+fn is_case_pattern_or_function_name(text: &str, next: Option<&Word>) -> bool {
+    // This covers both `pattern)` and `name()`, but not an assignment such as `A=(1)`.
+    if text.ends_with(')') && !text.contains('=') {
+        return true;
+    }
+    next.is_some_and(|next| next.text == "{" || next.text == "()")
 }
 
 fn is_name(text: &str) -> bool {

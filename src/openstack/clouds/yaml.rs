@@ -1,4 +1,14 @@
 //! Parses `clouds.yaml`, `secure.yaml` and `clouds-public.yaml`.
+//!
+//! ```yaml
+//! clouds:
+//!   production:
+//!     auth: {auth_url: "https://keystone.example.org", username: ha}
+//!     regions: [east, {name: west, values: {interface: internal}}]
+//! ```
+//!
+//! Each cloud becomes one flat map of keys. The visitors are written by hand, so that values stay text exactly as
+//! written, and unknown keys can be reported.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,9 +32,9 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Cloud>, String> {
         with_snippet: false,
     };
     match serde_saphyr::from_str_with_options::<Option<Document>>(text, options) {
-        Ok(document) => Ok(document
-            .and_then(|document| document.clouds)
-            .unwrap_or_default()),
+        Ok(Some(document)) => Ok(document.clouds.unwrap_or_default()),
+        // The file is empty.
+        Ok(None) => Ok(BTreeMap::new()),
         // Report only the location, because the parser's own message may quote a password.
         Err(error) => {
             let place = error.location().map_or(String::new(), |at| {
@@ -40,48 +50,54 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Cloud>, String> {
 
 impl<'de> Deserialize<'de> for Cloud {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Cloud::default())
+        deserializer.deserialize_map(CloudVisitor)
     }
 }
 
-impl<'de> Visitor<'de> for Cloud {
+/// Reads a map of keys: a cloud's entry, its `auth` section, or the `values` of a region.
+struct CloudVisitor;
+
+impl<'de> Visitor<'de> for CloudVisitor {
     type Value = Cloud;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a map")
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Cloud, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Cloud, A::Error> {
+        let mut cloud = Cloud::default();
         let mut auth = None;
         while let Some(key) = map.next_key::<String>()? {
             let key = key.replace('-', "_");
             match key.as_str() {
                 "auth" => auth = map.next_value::<Option<Cloud>>()?,
                 "regions" => {
-                    self.regions = map.next_value::<Option<Vec<Region>>>()?.unwrap_or_default();
+                    cloud.regions = map.next_value::<Option<Vec<Region>>>()?.unwrap_or_default();
                 }
-                _ if Cloud::reads(&key) => self.set(key, map.next_value()?),
+                _ if Cloud::is_used_key(&key) => cloud.set(key, map.next_value()?),
                 _ => {
                     // The value of any other key may have any shape.
                     map.next_value::<IgnoredAny>()?;
-                    self.set(key, None);
+                    cloud.record_if_unknown(key);
                 }
             }
         }
         // The keys of the `auth` section take precedence, wherever it appears in the entry.
-        self.merge(auth.unwrap_or_default());
-        Ok(self)
+        cloud.merge(auth.unwrap_or_default());
+        Ok(cloud)
     }
 }
 
-/// An entry of `regions`: either a region name, or a map with `name` and `values`.
 impl<'de> Deserialize<'de> for Region {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Region::default())
+        deserializer.deserialize_any(RegionVisitor)
     }
 }
 
-impl<'de> Visitor<'de> for Region {
+/// Reads an entry of `regions`: either a region name, or a map with `name` and `values`.
+struct RegionVisitor;
+
+impl<'de> Visitor<'de> for RegionVisitor {
     type Value = Region;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -91,25 +107,27 @@ impl<'de> Visitor<'de> for Region {
     fn visit_str<E: Error>(self, name: &str) -> Result<Region, E> {
         Ok(Region {
             name: name.to_owned(),
-            ..self
+            values: Cloud::default(),
         })
     }
 
+    /// YAML reads an unquoted region name such as `1` as a number.
     fn visit_u64<E: Error>(self, name: u64) -> Result<Region, E> {
         self.visit_str(&name.to_string())
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Region, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Region, A::Error> {
+        let mut region = Region::default();
         while let Some(key) = map.next_key::<String>()? {
             match key.as_str() {
-                "name" => self.name = map.next_value()?,
-                "values" => self.values = map.next_value::<Option<Cloud>>()?.unwrap_or_default(),
+                "name" => region.name = map.next_value()?,
+                "values" => region.values = map.next_value::<Option<Cloud>>()?.unwrap_or_default(),
                 _ => {
                     map.next_value::<IgnoredAny>()?;
-                    self.values.set(key, None);
+                    region.values.record_if_unknown(key);
                 }
             }
         }
-        Ok(self)
+        Ok(region)
     }
 }
