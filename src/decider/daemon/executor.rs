@@ -162,7 +162,7 @@ impl Executor {
                 self.nova()?.bind_ports(instance, host).await.map(done)
             }
             Action::ResetState { instance } => self.nova()?.reset_state(instance).await.map(done),
-            Action::MeasureRoom => self.nova()?.room().await.map(Outcome::Room),
+            Action::MeasureRoom => self.nova()?.free_resources().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self
                 .query_with_timeout(self.set_maintenance(request, *is_on))
                 .await

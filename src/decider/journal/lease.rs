@@ -18,7 +18,7 @@ use sqlx::AssertSqlSafe;
 use super::columns::{micros, name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
-use super::takeover::{Clocks, LeaseRow};
+use super::takeover::{Clocks, LeaseRow, LeaseState};
 
 /// How long the lease lasts after each renewal.
 pub const LEASE_DURATION: Duration = Duration::from_secs(10);
@@ -45,8 +45,7 @@ impl Journal {
     ) -> Result<Option<Tenure>, JournalError> {
         let uptime_before = clock::uptime();
         let (row, now) = query!(self.writer, |session| Ok(read_lease_row(session).await?))?;
-        let Some(time_until_settled) = self.timers.lock().wait_if_free(&row, now) else {
-            // Another decider still holds the lease.
+        let LeaseState::Free { time_until_settled } = self.timers.lock().observe(&row, now) else {
             return Ok(None);
         };
         let token = row.token.saturating_add(1);

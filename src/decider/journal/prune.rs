@@ -21,12 +21,17 @@ impl Journal {
     /// Deletes one batch of rows older than `age`, and returns the number of deleted rows. Call it repeatedly until it
     /// returns 0.
     ///
-    /// An incident keeps all its entries until it has been closed for `age`.
+    /// An incident keeps all its entries until it has been closed for `age`. Fails unless this decider still holds the
+    /// lease that it acquired with `token`.
     pub async fn prune(&self, token: u64, age: Duration) -> Result<u64, JournalError> {
         transaction!(self, |session| {
-            let now = self.hold(session, token).await?.renewed_at;
-            let history = delete_history(session, now.saturating_sub(micros(age))).await?;
-            Ok(history + delete_leftovers(session, now).await?)
+            let lease = self.hold(session, token).await?;
+            // The lease has just been renewed, so this is the current time by the database's clock.
+            let now_micros = lease.renewed_at;
+            let cutoff_micros = now_micros.saturating_sub(micros(age));
+            let history_rows = delete_history(session, cutoff_micros).await?;
+            let leftover_rows = delete_leftovers(session, now_micros).await?;
+            Ok(history_rows + leftover_rows)
         })
     }
 }
@@ -34,10 +39,11 @@ impl Journal {
 /// Deletes one batch each of the entries, assessments and closed incidents that are older than `before`, in
 /// microseconds.
 async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, StoreError> {
-    // Never delete the newest entry, so that its ID is not reused.
+    // Keep the newest entry, so that its ID is not reused, and the entries of open or recently closed incidents.
     let entries = "recorded_at < ? AND id < (SELECT max(id) FROM ha_journal) \
          AND NOT EXISTS (SELECT 1 FROM ha_incident \
          WHERE ha_incident.id = ha_journal.incident AND (closed_at IS NULL OR closed_at >= ?))";
+    // Keep an assessment for as long as an entry refers to it.
     let assessments = "recorded_at < ? \
          AND NOT EXISTS (SELECT 1 FROM ha_journal WHERE assessment = ha_assessment.id)";
     let mut deleted = delete_batch(session, "ha_journal", entries, values![before, before]).await?;
@@ -48,12 +54,19 @@ async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, Sto
 
 /// Deletes the rows of expired commands and stopped deciders. This includes rows dated far in the future, which were
 /// written before the clock jumped back.
-async fn delete_leftovers(session: &mut DbSession, now: i64) -> Result<u64, StoreError> {
-    let range = || values![now - micros(LEFTOVER_AGE), now + micros(LEFTOVER_AGE)];
-    let commands = "expires_at NOT BETWEEN ? AND ?";
-    let deleted = delete_batch(session, "ha_command", commands, range()).await?;
-    let text = "DELETE FROM ha_decider WHERE seen_at NOT BETWEEN ? AND ?";
-    Ok(deleted + session.run(OPERATION, text, range()).await?.changed)
+async fn delete_leftovers(session: &mut DbSession, now_micros: i64) -> Result<u64, StoreError> {
+    let earliest = now_micros - micros(LEFTOVER_AGE);
+    let latest = now_micros + micros(LEFTOVER_AGE);
+
+    let expired = "expires_at NOT BETWEEN ? AND ?";
+    let commands = delete_batch(session, "ha_command", expired, values![earliest, latest]).await?;
+
+    let sql = "DELETE FROM ha_decider WHERE seen_at NOT BETWEEN ? AND ?";
+    let deciders = session
+        .run(OPERATION, sql, values![earliest, latest])
+        .await?
+        .changed;
+    Ok(commands + deciders)
 }
 
 /// Deletes one batch of matching rows. Their IDs are selected first, because SQLite's `DELETE` has no `LIMIT`.
@@ -63,9 +76,11 @@ async fn delete_batch(
     condition: &str,
     values: Vec<SqlValue>,
 ) -> Result<u64, StoreError> {
-    let text = format!("SELECT id FROM {table} WHERE {condition} LIMIT {BATCH_ROWS_MAX}");
-    let fetch = session.fetch_all(OPERATION, sqlx::AssertSqlSafe(text), values);
-    let ids: Vec<i64> = fetch.await?;
-    let text = format!("DELETE FROM {table} WHERE id IN (*)");
-    session.run_for(OPERATION, &text, &ids).await
+    let select = format!("SELECT id FROM {table} WHERE {condition} LIMIT {BATCH_ROWS_MAX}");
+    let ids: Vec<i64> = session
+        .fetch_all(OPERATION, sqlx::AssertSqlSafe(select), values)
+        .await?;
+    // `run_for` replaces `(*)` with one placeholder per ID.
+    let delete = format!("DELETE FROM {table} WHERE id IN (*)");
+    session.run_for(OPERATION, &delete, &ids).await
 }

@@ -1,4 +1,6 @@
 //! Stores additional data that the leader publishes, as JSON documents keyed by kind and name.
+//!
+//! The leader is the decider that holds the lease. Only it may write documents, but any process may read them.
 
 use ha_db::session::{OnConflict, SqlColumn, SqlTable, table, values};
 use ha_model::UtcTime;
@@ -9,7 +11,7 @@ use super::columns::{decode, encode};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 
-const DATA: SqlTable = table(
+const DOCUMENTS: SqlTable = table(
     "ha_decider_data",
     "failed to store the decider's published data",
     OnConflict::Update(&["kind", "name"]),
@@ -32,18 +34,18 @@ impl Journal {
             bodies.push((name, encode(value)?));
         }
         transaction!(self, |session| {
-            let now = self.hold(session, token).await?.renewed_at;
+            let lease = self.hold(session, token).await?;
             for name in removed {
-                let text = "DELETE FROM ha_decider_data WHERE kind = ? AND name = ?";
+                let sql = "DELETE FROM ha_decider_data WHERE kind = ? AND name = ?";
                 session
-                    .run(DATA.operation, text, values![kind, name])
+                    .run(DOCUMENTS.operation, sql, values![kind, name])
                     .await?;
             }
             let rows: Vec<_> = bodies
                 .iter()
-                .map(|(name, body)| document_row(kind, name, now, body))
+                .map(|(name, body)| document_row(kind, name, lease.renewed_at, body))
                 .collect();
-            Ok(session.put(&DATA, rows).await?)
+            Ok(session.put(&DOCUMENTS, rows).await?)
         })
     }
 
@@ -52,18 +54,18 @@ impl Journal {
         &self,
         kind: &str,
     ) -> Result<Vec<(String, UtcTime, T)>, JournalError> {
-        let text =
-            "SELECT name, updated_at, body FROM ha_decider_data WHERE kind = ? ORDER BY name";
+        let sql = "SELECT name, updated_at, body FROM ha_decider_data WHERE kind = ? ORDER BY name";
         let rows: Vec<(String, i64, String)> = query!(self.reader, |session| {
             Ok(session
-                .fetch_all(READ_OPERATION, text, values![kind])
+                .fetch_all(READ_OPERATION, sql, values![kind])
                 .await?)
         })?;
-        let read = |(name, at, body): (String, i64, String)| {
-            let (at, value) = decode_document(kind, &name, at, &body)?;
-            Ok((name, at, value))
-        };
-        rows.into_iter().map(read).collect()
+        let mut documents = Vec::new();
+        for (name, updated_at, body) in rows {
+            let value = decode_body(kind, &name, &body)?;
+            documents.push((name, UtcTime::from_unix_micros(updated_at), value));
+        }
+        Ok(documents)
     }
 
     /// One document, with the time of its last update.
@@ -72,34 +74,29 @@ impl Journal {
         kind: &str,
         name: &str,
     ) -> Result<Option<(UtcTime, T)>, JournalError> {
-        let text = "SELECT updated_at, body FROM ha_decider_data WHERE kind = ? AND name = ?";
+        let sql = "SELECT updated_at, body FROM ha_decider_data WHERE kind = ? AND name = ?";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
             Ok(session
-                .fetch_all(READ_OPERATION, text, values![kind, name])
+                .fetch_all(READ_OPERATION, sql, values![kind, name])
                 .await?)
         })?;
-        let Some((at, body)) = rows.first() else {
+        let Some((updated_at, body)) = rows.first() else {
             return Ok(None);
         };
-        decode_document(kind, name, *at, body).map(Some)
+        let value = decode_body(kind, name, body)?;
+        Ok(Some((UtcTime::from_unix_micros(*updated_at), value)))
     }
 }
 
-fn document_row(kind: &str, name: &str, now: i64, body: &str) -> Vec<SqlColumn> {
+fn document_row(kind: &str, name: &str, updated_at: i64, body: &str) -> Vec<SqlColumn> {
     vec![
         ("kind", kind.into()),
         ("name", name.into()),
-        ("updated_at", now.into()),
+        ("updated_at", updated_at.into()),
         ("body", body.into()),
     ]
 }
 
-fn decode_document<T: DeserializeOwned>(
-    kind: &str,
-    name: &str,
-    at: i64,
-    body: &str,
-) -> Result<(UtcTime, T), JournalError> {
-    let value = decode(DATA.name, format!("{kind} {name:?}"), body)?;
-    Ok((UtcTime::from_unix_micros(at), value))
+fn decode_body<T: DeserializeOwned>(kind: &str, name: &str, body: &str) -> Result<T, JournalError> {
+    decode(DOCUMENTS.name, format!("{kind} {name:?}"), body)
 }

@@ -1,7 +1,10 @@
 //! Passes operator commands to the leader, and returns the leader's responses.
 //!
-//! A command is pending while its row has no response. The leader can answer a command, and the operator can withdraw
-//! it, only while it is pending. A withdrawn command therefore never takes effect.
+//! The queue is the table `ha_command`. The operator's process inserts a row, and the leading decider writes its
+//! response into that row.
+//!
+//! A command is pending while its row has no response and has not expired. The leader can answer a command, and the
+//! operator can withdraw it, only while it is pending. A withdrawn command therefore never takes effect.
 
 use std::time::Duration;
 
@@ -48,10 +51,10 @@ impl Journal {
         })?;
         transaction!(self, |session| {
             let expires_at = session.now().await?.saturating_add(micros(COMMAND_TIMEOUT));
-            let text = "INSERT INTO ha_command (id, expires_at, command) VALUES (?,?,?)";
+            let sql = "INSERT INTO ha_command (id, expires_at, command) VALUES (?,?,?)";
             let values = values![number(id), expires_at, &command];
             let operation = "failed to queue the command";
-            session.run(operation, text, values).await?;
+            session.run(operation, sql, values).await?;
             Ok(())
         })
     }
@@ -65,8 +68,10 @@ impl Journal {
     /// the command has not taken effect and never will.
     pub async fn withdraw(&self, ticket: Ticket) -> Result<Option<Response>, JournalError> {
         transaction!(self, |session| {
-            // Write the row even if it has not been replicated to this server yet, so that Galera detects any conflict.
-            let text = session.engine().choose(
+            // Withdrawing sets `expires_at` to 0, unless there is a response. In a Galera cluster, the row may not have
+            // reached this server yet. It is then inserted, so that Galera detects a conflict with the leader's answer.
+            // The first statement is for SQLite, and the second for MySQL.
+            let sql = session.engine().choose(
                 "INSERT INTO ha_command (id, expires_at, command) VALUES (?, 0, '') \
                  ON CONFLICT DO UPDATE SET expires_at = 0 WHERE response IS NULL",
                 "INSERT INTO ha_command (id, expires_at, command) VALUES (?, 0, '') \
@@ -74,7 +79,7 @@ impl Journal {
             );
             let operation = "failed to withdraw the command";
             let values = values![number(ticket.0)];
-            session.run(operation, text, values).await?;
+            session.run(operation, sql, values).await?;
             fetch_response(session, ticket).await
         })
     }
@@ -82,15 +87,16 @@ impl Journal {
     /// Returns the commands that await an answer, oldest first. A command that this version cannot parse is refused
     /// instead of returned.
     pub async fn pending_commands(&self) -> Result<Vec<Command>, JournalError> {
-        // The upper bound on `expires_at` prevents an expired command from becoming pending again when the clock jumps
-        // back.
-        let text = "SELECT id, command FROM ha_command CROSS JOIN ha_clock AS clock \
+        // A new command expires `COMMAND_TIMEOUT` from now. One that expires much later was queued before the clock
+        // jumped back, and must not become pending again.
+        let time_left_max = 2 * micros(COMMAND_TIMEOUT);
+        let sql = "SELECT id, command FROM ha_command CROSS JOIN ha_clock AS clock \
              WHERE response IS NULL AND expires_at > clock.now AND expires_at < clock.now + ? \
              ORDER BY expires_at, id LIMIT ?";
         let rows: Vec<(i64, String)> = query!(self.reader, |session| {
-            let values = values![2 * micros(COMMAND_TIMEOUT), PENDING_MAX];
+            let values = values![time_left_max, PENDING_MAX];
             Ok(session
-                .fetch_all("failed to read commands", text, values)
+                .fetch_all("failed to read commands", sql, values)
                 .await?)
         })?;
         let mut commands = Vec::new();
@@ -121,17 +127,22 @@ impl Journal {
     }
 }
 
-/// Stores an answer. Fails if the answer implies an effect but the command is no longer pending.
+/// Stores the leader's answer, if the command is still pending.
+///
+/// If the command has changed something but was withdrawn or has expired meanwhile, this fails. The caller's
+/// transaction is then rolled back, and the change with it.
 pub(super) async fn store_answer(
     session: &mut DbSession,
     answer: &Answer,
     now: i64,
 ) -> Result<(), JournalError> {
-    let text =
+    let sql =
         "UPDATE ha_command SET response = ? WHERE id = ? AND response IS NULL AND expires_at > ?";
     let values = values![encode(&answer.response)?, number(answer.id), now];
-    let done = session.run("failed to answer a command", text, values);
-    let was_pending = done.await?.changed > 0;
+    let update = session
+        .run("failed to answer a command", sql, values)
+        .await?;
+    let was_pending = update.changed > 0;
     if !was_pending && answer.response.has_effect() {
         return Err(JournalError::CommandWithdrawn(answer.id));
     }
@@ -142,8 +153,8 @@ async fn fetch_response(
     session: &mut DbSession,
     Ticket(id): Ticket,
 ) -> Result<Option<Response>, JournalError> {
-    let text = "SELECT response FROM ha_command WHERE id = ? AND response IS NOT NULL";
-    let fetch = session.fetch_all("failed to read the answer", text, values![number(id)]);
+    let sql = "SELECT response FROM ha_command WHERE id = ? AND response IS NOT NULL";
+    let fetch = session.fetch_all("failed to read the answer", sql, values![number(id)]);
     let responses: Vec<String> = fetch.await?;
     let Some(json) = responses.first() else {
         return Ok(None);

@@ -1,4 +1,10 @@
 //! Reads and writes the records of the fleet, the hosts and the incidents, with their amendments.
+//!
+//! A record is a JSON document with a part of the decider's state. An amendment is a small row that overrides one
+//! guest's part of a record, so that a large record need not be rewritten for every evacuated guest.
+//!
+//! Incident records are in `ha_incident`. The other records and all amendments are in `ha_decider_record`, keyed by
+//! kind and name.
 
 use ha_db::error::StoreError;
 use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
@@ -7,7 +13,7 @@ use ha_model::UtcTime;
 use serde::Serialize;
 
 use super::amendments::{Changes, FleetAmendment, GuestAmendment, is_amendable};
-use super::columns::{decode, encode, name, number};
+use super::columns::{self, decode, encode};
 use super::error::JournalError;
 
 const RECORDS: SqlTable = table(
@@ -21,16 +27,19 @@ pub(super) const INCIDENTS: SqlTable = table(
     OnConflict::Update(&["id"]),
 );
 
-/// The values of `ha_decider_record.kind`, besides [`guest_amendment_kind`].
+/// The kind of the single record about the whole fleet. Its name is empty.
 const FLEET: &str = "fleet";
+/// The kind of a host's record, which is named after the host.
 const HOST: &str = "host";
+/// The kind of an amendment to the fleet record's evacuations, which is named after the guest.
 const FLEET_AMENDMENT: &str = "evacuations";
 
 /// Loads the records of the fleet and the hosts.
 pub(super) async fn load(session: &mut DbSession) -> Result<Stored, JournalError> {
-    let text = "SELECT kind, name, record FROM ha_decider_record WHERE kind NOT LIKE 'incident %'";
+    // Skip the amendments of incidents, which `fetch_incidents` reads.
+    let sql = "SELECT kind, name, record FROM ha_decider_record WHERE kind NOT LIKE 'incident %'";
     let operation = "failed to load the decider's records";
-    let rows: Vec<(String, String, String)> = session.fetch_all(operation, text, vec![]).await?;
+    let rows: Vec<(String, String, String)> = session.fetch_all(operation, sql, vec![]).await?;
     let table = RECORDS.name;
     let mut stored = Stored::default();
     let mut amendments: Vec<(String, FleetAmendment)> = Vec::new();
@@ -55,13 +64,14 @@ pub(super) async fn load(session: &mut DbSession) -> Result<Stored, JournalError
 pub(super) async fn fetch_incidents(
     session: &mut DbSession,
     operation: &'static str,
-    text: &'static str,
+    sql: &'static str,
     values: Vec<SqlValue>,
 ) -> Result<Vec<Incident>, JournalError> {
-    let rows: Vec<(i64, String)> = session.fetch_all(operation, text, values).await?;
+    let rows: Vec<(i64, String)> = session.fetch_all(operation, sql, values).await?;
     let mut incidents = Vec::new();
     for (id, json) in rows {
         let mut incident = decode(INCIDENTS.name, format!("incident {id}"), &json)?;
+        // Only an incident that is evacuating can have amendments.
         if is_amendable(&incident) {
             apply_stored_amendments(session, operation, &mut incident).await?;
         }
@@ -77,29 +87,34 @@ pub(super) async fn store(
 ) -> Result<(), JournalError> {
     let mut records = Vec::new();
     let mut incidents = Vec::new();
-    let mut replaced_kinds = Vec::new();
+    // A whole record includes its earlier amendments, which makes them obsolete.
+    let mut obsolete_amendment_kinds = Vec::new();
     if let Some(fleet) = &changes.fleet {
         records.push(record_row(FLEET, "", fleet)?);
-        replaced_kinds.push(FLEET_AMENDMENT.to_owned());
+        obsolete_amendment_kinds.push(FLEET_AMENDMENT.to_owned());
     }
     for (host, record) in &changes.hosts {
         records.push(record_row(HOST, host, record)?);
     }
     for incident in &changes.incidents {
         incidents.push(incident_row(incident)?);
-        replaced_kinds.push(guest_amendment_kind(incident.id));
+        obsolete_amendment_kinds.push(incident_amendment_kind(incident.id));
     }
     for (guest, amendment) in &changes.fleet_amendments {
         records.push(record_row(FLEET_AMENDMENT, guest, amendment)?);
     }
     for ((incident, guest), amendment) in &changes.guest_amendments {
-        let kind = guest_amendment_kind(*incident);
+        let kind = incident_amendment_kind(*incident);
         records.push(record_row(&kind, guest, amendment)?);
     }
-    // A whole record replaces its earlier amendments. Delete them first, because this commit may store new ones.
-    let text = "DELETE FROM ha_decider_record WHERE kind IN (*)";
-    let kinds: Vec<&str> = replaced_kinds.iter().map(String::as_str).collect();
-    session.run_for(RECORDS.operation, text, &kinds).await?;
+
+    // Delete first, because this commit may store new amendments of the same kinds. `(*)` stands for the list of kinds.
+    let sql = "DELETE FROM ha_decider_record WHERE kind IN (*)";
+    let kinds: Vec<&str> = obsolete_amendment_kinds
+        .iter()
+        .map(String::as_str)
+        .collect();
+    session.run_for(RECORDS.operation, sql, &kinds).await?;
     session.put(&RECORDS, records).await?;
     Ok(session.put(&INCIDENTS, incidents).await?)
 }
@@ -110,9 +125,9 @@ async fn apply_stored_amendments(
     operation: &'static str,
     incident: &mut Incident,
 ) -> Result<(), JournalError> {
-    let kind = guest_amendment_kind(incident.id);
-    let text = "SELECT name, record FROM ha_decider_record WHERE kind = ?";
-    let rows: Vec<(String, String)> = session.fetch_all(operation, text, values![&kind]).await?;
+    let kind = incident_amendment_kind(incident.id);
+    let sql = "SELECT name, record FROM ha_decider_record WHERE kind = ?";
+    let rows: Vec<(String, String)> = session.fetch_all(operation, sql, values![&kind]).await?;
     for (guest, json) in rows {
         let amendment: GuestAmendment = decode(RECORDS.name, format!("{kind} {guest:?}"), &json)?;
         amendment.apply(incident, &guest);
@@ -120,7 +135,8 @@ async fn apply_stored_amendments(
     Ok(())
 }
 
-fn guest_amendment_kind(incident: u64) -> String {
+/// The kind of the amendments to one incident, each of which is named after its guest.
+fn incident_amendment_kind(incident: u64) -> String {
     format!("incident {incident}")
 }
 
@@ -143,9 +159,9 @@ fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
         .as_ref()
         .map(|closure| closure.at.unix_micros());
     Ok(vec![
-        ("id", number(incident.id).into()),
-        ("host", name(&incident.host).into()),
-        ("cluster", name(&incident.cluster).into()),
+        ("id", columns::number(incident.id).into()),
+        ("host", columns::name(&incident.host).into()),
+        ("cluster", columns::name(&incident.cluster).into()),
         ("state", incident.state().into()),
         ("verdict", incident.verdict.as_str().into()),
         ("failed_at", incident.failed_at.unix_micros().into()),

@@ -1,8 +1,11 @@
 //! Decides when the lease may be taken over, and how long requests from its previous holders may still be running.
 //!
-//! The database's clock can jump, and differs between Galera nodes. A decider therefore uses that clock only to compute
-//! the age of the first revision of the lease row that it sees. It measures the age of later revisions with its own
-//! monotonic clock.
+//! Several deciders run, and the one that holds the lease is the leader. The lease is a database row that the leader
+//! renews regularly. It expires if it is not renewed in time.
+//!
+//! The database's clock can jump, and differs between Galera nodes. A decider therefore measures the time since the
+//! last renewal with its own monotonic clock. It needs the database's clock only for its very first read of the row,
+//! which was written at a time that the decider has not observed.
 //!
 //! A leader that loses the lease may still have a request in flight, such as a power-off. The next leader must know
 //! when all such requests have ended. That time is called `settled_at`.
@@ -31,18 +34,43 @@ pub(super) struct LeaseRow {
     pub(super) longest_effect: i64,
 }
 
+impl LeaseRow {
+    /// How long after its renewal the lease expires.
+    fn expires_after(&self) -> Duration {
+        duration(self.expires_at.saturating_sub(self.renewed_at))
+    }
+
+    /// How long after the renewal the requests of this holder and of all earlier ones are certain to have ended.
+    fn settles_after(&self) -> Duration {
+        // The holder may start a request just before the lease expires.
+        let own_requests_end_at = self.expires_at.saturating_add(self.longest_effect);
+        let all_requests_end_at = own_requests_end_at.max(self.settled_at);
+        duration(all_requests_end_at.saturating_sub(self.renewed_at))
+    }
+}
+
+/// Whether the lease may be taken over.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum LeaseState {
+    Held,
+    /// The lease has expired or was released. Requests of earlier holders may run for another `time_until_settled`.
+    Free {
+        time_until_settled: Duration,
+    },
+}
+
 /// One reading of both clocks.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clocks {
+    /// The database's time in microseconds.
     pub(super) database: i64,
     pub(super) monotonic: Instant,
 }
 
-/// One decider's local time measurements of the lease.
+/// What one decider has measured about the lease with its monotonic clock.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    /// The latest revision of the lease row that this decider has seen.
-    sighting: Option<Sighting>,
+    latest_revision: Option<SeenRevision>,
     takeover: Option<Takeover>,
 }
 
@@ -54,31 +82,35 @@ struct Takeover {
     wait: Duration,
 }
 
-/// When this decider first saw a revision of the lease row.
+/// A revision of the lease row that this decider has read or written.
 #[derive(Debug, Clone, Copy)]
-struct Sighting {
+struct SeenRevision {
     revision: i64,
-    at: Instant,
-    /// How old the revision already was at the time `at`.
-    age: Duration,
+    first_seen_at: Instant,
+    age_when_first_seen: Duration,
+}
+
+impl SeenRevision {
+    /// The time since the revision was written. The true age may be higher, which only delays a takeover.
+    fn age(&self, now: Instant) -> Duration {
+        let since_first_seen = now.saturating_duration_since(self.first_seen_at);
+        self.age_when_first_seen.saturating_add(since_first_seen)
+    }
 }
 
 impl Timers {
-    /// Returns None while the lease is held. Otherwise, returns how long requests from previous holders may still be
-    /// running.
-    pub(super) fn wait_if_free(&mut self, row: &LeaseRow, now: Clocks) -> Option<Duration> {
-        let age = self.observe_age(row, now);
-        // Converts a time in the row to a duration since the row was written, which can be compared with `age`.
-        let after_renewal = |time: i64| duration(time.saturating_sub(row.renewed_at));
-        if age < after_renewal(row.expires_at) {
-            return None;
-        }
+    /// Records a read of the lease row, and returns whether the lease may be taken over.
+    pub(super) fn observe(&mut self, row: &LeaseRow, now: Clocks) -> LeaseState {
+        let revision = self.date_revision(row, now);
+        self.latest_revision = Some(revision);
 
-        let last_request_ends_at = row.expires_at.saturating_add(row.longest_effect);
-        // Include `settled_at`, because the last holder may still have been waiting for the requests of the holder
-        // before it.
-        let settled = after_renewal(last_request_ends_at.max(row.settled_at));
-        Some(settled.saturating_sub(age))
+        let since_renewal = revision.age(now.monotonic);
+        if since_renewal < row.expires_after() {
+            return LeaseState::Held;
+        }
+        LeaseState::Free {
+            time_until_settled: row.settles_after().saturating_sub(since_renewal),
+        }
     }
 
     /// Records a takeover and the time that the new holder must wait.
@@ -86,43 +118,55 @@ impl Timers {
         self.takeover = Some(Takeover { at: now, wait });
     }
 
-    /// Records a revision that has just been written.
-    pub(super) fn record_revision(&mut self, revision: i64, at: Instant) {
-        let age = Duration::ZERO;
-        self.sighting = Some(Sighting { revision, at, age });
+    /// Records a revision that this decider has just written.
+    pub(super) fn record_revision(&mut self, revision: i64, written_at: Instant) {
+        self.latest_revision = Some(SeenRevision {
+            revision,
+            first_seen_at: written_at,
+            age_when_first_seen: Duration::ZERO,
+        });
     }
 
-    /// Returns the end of the wait after the takeover, by the database's clock. The result changes only if that clock
-    /// jumps.
+    /// Returns the end of the wait after the takeover, in microseconds by the database's clock.
+    ///
+    /// The result changes only if that clock jumps. For example, if the clock is set forward by an hour, the result
+    /// also moves by an hour, so that the remaining wait stays the same.
     pub(super) fn settled_at(&self, now: Clocks) -> i64 {
-        let Some(Takeover { at, wait }) = self.takeover else {
+        let Some(takeover) = self.takeover else {
+            // There is nothing to wait for.
             return now.database;
         };
-        let elapsed = now.monotonic.saturating_duration_since(at.monotonic);
-        // The time of the takeover according to the database's clock as it runs now. It differs from the recorded time
-        // if that clock has jumped since.
-        let recomputed = now.database.saturating_sub(micros(elapsed));
-        let has_jumped = recomputed.abs_diff(at.database) > micros(DRIFT_MAX).unsigned_abs();
-        let taken_over_at = if has_jumped { recomputed } else { at.database };
-        taken_over_at.saturating_add(micros(wait))
+        let since_takeover = now
+            .monotonic
+            .saturating_duration_since(takeover.at.monotonic);
+
+        // Two values for the time of the takeover, which agree unless the database's clock has jumped since.
+        let recorded = takeover.at.database;
+        let recomputed = now.database.saturating_sub(micros(since_takeover));
+        let has_clock_jumped = Duration::from_micros(recomputed.abs_diff(recorded)) > DRIFT_MAX;
+
+        let taken_over_at = if has_clock_jumped {
+            recomputed
+        } else {
+            recorded
+        };
+        taken_over_at.saturating_add(micros(takeover.wait))
     }
 
-    /// Records this revision of the lease row if it is new, and returns a lower bound on the time since it was written.
-    fn observe_age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
-        let new_sighting = |age| Sighting {
+    /// Determines when the row's revision was first seen, and how old it was then.
+    fn date_revision(&self, row: &LeaseRow, now: Clocks) -> SeenRevision {
+        let age_when_first_seen = match self.latest_revision {
+            Some(latest) if latest.revision == row.revision => return latest,
+            // The row has changed since the previous read. Assume that it was written just now.
+            Some(_) => Duration::ZERO,
+            // This is the first read, so only the database's clock can date the row.
+            None => duration(now.database.saturating_sub(row.renewed_at)),
+        };
+        SeenRevision {
             revision: row.revision,
-            at: now.monotonic,
-            age,
-        };
-        let sighting = match self.sighting {
-            Some(known) if known.revision == row.revision => known,
-            Some(_) => new_sighting(Duration::ZERO),
-            // Only the first revision that this decider sees is dated by the database's clock.
-            None => new_sighting(duration(now.database.saturating_sub(row.renewed_at))),
-        };
-        self.sighting = Some(sighting);
-        let elapsed = now.monotonic.saturating_duration_since(sighting.at);
-        sighting.age.saturating_add(elapsed)
+            first_seen_at: now.monotonic,
+            age_when_first_seen,
+        }
     }
 }
 
@@ -156,8 +200,11 @@ mod tests {
         let start = ha_support::clock::now();
         let mut timers = Timers::default();
         let poll = |(row, database, elapsed): &(LeaseRow, i64, u64)| {
-            let wait = timers.wait_if_free(row, clocks(start, *database, *elapsed));
-            wait.map(|wait| wait.as_secs())
+            let now = clocks(start, *database, *elapsed);
+            match timers.observe(row, now) {
+                LeaseState::Held => None,
+                LeaseState::Free { time_until_settled } => Some(time_until_settled.as_secs()),
+            }
         };
         polls.iter().map(poll).collect()
     }

@@ -93,13 +93,14 @@ impl Channel {
     }
 }
 
+/// Returns one target per recipient, or none if mail is not configured.
 fn load_mail(settings: &NotifySettings, host: &str) -> Result<Vec<Target>, Problem> {
     let recipients = mail::recipients(settings)?;
     if recipients.is_empty() {
-        return match settings.smtp_host {
-            Some(_) => Err(invalid(&NotifySettings::mail_to, "required with smtp_host")),
-            None => Ok(Vec::new()),
-        };
+        if settings.smtp_host.is_some() {
+            return Err(invalid(&NotifySettings::mail_to, "required with smtp_host"));
+        }
+        return Ok(Vec::new());
     }
     let path = settings.smtp_password_file.as_deref();
     let password = read_secret(&NotifySettings::smtp_password_file, path)?;
@@ -108,6 +109,7 @@ fn load_mail(settings: &NotifySettings, host: &str) -> Result<Vec<Target>, Probl
     Ok(recipients.into_iter().map(target).collect())
 }
 
+/// Returns the webhook as the only target, or none if it is not configured.
 fn load_webhook(settings: &NotifySettings) -> Result<Vec<Target>, Problem> {
     let path = settings.webhook_url_file.as_deref();
     let Some(url) = read_secret(&NotifySettings::webhook_url_file, path)? else {
@@ -118,12 +120,13 @@ fn load_webhook(settings: &NotifySettings) -> Result<Vec<Target>, Problem> {
 }
 
 /// Reads a secret from a file. The file must contain exactly one line and must not be accessible to other users.
+/// Returns None if no file is configured. `option` names the setting in an error.
 fn read_secret(option: &OptionSpec, path: Option<&Path>) -> Result<Option<Secret>, Problem> {
     let Some(path) = path else { return Ok(None) };
     let unusable = |why: &str| invalid(option, format!("cannot use {}: {why}", path.display()));
     let contents = secret_file::read(path).map_err(|error| unusable(&error.to_string()))?;
-    if let Some(exposure) = contents.exposure {
-        return Err(unusable(&exposure));
+    if let Some(permission_problem) = contents.exposure {
+        return Err(unusable(&permission_problem));
     }
     let line = contents.text.trim_end_matches(['\r', '\n']);
     if line.is_empty() || line.contains(['\r', '\n']) {

@@ -24,6 +24,12 @@ impl SendError {
         SendError::new(message, is_permanent)
     }
 
+    /// Creates an error that another attempt would only repeat.
+    pub(super) fn permanent(message: &str) -> Self {
+        let is_permanent = true;
+        SendError::new(message, is_permanent)
+    }
+
     pub(super) fn new(message: &str, is_permanent: bool) -> Self {
         SendError {
             message: printable(message),

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use ha_config::spec::OptionSpec;
-use ha_config::{NotifySettings as Options, Problem, SmtpTls, host_in, is_dns_name};
+use ha_config::{NotifySettings, Problem, SmtpTls, host_in, is_dns_name};
 use ha_model::Secret;
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -25,25 +25,25 @@ use super::mime;
 /// error.
 const RECIPIENTS_MAX: usize = 20;
 
-/// Maximum length of a mail address. The address and its `mail:` prefix name the channel's cursor document, so they
-/// must fit the journal's limit for document names.
+/// Maximum length of a mail address. The database tracks each recipient's deliveries under the name `mail:ADDRESS`,
+/// which can have at most 255 characters.
 const ADDRESS_BYTES_MAX: usize = 250;
 
 /// How long the server has to answer `QUIT`.
-const QUIT_LIMIT: Duration = Duration::from_secs(5);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An SMTP server's address and connection settings.
 pub(super) struct Relay {
     host: String,
     port: u16,
     security: Security,
-    login: Option<Credentials>,
-    /// None if this host has no full name to greet with.
-    hello: Option<ClientId>,
+    credentials: Option<Credentials>,
+    /// This host's name for `EHLO`. None if the host name is not fully qualified, and an address is sent instead.
+    ehlo_name: Option<ClientId>,
     from: Address,
     /// The timeout for the server's greeting. It is slightly shorter than the attempt's timeout, so that the error can
     /// name the cause.
-    greeting_limit: Duration,
+    greeting_timeout: Duration,
 }
 
 enum Security {
@@ -53,27 +53,24 @@ enum Security {
 }
 
 /// The distinct addresses in `mail_to`.
-pub(super) fn recipients(settings: &Options) -> Result<BTreeSet<Address>, Problem> {
+pub(super) fn recipients(settings: &NotifySettings) -> Result<BTreeSet<Address>, Problem> {
     if settings.mail_to.len() > RECIPIENTS_MAX {
         let why = format!("more than {RECIPIENTS_MAX} recipients; use a mailing list");
-        return Err(invalid(&Options::mail_to, why));
+        return Err(invalid(&NotifySettings::mail_to, why));
     }
     let recipients = settings.mail_to.iter();
     recipients
-        .map(|text| parse_address(&Options::mail_to, text))
+        .map(|text| parse_address(&NotifySettings::mail_to, text))
         .collect()
 }
 
 impl Relay {
     pub(super) fn new(
-        settings: &Options,
+        settings: &NotifySettings,
         own_host: &str,
         password: Option<&Secret>,
     ) -> Result<Relay, Problem> {
-        let host = settings.smtp_host.as_deref();
-        let host = host.ok_or_else(|| invalid(&Options::smtp_host, "required with mail_to"))?;
-        let expected = "expected a host name or IP address; the port is smtp_port";
-        let host = host_in(host).ok_or_else(|| invalid(&Options::smtp_host, expected))?;
+        let host = parse_smtp_host(settings)?;
         let (security, default_port) = match settings.smtp_tls {
             SmtpTls::StartTls => (Security::StartTls(MailTls::new(settings, &host)?), 587),
             SmtpTls::Implicit => (Security::Implicit(MailTls::new(settings, &host)?), 465),
@@ -85,10 +82,10 @@ impl Relay {
             host,
             port: settings.smtp_port.unwrap_or(default_port),
             security,
-            login: build_credentials(settings, password)?,
-            hello: hello_name(own_host),
-            greeting_limit: settings.notification_timeout.mul_f64(0.9),
-            from: parse_address(&Options::mail_from, from)?,
+            credentials: build_credentials(settings, password)?,
+            ehlo_name: ehlo_name_for(own_host),
+            greeting_timeout: settings.notification_timeout.mul_f64(0.9),
+            from: parse_address(&NotifySettings::mail_from, from)?,
         })
     }
 
@@ -98,8 +95,7 @@ impl Relay {
         notification: &Notification,
     ) -> Result<(), SendError> {
         let mail = mime::encode(notification, &self.from, recipient, clock::utc());
-        let is_permanent = true;
-        let mail = mail.map_err(|error| SendError::new(&error.to_string(), is_permanent))?;
+        let mail = mail.map_err(|error| SendError::permanent(&error.to_string()))?;
         let mut connection = self.connect().await?;
         let sent = connection.send(mail.envelope(), &mail.formatted()).await;
         sent.map_err(|error| {
@@ -108,19 +104,21 @@ impl Relay {
         })?;
         // The server has accepted the mail. Close the connection in the background, so that a server that hangs now
         // cannot cause a duplicate mail.
-        tokio::spawn(tokio::time::timeout(QUIT_LIMIT, async move {
+        tokio::spawn(tokio::time::timeout(QUIT_TIMEOUT, async move {
             connection.abort().await;
         }));
         Ok(())
     }
 
     /// The name in `EHLO`. RFC 5321 asks for a full host name or an address, and many relays refuse anything else.
-    async fn choose_hello_name(&self) -> ClientId {
-        if let Some(hello) = &self.hello {
-            return hello.clone();
+    async fn choose_ehlo_name(&self) -> ClientId {
+        if let Some(ehlo_name) = &self.ehlo_name {
+            return ehlo_name.clone();
         }
-        let address = self.source_address().await;
-        address.map(address_literal).unwrap_or_default()
+        match self.source_address().await {
+            Some(address) => address_literal(address),
+            None => ClientId::default(),
+        }
     }
 
     /// This host's address on the route to the relay. Connecting a UDP socket selects it, and sends nothing.
@@ -142,20 +140,27 @@ impl Relay {
     /// Connects and logs in. A failure at this stage is never treated as permanent, because it is not specific to one
     /// notification and an operator can fix it.
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
-        let hello = self.choose_hello_name().await;
-        let mut connection = self.open(&hello).await?;
-        self.secure(&mut connection, &hello).await?;
-        if let Some(login) = &self.login {
-            let reply = connection.auth(DEFAULT_MECHANISMS, login).await;
+        let ehlo_name = self.choose_ehlo_name().await;
+        let mut connection = self.open(&ehlo_name).await?;
+        if let Security::StartTls(tls) = &self.security {
+            self.start_tls(&mut connection, tls, &ehlo_name).await?;
+        }
+        // The TLS handshake does not check the certificate, so that must happen here, before the password is sent.
+        if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
+            tls.verify(&connection)
+                .map_err(|why| self.connect_failure(&why))?;
+        }
+        if let Some(credentials) = &self.credentials {
+            let reply = connection.auth(DEFAULT_MECHANISMS, credentials).await;
             reply.map_err(|error| login_failure(&error))?;
         }
         Ok(connection)
     }
 
     /// Opens the connection, with TLS if the server expects it at once, and exchanges greetings.
-    async fn open(&self, hello: &ClientId) -> Result<AsyncSmtpConnection, SendError> {
+    async fn open(&self, ehlo_name: &ClientId) -> Result<AsyncSmtpConnection, SendError> {
         let implicit_tls = match &self.security {
-            Security::Implicit(tls) => Some(tls.parameters()),
+            Security::Implicit(tls) => Some(tls.unverified_parameters()),
             Security::StartTls(_) | Security::None => None,
         };
         let timeout_message = match implicit_tls {
@@ -170,40 +175,36 @@ impl Relay {
         let opening = AsyncSmtpConnection::connect_tokio1(
             server,
             timeout,
-            hello,
+            ehlo_name,
             implicit_tls,
             local_address,
         );
-        match tokio::time::timeout(self.greeting_limit, opening).await {
+        match tokio::time::timeout(self.greeting_timeout, opening).await {
             Ok(result) => result.map_err(|error| self.handshake_failure(&error)),
             Err(_) => Err(self.connect_failure(timeout_message)),
         }
     }
 
-    /// Upgrades the connection with STARTTLS if that is configured, and verifies the server's certificate. The TLS
-    /// handshake does not check the certificate, so this must precede the login.
-    async fn secure(
+    /// Upgrades a plain connection to TLS.
+    async fn start_tls(
         &self,
         connection: &mut AsyncSmtpConnection,
-        hello: &ClientId,
+        tls: &MailTls,
+        ehlo_name: &ClientId,
     ) -> Result<(), SendError> {
-        if let Security::StartTls(tls) = &self.security {
-            if !connection.can_starttls() {
-                let why = "STARTTLS is not supported on this port; use the submission port, or smtp_tls = none";
-                return Err(self.connect_failure(why));
-            }
-            let result = connection.starttls(tls.parameters(), hello).await;
-            result.map_err(|error| self.handshake_failure(&error))?;
+        if !connection.can_starttls() {
+            let why = "STARTTLS is not supported on this port; use the submission port, or smtp_tls = none";
+            return Err(self.connect_failure(why));
         }
-        if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
-            tls.verify(connection)
-                .map_err(|why| self.connect_failure(&why))?;
-        }
+        let result = connection
+            .starttls(tls.unverified_parameters(), ehlo_name)
+            .await;
+        result.map_err(|error| self.handshake_failure(&error))?;
         Ok(())
     }
 
     fn handshake_failure(&self, error: &smtp::Error) -> SendError {
-        if mail_tls::is_plain_text(error) {
+        if mail_tls::is_non_tls_reply(error) {
             self.connect_failure(
                 "the server does not begin with TLS; set smtp_tls = starttls, or use port 465",
             )
@@ -228,6 +229,14 @@ fn login_failure(error: &smtp::Error) -> SendError {
     SendError::transient(&format!("SMTP login failed: {why}"))
 }
 
+fn parse_smtp_host(settings: &NotifySettings) -> Result<String, Problem> {
+    let Some(text) = settings.smtp_host.as_deref() else {
+        return Err(invalid(&NotifySettings::smtp_host, "required with mail_to"));
+    };
+    let expected = "expected a host name or IP address; the port is smtp_port";
+    host_in(text).ok_or_else(|| invalid(&NotifySettings::smtp_host, expected))
+}
+
 /// Parses a mail address from an option. The address must be printable ASCII without spaces.
 fn parse_address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
     let is_plain =
@@ -241,23 +250,23 @@ fn parse_address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
 
 /// Combines the SMTP user and password. They must be set together, and require TLS.
 fn build_credentials(
-    settings: &Options,
+    settings: &NotifySettings,
     password: Option<&Secret>,
 ) -> Result<Option<Credentials>, Problem> {
     match (&settings.smtp_user, password) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(invalid(
-            &Options::smtp_user,
+            &NotifySettings::smtp_user,
             "required with smtp_password_file",
         )),
         (Some(_), None) => Err(invalid(
-            &Options::smtp_password_file,
+            &NotifySettings::smtp_password_file,
             "required with smtp_user",
         )),
         (Some(user), Some(password)) => {
             if settings.smtp_tls == SmtpTls::None {
                 return Err(invalid(
-                    &Options::smtp_tls,
+                    &NotifySettings::smtp_tls,
                     "a login requires starttls or implicit",
                 ));
             }
@@ -267,7 +276,7 @@ fn build_credentials(
 }
 
 /// Returns the `EHLO` name for this host, or None if `host` is neither an IP address nor a DNS name with a dot.
-fn hello_name(host: &str) -> Option<ClientId> {
+fn ehlo_name_for(host: &str) -> Option<ClientId> {
     if let Ok(address) = host.parse() {
         return Some(address_literal(address));
     }

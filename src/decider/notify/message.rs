@@ -35,6 +35,15 @@ pub(crate) enum Kind {
     Duplicate,
 }
 
+/// The rank of an event when the subject line is chosen, from lowest to highest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Importance {
+    Other,
+    FailoverBlocked,
+    Incident,
+    DuplicateGuest,
+}
+
 /// One journal entry, together with its incident's state at the time of sending. These fields are sent to the webhook
 /// as JSON.
 #[derive(Debug, Clone, Serialize)]
@@ -104,22 +113,19 @@ impl Notification {
 
     /// Returns the headline of the most important event, or statistics if there are several incidents.
     fn summary(&self) -> String {
-        // A duplicate guest is the most important, followed by incidents and then by blockers.
-        let importance = |event: &&Event| {
-            (
-                event.kind == Kind::Duplicate,
-                event.has_incident(),
-                event.kind == Kind::Blocked,
-            )
-        };
-        let Some(main_event) = self.events.iter().max_by_key(importance) else {
+        let Some(main_event) = self.events.iter().max_by_key(|event| event.importance()) else {
             return "Test notification".to_owned();
         };
         let total = count_incidents(self.events.iter());
+        // A guest that runs twice is too urgent to be hidden behind statistics.
         if total < 2 || main_event.kind == Kind::Duplicate {
             return main_event.headline();
         }
+        format!("{total} incidents: {}", self.incident_counts())
+    }
 
+    /// Counts the incidents by kind of event, as in `2 opened, 1 closed`.
+    fn incident_counts(&self) -> String {
         let labels = [
             (Kind::NeedsOperator, "for an operator"),
             (Kind::Opened, "opened"),
@@ -134,7 +140,7 @@ impl Notification {
                 counts.push(format!("{count} {label}"));
             }
         }
-        format!("{total} incidents: {}", counts.join(", "))
+        counts.join(", ")
     }
 
     /// Returns one paragraph per event. Events that require operator action come first.
@@ -142,11 +148,9 @@ impl Notification {
         if self.events.is_empty() {
             return vec!["This is a test. No host has failed.".to_owned()];
         }
-        let mut events: Vec<&Event> = self.events.iter().collect();
-        let urgent = [Kind::Duplicate, Kind::NeedsOperator, Kind::Blocked];
-        // `false` sorts first, and the sort keeps the journal's order within each group.
-        events.sort_by_key(|event| !urgent.contains(&event.kind));
-        events.into_iter().map(Event::paragraph).collect()
+        let urgent = self.events.iter().filter(|event| event.is_urgent());
+        let others = self.events.iter().filter(|event| !event.is_urgent());
+        urgent.chain(others).map(Event::paragraph).collect()
     }
 
     pub(super) fn body(&self) -> String {
@@ -157,6 +161,23 @@ impl Notification {
 }
 
 impl Event {
+    fn importance(&self) -> Importance {
+        match self.kind {
+            Kind::Duplicate => Importance::DuplicateGuest,
+            Kind::Blocked => Importance::FailoverBlocked,
+            _ if self.has_incident() => Importance::Incident,
+            _ => Importance::Other,
+        }
+    }
+
+    /// Whether the event requires operator action.
+    fn is_urgent(&self) -> bool {
+        matches!(
+            self.kind,
+            Kind::Duplicate | Kind::NeedsOperator | Kind::Blocked
+        )
+    }
+
     fn has_incident(&self) -> bool {
         ![Kind::Blocked, Kind::Unblocked, Kind::Crash, Kind::Duplicate].contains(&self.kind)
     }
@@ -190,6 +211,7 @@ impl Event {
         }
     }
 
+    /// Renders the event as a headline, followed by indented lines with its facts, its message and what to do next.
     fn paragraph(&self) -> String {
         let mut facts = vec![format!("{} UTC", self.at.to_second_text())];
         if let Some(cluster) = &self.cluster

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ha_config::{NotifySettings as Options, Problem};
+use ha_config::{NotifySettings, Problem};
 use ha_model::Secret;
 use ha_openstack::{TlsFiles, http, tls};
 use ha_support::log::Chain;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::error::{SendError, invalid};
 use super::message::Notification;
-use super::webhook_body::body;
+use super::webhook_body;
 
 /// Maximum number of bytes read from a response.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
@@ -36,55 +36,65 @@ pub(super) struct Webhook {
 impl Webhook {
     /// Creates the webhook client. Reads the CA certificates with blocking I/O.
     pub(super) fn new(url: &Secret, ca: Option<&Path>) -> Result<Webhook, Problem> {
-        let is_http = |url: &Url| matches!(url.scheme(), "http" | "https");
-        let url = Url::parse(url.expose()).ok().filter(is_http);
-        let expected = "the file does not contain an HTTP or HTTPS URL";
-        let url = url.ok_or_else(|| invalid(&Options::webhook_url_file, expected))?;
+        let url = match Url::parse(url.expose()) {
+            Ok(url) if matches!(url.scheme(), "http" | "https") => url,
+            _ => {
+                let why = "the file does not contain an HTTP or HTTPS URL";
+                return Err(invalid(&NotifySettings::webhook_url_file, why));
+            }
+        };
         let files = (url.scheme() == "https").then(|| TlsFiles {
             ca: ca.map(Path::to_owned),
             identity: None,
         });
         let unusable =
-            |error: &dyn std::error::Error| invalid(&Options::webhook_ca_file, Chain(error));
+            |error: &dyn std::error::Error| invalid(&NotifySettings::webhook_ca_file, Chain(error));
+        let config = tls::config(files.as_ref()).map_err(|error| unusable(&error))?;
         // Unlike the OpenStack client, the webhook client honours the proxy environment variables, because chat
         // services are often on the internet.
-        let config = tls::config(files.as_ref()).map_err(|error| unusable(&error))?;
         let client = http::client_builder(config).build();
         let client = client.map_err(|error| unusable(&error))?;
         Ok(Webhook { url, client })
     }
 
     pub(super) async fn send(&self, notification: &Notification) -> Result<(), SendError> {
-        let body = body(&self.url, notification);
-        let request = self.client.post(self.url.clone());
-        let request = request.header(CONTENT_TYPE, "application/json");
-        let response = request.body(body.to_string()).send().await;
-        let response = response.map_err(|error| self.describe_send_error(error))?;
+        let request_body = webhook_body::build(&self.url, notification);
+        let response = self
+            .client
+            .post(self.url.clone())
+            .header(CONTENT_TYPE, "application/json")
+            .body(request_body.to_string())
+            .send()
+            .await
+            .map_err(|error| self.describe_send_error(error))?;
         let status = response.status();
-        let bytes = read_body(response).await;
-        if status.is_success() && !is_refusal(&bytes) {
+        let response_body = read_body(response).await;
+        if status.is_success() && !reports_failure(&response_body) {
             return Ok(());
         }
+        Err(self.describe_rejection(status, &response_body))
+    }
+
+    /// Converts a response that did not accept the notification to an error.
+    fn describe_rejection(&self, status: StatusCode, body: &[u8]) -> SendError {
         let summary = if status.is_success() {
             format!("the webhook returned {status}, but refused the notification")
         } else {
             format!("the webhook returned {status}")
         };
-        let message = match self.extract_error_message(&bytes) {
+        let message = match self.extract_error_message(body) {
             Some(reason) => format!("{summary}: {reason}"),
             None => summary,
         };
-        Err(SendError::new(&message, is_permanent(status)))
+        SendError::new(&message, is_permanent(status))
     }
 
     /// Extracts the server's error message, with any parts of the URL redacted. An HTML page yields None.
     fn extract_error_message(&self, body: &[u8]) -> Option<String> {
-        let json: Value = serde_json::from_slice(body).unwrap_or_default();
-        let places = ["/error/message", "/message", "/error", "/errmsg", "/msg"];
-        let message = places
-            .iter()
-            .find_map(|place| json.pointer(place)?.as_str());
-        let text = message.map_or(String::from_utf8_lossy(body), Into::into);
+        let text = match json_error_message(body) {
+            Some(message) => message,
+            None => String::from_utf8_lossy(body).into_owned(),
+        };
         let words: Vec<&str> = text.split_whitespace().collect();
         let text = self.redact(words.join(" "));
         if text.is_empty() || text.starts_with('<') {
@@ -133,37 +143,71 @@ async fn read_body(mut response: Response) -> Vec<u8> {
             bytes.extend_from_slice(&chunk);
         }
     };
-    // What has arrived by then is used.
+    // A timeout is not an error here. The caller gets the bytes that have arrived.
     let _ = tokio::time::timeout(BODY_TIMEOUT, reading).await;
     bytes
 }
 
+/// Finds the error message in a JSON body, in the places where chat services put it.
+fn json_error_message(body: &[u8]) -> Option<String> {
+    let json: Value = serde_json::from_slice(body).ok()?;
+    for pointer in ["/error/message", "/message", "/error", "/errmsg", "/msg"] {
+        if let Some(Value::String(message)) = json.pointer(pointer) {
+            return Some(message.clone());
+        }
+    }
+    None
+}
+
 /// Whether a body reports a failure, as several chat services do with the status 200.
-fn is_refusal(body: &[u8]) -> bool {
+fn reports_failure(body: &[u8]) -> bool {
     // The connectors of Microsoft Teams answer in plain text.
     if body.starts_with(b"Webhook message delivery failed") {
         return true;
     }
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
-    let flag = |name: &str| json.get(name).and_then(Value::as_bool);
-    let text = |name: &str| json.get(name).and_then(Value::as_str);
-    let is_error_code = |name: &str| {
-        let code = json.get(name).and_then(Value::as_i64);
-        // Some servers repeat the HTTP status instead of 0.
-        code.is_some_and(|code| code != 0 && !(200..300).contains(&code))
-    };
     // Slack's API and Rocket.Chat
-    let denies_success = flag("ok") == Some(false) || flag("success") == Some(false);
-    let names_error = text("status") == Some("error") || text("result") == Some("error");
-    // DingTalk and WeCom have `errcode`. Feishu has `code`, which other servers use for a success too.
-    let has_failure_text = text("msg").is_some_and(|message| {
-        !message.eq_ignore_ascii_case("ok") && !message.eq_ignore_ascii_case("success")
-    });
-    let has_error_code = is_error_code("errcode") || (is_error_code("code") && has_failure_text);
-    denies_success || names_error || has_error_code
+    if bool_field(&json, "ok") == Some(false) || bool_field(&json, "success") == Some(false) {
+        return true;
+    }
+    if string_field(&json, "status") == Some("error")
+        || string_field(&json, "result") == Some("error")
+    {
+        return true;
+    }
+    // DingTalk and WeCom
+    if has_error_code(&json, "errcode") {
+        return true;
+    }
+    // Feishu. Other servers put arbitrary numbers in `code` even for a success, so `msg` must indicate a failure too.
+    has_error_code(&json, "code")
+        && string_field(&json, "msg").is_some_and(|message| !is_success_word(message))
 }
 
+/// Whether the field is a number that does not mean success. Servers report success as 0 or as a 2xx status.
+fn has_error_code(json: &Value, key: &str) -> bool {
+    match json.get(key).and_then(Value::as_i64) {
+        None | Some(0 | 200..=299) => false,
+        Some(_) => true,
+    }
+}
+
+fn is_success_word(text: &str) -> bool {
+    text.eq_ignore_ascii_case("ok") || text.eq_ignore_ascii_case("success")
+}
+
+fn bool_field(json: &Value, key: &str) -> Option<bool> {
+    json.get(key).and_then(Value::as_bool)
+}
+
+fn string_field<'a>(json: &'a Value, key: &str) -> Option<&'a str> {
+    json.get(key).and_then(Value::as_str)
+}
+
+/// Whether sending the same notification again would get the same rejection.
 fn is_permanent(status: StatusCode) -> bool {
-    let transient = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
-    !status.is_server_error() && !transient.contains(&status)
+    let is_transient = status.is_server_error()
+        || status == StatusCode::REQUEST_TIMEOUT
+        || status == StatusCode::TOO_MANY_REQUESTS;
+    !is_transient
 }

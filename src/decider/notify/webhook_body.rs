@@ -11,20 +11,25 @@ use super::message::Notification;
 /// but not shown.
 const TEXT_BYTES_MAX: usize = 3500;
 
-pub(super) fn body(url: &Url, notification: &Notification) -> Value {
-    let path = url.path();
+// These characters look like `@`, `<` and `>`, but chat servers do not interpret them.
+const FULL_WIDTH_AT: &str = "\u{ff20}";
+const FULL_WIDTH_LESS_THAN: &str = "\u{ff1c}";
+const FULL_WIDTH_GREATER_THAN: &str = "\u{ff1e}";
+
+pub(super) fn build(url: &Url, notification: &Notification) -> Value {
     // Google Chat refuses fields that it does not know.
-    if path.starts_with("/v1/spaces/") && path.ends_with("/messages") {
-        return json!({"text": fitting_paragraphs(notification, escape_for_google).join("\n\n")});
+    if is_google_chat(url) {
+        let text = fitting_paragraphs(notification, escape_for_google).join("\n\n");
+        return json!({"text": text});
     }
-    let text = fitting_paragraphs(notification, escape).join("\n\n");
+    let text = fitting_paragraphs(notification, escape_chat_markup).join("\n\n");
     let mut body = Map::new();
     body.insert("id".to_owned(), json!(notification.id));
     body.insert("decider".to_owned(), json!(notification.decider));
     body.insert("text".to_owned(), json!(text));
     body.insert("events".to_owned(), json!(notification.events));
     // A Teams workflow accepts any JSON, but shows only cards.
-    if path.contains("/workflows/") && path.contains("/triggers/") {
+    if is_teams_workflow(url) {
         body.insert("type".to_owned(), json!("message"));
         body.insert(
             "attachments".to_owned(),
@@ -34,7 +39,17 @@ pub(super) fn body(url: &Url, notification: &Notification) -> Value {
     body.into()
 }
 
-/// An Adaptive Card. Unlike a `TextBlock`, a `TextRun` is not read as Markdown.
+fn is_google_chat(url: &Url) -> bool {
+    url.path().starts_with("/v1/spaces/") && url.path().ends_with("/messages")
+}
+
+fn is_teams_workflow(url: &Url) -> bool {
+    url.path().contains("/workflows/") && url.path().contains("/triggers/")
+}
+
+/// Builds an Adaptive Card for Microsoft Teams, with one block per line and each paragraph's first line in bold.
+///
+/// The text needs no escaping, because a `TextRun` is not read as Markdown.
 fn adaptive_card(notification: &Notification) -> Value {
     let mut blocks = Vec::new();
     for paragraph in fitting_paragraphs(notification, str::to_owned) {
@@ -73,15 +88,16 @@ fn fitting_paragraphs(notification: &Notification, escape: fn(&str) -> String) -
 }
 
 /// Escapes Slack's `<!channel>` and `<URL|label>`, other servers' `@all`, and Markdown's `[label](URL)`.
-fn escape(text: &str) -> String {
+fn escape_chat_markup(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
-        .replace('@', "\u{ff20}")
+        .replace('@', FULL_WIDTH_AT)
         .replace("](", "] (")
 }
 
 /// Escapes `<users/all>` and `<URL|label>` with full-width brackets, because Google Chat has no HTML entities.
 fn escape_for_google(text: &str) -> String {
-    text.replace('<', "\u{ff1c}").replace('>', "\u{ff1e}")
+    text.replace('<', FULL_WIDTH_LESS_THAN)
+        .replace('>', FULL_WIDTH_GREATER_THAN)
 }

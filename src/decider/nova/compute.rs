@@ -23,9 +23,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+use super::direct::DirectClient;
 use super::failure::{is_not_found, request_failure};
 use super::marks::MarkCache;
-use super::peer::Peer;
 use super::placement;
 use super::records::{self, InstanceAction, RecordError};
 
@@ -54,11 +54,11 @@ const REASON_CHARS_MAX: usize = 255;
 /// [`CELL_WAIT`], because Nova may be waiting for a hung cell.
 pub struct Nova {
     pub(super) client: Client,
-    pub(super) neutron: Peer,
+    pub(super) neutron: DirectClient,
     /// The Cinder client. It is created on first use, because its service type is known only after the first login.
-    cinder: OnceCell<Peer>,
-    /// Whether the latest service listing took at least as long as the normal timeout.
-    is_slow: AtomicBool,
+    cinder: OnceCell<DirectClient>,
+    /// Set while the latest service listing has taken at least the normal timeout, as it does if a cell hangs.
+    suspects_hung_cell: AtomicBool,
     /// The cached `evacuable` marks of aggregates and images.
     pub(super) marks: Arc<MarkCache>,
     warnings: Vec<String>,
@@ -87,10 +87,10 @@ impl Nova {
 
     fn with_client(client: Client) -> Nova {
         Nova {
-            neutron: Peer::new(client.for_service("network", "v2.0")),
+            neutron: DirectClient::new(client.for_service("network", "v2.0")),
             cinder: OnceCell::new(),
             client,
-            is_slow: AtomicBool::new(false),
+            suspects_hung_cell: AtomicBool::new(false),
             marks: Arc::default(),
             warnings: Vec::new(),
         }
@@ -104,36 +104,40 @@ impl Nova {
     /// Returns a copy of the client with its own Keystone session.
     pub fn detached(&self) -> Nova {
         Nova {
-            is_slow: AtomicBool::new(self.is_slow.load(Ordering::Relaxed)),
+            suspects_hung_cell: AtomicBool::new(self.suspects_hung_cell.load(Ordering::Relaxed)),
             marks: Arc::clone(&self.marks),
             ..Nova::with_client(self.client.detached())
         }
     }
 
-    pub(super) async fn cinder(&self, deadline: Instant) -> Result<&Peer, Error> {
-        let create = async || self.new_cinder_client(deadline).await.map(Peer::new);
+    pub(super) async fn cinder(&self, deadline: Instant) -> Result<&DirectClient, Error> {
+        let create = async || {
+            self.new_cinder_client(deadline)
+                .await
+                .map(DirectClient::new)
+        };
         self.cinder.get_or_try_init(create).await
     }
 
     /// Returns a client for Cinder, under the service type that the catalog has.
     pub(super) async fn new_cinder_client(&self, deadline: Instant) -> Result<Client, Error> {
         let types = self.client.service_types(deadline).await?;
-        let kind = if types.contains("volumev3") {
+        let service_type = if types.contains("volumev3") {
             "volumev3"
         } else {
             "block-storage"
         };
-        Ok(self.client.for_service(kind, "v3"))
+        Ok(self.client.for_service(service_type, "v3"))
     }
 
     /// Returns the deadline for a listing that queries every cell.
     pub(super) fn listing_deadline(&self) -> Instant {
-        self.client.deadline() + self.cell_wait()
+        self.client.deadline() + self.hung_cell_allowance()
     }
 
     /// Returns the extra time that a listing gets while Nova seems to be waiting for a hung cell.
-    fn cell_wait(&self) -> Duration {
-        if self.is_slow.load(Ordering::Relaxed) {
+    fn hung_cell_allowance(&self) -> Duration {
+        if self.suspects_hung_cell.load(Ordering::Relaxed) {
             CELL_WAIT
         } else {
             Duration::ZERO
@@ -155,23 +159,13 @@ impl Nova {
             .await
             .map_err(request_failure)?
             .contains("baremetal");
-        let path = ["os-services"];
-        let query = [("binary", "nova-compute")];
-        let extended = deadline + self.cell_wait();
-        let listed = self
-            .list(&path, &query, "services", records::service, extended)
-            .await;
-        // Record this before returning an error, so that the listing after a timeout gets more time.
-        self.is_slow
-            .store(clock::now() >= deadline, Ordering::Relaxed);
-
-        let mut services = listed?;
+        let mut services = self.list_services(deadline).await?;
         for service in &mut services {
             service.may_be_ironic = has_ironic;
         }
-        // The hosts' aggregates are needed only if some host is kept in reserve.
+        // A reserved host is a disabled spare. The aggregates serve only to choose such a spare for a failed host.
         if services.iter().any(Service::is_reserved) {
-            let marks = self.marks.recent(&self.client).await;
+            let marks = self.marks.get_or_refresh(&self.client).await;
             for service in &mut services {
                 marks.add_aggregates(service);
             }
@@ -179,8 +173,22 @@ impl Nova {
         Ok(services)
     }
 
-    /// Reads the host's instances and migrations. Also reads the given `instances`, whichever host they are on, and the
-    /// latest evacuation of each `traced` instance.
+    /// Lists the `nova-compute` services, and updates `suspects_hung_cell` from the time that this takes.
+    async fn list_services(&self, normal_deadline: Instant) -> Result<Vec<Service>, Failure> {
+        let path = ["os-services"];
+        let query = [("binary", "nova-compute")];
+        let deadline = normal_deadline + self.hung_cell_allowance();
+        let result = self
+            .list_all_pages(&path, &query, "services", records::parse_service, deadline)
+            .await;
+        // Record this even after an error, so that the listing after a timeout gets more time.
+        let was_slow = clock::now() >= normal_deadline;
+        self.suspects_hung_cell.store(was_slow, Ordering::Relaxed);
+        result
+    }
+
+    /// Reads the host's instances and migrations. Also reads the given `instances` and `traced` instances, whichever
+    /// host they are on. For the `traced` ones, it reads the action history too, which shows their latest evacuation.
     ///
     /// Instances are read first, then migrations, and instance actions last.
     pub async fn inventory(
@@ -189,16 +197,18 @@ impl Nova {
         instances: &[String],
         traced: &[String],
     ) -> Result<Inventory, Failure> {
-        let deadline = self.listing_deadline() + self.cell_wait();
+        // A hung cell delays two listings: that of the instances, and that of the migrations.
+        let deadline = self.client.deadline() + 2 * self.hung_cell_allowance();
         let (listed, marks) = tokio::join!(
-            self.servers_on(host, deadline),
-            self.marks.recent(&self.client)
+            self.list_servers_on(host, deadline),
+            self.marks.get_or_refresh(&self.client)
         );
         let mut servers: BTreeMap<String, Server> = listed?
             .into_iter()
             .map(|server| (server.id.clone(), server))
             .collect();
 
+        // Read the requested instances that are not on the host.
         let unlisted = instances
             .iter()
             .chain(traced)
@@ -206,22 +216,24 @@ impl Nova {
             .collect();
         servers.extend(self.read_servers(unlisted, deadline).await?);
 
-        let migrations = self.migrations_around(host, &servers, deadline).await?;
+        let migrations = self
+            .migrations_for_inventory(host, &servers, deadline)
+            .await?;
 
         // These instances may have begun their migration after they were read above. Read them again, so that their
         // records are at least as recent as the migrations'.
         let idle = idle_with_open_migration(&servers, &migrations);
         servers.extend(self.read_servers(idle, deadline).await?);
 
-        let traces = servers
+        let history_reads = servers
             .values_mut()
             .filter(|server| traced.contains(&server.id))
             .map(|server| self.add_action_history(server, deadline))
             .collect();
-        concurrently(traces).await?;
+        concurrently(history_reads).await?;
 
         for server in servers.values_mut() {
-            marks.apply(server);
+            marks.add_to_server(server);
         }
         Ok(Inventory {
             servers: servers.into_values().collect(),
@@ -284,7 +296,7 @@ impl Nova {
             message,
         };
         let server = self
-            .server(checked_uuid(instance)?, self.client.deadline())
+            .read_server(checked_uuid(instance)?, self.client.deadline())
             .await
             .map_err(|failure| not_sent(failure.message))?;
         match server {
@@ -300,8 +312,8 @@ impl Nova {
     }
 
     /// Reads the free resources by provider name.
-    pub(crate) async fn room(&self) -> Result<BTreeMap<String, Resources>, Failure> {
-        placement::free(&self.client).await
+    pub(crate) async fn free_resources(&self) -> Result<BTreeMap<String, Resources>, Failure> {
+        placement::read_free_resources(&self.client).await
     }
 
     /// Stops an instance.
@@ -341,36 +353,33 @@ impl Nova {
         Ok(())
     }
 
-    async fn servers_on(&self, host: &str, deadline: Instant) -> Result<Vec<Server>, Failure> {
+    async fn list_servers_on(&self, host: &str, deadline: Instant) -> Result<Vec<Server>, Failure> {
         let query = [
             ("all_tenants", "1"),
             ("host", host),
             ("limit", SERVERS_PER_PAGE),
         ];
-        let convert = |item: &Value| records::server_on(host, item);
-        self.list(&["servers", "detail"], &query, "servers", convert, deadline)
+        let convert = |item: &Value| records::parse_server_on(host, item);
+        self.list_all_pages(&["servers", "detail"], &query, "servers", convert, deadline)
             .await
     }
 
-    /// Lists the migrations that match a filter, across all hosts.
-    pub(super) async fn migrations(&self, filter: (&str, &str)) -> Result<Vec<Migration>, Failure> {
-        self.migrations_until(filter, self.listing_deadline()).await
-    }
-
-    /// Lists the host's migrations, and all migrations of those `servers` that are down on another host.
-    async fn migrations_around(
+    /// Lists the host's migrations, and all migrations of those `servers` that are stopped or in error on another
+    /// host. Such an instance may have been migrated again since it left this host.
+    async fn migrations_for_inventory(
         &self,
         host: &str,
         servers: &BTreeMap<String, Server>,
         deadline: Instant,
     ) -> Result<Vec<Migration>, Failure> {
-        let mut migrations = self.migrations_until(("host", host), deadline).await?;
+        let mut migrations = self.list_migrations(("host", host), deadline).await?;
         let histories = servers
             .values()
             .filter(|server| server.is_down_elsewhere(host))
-            .map(|server| self.migrations_until(("instance_uuid", &server.id), deadline))
+            .map(|server| self.list_migrations(("instance_uuid", &server.id), deadline))
             .collect();
         for migration in concurrently(histories).await?.into_iter().flatten() {
+            // A migration from or to this host appears in both listings.
             let is_listed = migrations
                 .iter()
                 .any(|listed| listed.id == migration.id && listed.instance == migration.instance);
@@ -381,14 +390,21 @@ impl Nova {
         Ok(migrations)
     }
 
-    async fn migrations_until(
+    /// Lists the migrations of all hosts that match `filter`, which is a query parameter and its value.
+    pub(super) async fn list_migrations(
         &self,
         filter: (&str, &str),
         deadline: Instant,
     ) -> Result<Vec<Migration>, Failure> {
         let path = ["os-migrations"];
-        self.list(&path, &[filter], "migrations", records::migration, deadline)
-            .await
+        self.list_all_pages(
+            &path,
+            &[filter],
+            "migrations",
+            records::parse_migration,
+            deadline,
+        )
+        .await
     }
 
     /// Reads these instances, omitting deleted ones, and returns them with their IDs.
@@ -399,21 +415,24 @@ impl Nova {
     ) -> Result<Vec<(String, Server)>, Failure> {
         let reads = ids
             .into_iter()
-            .map(|id| self.server(id, deadline))
+            .map(|id| self.read_server(id, deadline))
             .collect();
         let existing = concurrently(reads).await?.into_iter().flatten();
         Ok(existing.map(|server| (server.id.clone(), server)).collect())
     }
 
     /// Reads one instance; returns None if it was deleted.
-    pub(super) async fn server(
+    pub(super) async fn read_server(
         &self,
         id: &str,
         deadline: Instant,
     ) -> Result<Option<Server>, Failure> {
         let path = ["servers", id];
         match self.client.call(&Call::get(&path, &[]), deadline).await {
-            Ok(body) => Ok(Some(records::server(body.get("server").unwrap_or(&body))?)),
+            Ok(body) => {
+                let record = body.get("server").unwrap_or(&body);
+                Ok(Some(records::parse_server(record)?))
+            }
             Err(error) if is_not_found(&error) => Ok(None),
             Err(error) => Err(request_failure(error)),
         }
@@ -425,13 +444,15 @@ impl Nova {
         server: &mut Server,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        let actions = match self.actions(&server.id, deadline).await {
+        let actions = match self.list_actions(&server.id, deadline).await {
             // If the user lacks permission to read instance actions, continue without them instead of failing the whole
             // inventory. The coverage report shows the missing permission.
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
-            actions => actions?,
+            Err(failure) => return Err(failure),
+            Ok(actions) => actions,
         };
         server.is_stopped_by_user = Some(is_stopped_by_user(&actions));
+        // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
         }
@@ -440,29 +461,47 @@ impl Nova {
         if let Some(evacuation) = evacuation
             && evacuation.has_failed
         {
-            let request = &evacuation.request;
-            // Ignore a failure, which can come from an older Nova or a stricter policy. Only the evacuation's error
-            // message is then missing.
-            let details = self.action_details(&server.id, request, deadline);
-            let details = details.await.unwrap_or_default();
-            let error = records::action_error(&details, request, server.fault.as_deref());
+            let error = self
+                .describe_failed_action(server, evacuation, deadline)
+                .await;
             server.evacuation_error = Some(error);
         }
         Ok(())
     }
 
+    /// Returns the error message of a failed action, and where Nova has logged it.
+    async fn describe_failed_action(
+        &self,
+        server: &Server,
+        action: &InstanceAction,
+        deadline: Instant,
+    ) -> String {
+        // An older Nova or a stricter policy may refuse the details. The message is then only less specific.
+        let details = self
+            .read_action_details(&server.id, &action.request_id, deadline)
+            .await
+            .unwrap_or_default();
+        records::describe_action_error(&details, &action.request_id, server.fault.as_deref())
+    }
+
     /// Reads an instance's action history, newest first.
-    pub(super) async fn actions(
+    pub(super) async fn list_actions(
         &self,
         id: &str,
         deadline: Instant,
     ) -> Result<Vec<InstanceAction>, Failure> {
         let path = ["servers", id, "os-instance-actions"];
-        self.list(&path, &[], "instanceActions", records::action, deadline)
-            .await
+        self.list_all_pages(
+            &path,
+            &[],
+            "instanceActions",
+            records::parse_action,
+            deadline,
+        )
+        .await
     }
 
-    pub(super) async fn action_details(
+    pub(super) async fn read_action_details(
         &self,
         id: &str,
         request: &str,
@@ -474,7 +513,7 @@ impl Nova {
     }
 
     /// Fetches every page of a listing, and converts the items under `key`.
-    pub(super) async fn list<T>(
+    pub(super) async fn list_all_pages<T>(
         &self,
         path: &[&str],
         query: &[(&str, &str)],

@@ -12,11 +12,12 @@ use ha_openstack::client::Call;
 use ha_support::clock;
 
 use super::compute::{CONCURRENT_REQUESTS_MAX, Nova};
-use super::peer::PeerError;
+use super::direct::CallError;
 use super::volumes::Statuses;
 
 impl Nova {
-    /// Returns an entry for each instance, whichever service fails.
+    /// Reads the ports and volumes of each instance, and returns them by instance ID. A failed read is recorded in the
+    /// instance's entry.
     pub(crate) async fn connections(
         &self,
         queries: &[ConnectionQuery],
@@ -25,15 +26,7 @@ impl Nova {
         let mut reads = Vec::new();
         for query in queries {
             reads.push(async move {
-                let (ports, (attachments, volume_statuses)) = tokio::join!(
-                    self.look_up_ports(query, deadline),
-                    self.look_up_volumes(query, deadline)
-                );
-                let connections = Connections {
-                    ports,
-                    attachments,
-                    volume_statuses,
-                };
+                let connections = self.look_up_instance(query, deadline).await;
                 (query.instance.clone(), connections)
             });
         }
@@ -41,11 +34,24 @@ impl Nova {
         reads.collect().await
     }
 
+    async fn look_up_instance(&self, query: &ConnectionQuery, deadline: Instant) -> Connections {
+        let (ports, volumes) = tokio::join!(
+            self.look_up_ports(query, deadline),
+            self.look_up_volumes(query, deadline)
+        );
+        let (attachments, volume_statuses) = volumes;
+        Connections {
+            ports,
+            attachments,
+            volume_statuses,
+        }
+    }
+
     async fn look_up_ports(&self, query: &ConnectionQuery, deadline: Instant) -> Lookup<Vec<Port>> {
         if !query.has_ports {
             return Lookup::Found(Vec::new());
         }
-        match self.ports(&query.instance, halfway_to(deadline)).await {
+        match self.list_ports(&query.instance, halfway_to(deadline)).await {
             Ok(ports) => Lookup::Found(ports),
             Err(error) => {
                 let path = ["servers", &query.instance, "os-interface"];
@@ -65,7 +71,7 @@ impl Nova {
         if query.volumes.is_empty() {
             return (Lookup::Found(Vec::new()), Ok(Statuses::new()));
         }
-        match self.volumes(query, halfway_to(deadline)).await {
+        match self.read_volumes(query, halfway_to(deadline)).await {
             Ok((attachments, statuses)) => (Lookup::Found(attachments), Ok(statuses)),
             Err(error) => {
                 let statuses = self.statuses_through_nova(&query.volumes, deadline).await;
@@ -82,12 +88,12 @@ fn halfway_to(deadline: Instant) -> Instant {
     now + deadline.saturating_duration_since(now) / 2
 }
 
-/// Classifies a failed direct read of Neutron or Cinder. If the read was denied but the service answers through Nova's
-/// proxy (`does_service_work`), the data is merely hidden from the decider. Otherwise the service is unavailable.
-fn classify_failed_lookup<T>(error: PeerError, does_service_work: bool) -> Lookup<T> {
+/// Classifies a failed direct read of Neutron or Cinder. If the read was denied but the service `answers_through_nova`,
+/// the data is merely hidden from the decider. Otherwise the service is unavailable.
+fn classify_failed_lookup<T>(error: CallError, answers_through_nova: bool) -> Lookup<T> {
     match error {
-        PeerError::Denied(failure) if does_service_work => Lookup::Hidden(failure.message),
-        PeerError::Denied(failure) | PeerError::Failed(failure) => {
+        CallError::Denied(failure) if answers_through_nova => Lookup::Hidden(failure.message),
+        CallError::Denied(failure) | CallError::Failed(failure) => {
             Lookup::Unavailable(failure.message)
         }
     }

@@ -1,5 +1,6 @@
-//! Lists the whole cloud for the coverage report. It uses bulk listings, and makes per-instance requests only for
-//! instances with an open migration.
+//! Lists the whole cloud for the coverage report, which shows whether each instance could be evacuated.
+//!
+//! It uses bulk listings, and makes per-instance requests only for instances with an open (unfinished) migration.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +9,7 @@ use ha_decider_core::{Failure, Migration};
 use ha_openstack::client::Call;
 use ha_openstack::error::Error;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::compute::Nova;
 use super::failure::request_failure;
@@ -62,10 +62,15 @@ impl Nova {
     pub async fn cloud(&self) -> Result<Cloud, Failure> {
         let nova = self.detached();
         let services = nova.services().await?;
-        let marks = nova.marks.read(&nova.client, nova.client.deadline()).await;
+
+        // Marks are the `evacuable` metadata of aggregates and images, which selects the instances to evacuate.
+        let marks = nova
+            .marks
+            .refresh(&nova.client, nova.client.deadline())
+            .await;
         let mut workloads = nova.list_workloads().await?;
         for workload in &mut workloads {
-            marks.apply(&mut workload.server);
+            marks.add_to_server(&mut workload.server);
         }
         let unread_marks = marks
             .failures
@@ -79,7 +84,7 @@ impl Nova {
             .await
             .map_err(request_failure)?;
         let migrations = nova.open_migrations().await?;
-        let free = placement::free(&self.client).await;
+        let free = placement::read_free_resources(&nova.client).await;
         Ok(Cloud {
             services,
             unread_marks,
@@ -102,9 +107,10 @@ impl Nova {
                 query.push(("marker", marker));
             }
             let call = Call::get(&["servers", "detail"], &query);
-            let page: Page = match self.client.call_raw(&call, self.listing_deadline()).await {
-                Ok(body) => parse("page", &body)?,
+            let page = match self.client.call_raw(&call, self.listing_deadline()).await {
+                Ok(body) => parse_page(&body)?,
                 Err(error) if limit != FALLBACK_PAGE_SIZE && may_be_too_large(&error) => {
+                    // Request the same page again, with fewer instances.
                     limit = FALLBACK_PAGE_SIZE;
                     continue;
                 }
@@ -113,7 +119,7 @@ impl Nova {
             for fields in page.servers {
                 all.push(convert_workload(fields)?);
             }
-            marker = records::next_marker(&json!({"links": page.servers_links}), "servers")?;
+            marker = records::next_marker_in_links(&page.servers_links)?;
             if marker.is_none() {
                 return Ok(all);
             }
@@ -122,18 +128,24 @@ impl Nova {
         Err(RecordError::Malformed("listing", why).into())
     }
 
-    /// Lists the open migrations. For up to [`HISTORIES_MAX`] of their instances, it returns the whole migration
-    /// history instead.
+    /// Lists the open migrations, and the other migrations of up to [`HISTORIES_MAX`] of their instances.
+    ///
+    /// Nova sometimes leaves a record open after its migration has ended. The instance's other migrations help the
+    /// report to recognize such a record.
     async fn open_migrations(&self) -> Result<Vec<Migration>, Failure> {
         let mut all = Vec::new();
         for status in OPEN_STATUSES {
-            all.extend(self.migrations(("status", status)).await?);
+            let deadline = self.listing_deadline();
+            all.extend(self.list_migrations(("status", status), deadline).await?);
         }
         let instances: BTreeSet<String> = all.iter().map(|row| row.instance.clone()).collect();
         for instance in instances.iter().take(HISTORIES_MAX) {
-            let rows = self.migrations(("instance_uuid", instance)).await?;
+            // The history includes the instance's open migrations, so it replaces them.
+            let history = self
+                .list_migrations(("instance_uuid", instance), self.listing_deadline())
+                .await?;
             all.retain(|row| row.instance != *instance);
-            all.extend(rows);
+            all.extend(history);
         }
         Ok(all)
     }
@@ -147,9 +159,9 @@ fn may_be_too_large(error: &Error) -> bool {
             .is_some_and(|status| status.is_server_error())
 }
 
-fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, RecordError> {
+fn parse_page(body: &[u8]) -> Result<Page, RecordError> {
     serde_json::from_slice(body)
-        .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
+        .map_err(|error| RecordError::Malformed("page", format!("{:.200}", error.to_string())))
 }
 
 fn convert_workload(fields: ServerFields) -> Result<Workload, RecordError> {

@@ -1,9 +1,9 @@
 //! Reads the `evacuable` mark from aggregates and images, following the convention of InstanceHA.
 //!
-//! The marks are cached, and each coverage report refreshes the cache, so that a failover rarely has to wait for them.
-//!
 //! A mark is a metadata key, property or tag named `evacuable`, with which operators choose the instances to evacuate.
-//! Its source is the kind of object that carries it, such as an aggregate or an image.
+//! Its source is the kind of object that carries it: here, a host aggregate or an image.
+//!
+//! The marks are cached. The periodic coverage report refreshes the cache, so that a failover rarely waits for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,39 +42,48 @@ struct Cached {
     valid_until: Instant,
 }
 
-/// The values of the mark, by lower-case host name or by image ID.
-type Values = BTreeMap<String, Vec<String>>;
+/// The mark's values, such as `true`, by lower-case host name (for aggregates) or by image ID (for images).
+type MarkValues = BTreeMap<String, Vec<String>>;
 
 /// The names of each host's aggregates, by lower-case host name.
 type Memberships = BTreeMap<String, BTreeSet<String>>;
 
+/// The result of listing the aggregates.
+struct Aggregates {
+    marks: MarkValues,
+    memberships: Memberships,
+}
+
+/// The marks of all aggregates and images.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Marks {
     /// The mark's values for each source. A source that has never been read successfully has no entry.
-    values: BTreeMap<MarkSource, Values>,
-    aggregates: Memberships,
+    values: BTreeMap<MarkSource, MarkValues>,
+    /// Not a mark, but cached here because it comes from the same listing of aggregates.
+    memberships: Memberships,
     /// Why the latest read of a source failed.
     pub(super) failures: BTreeMap<MarkSource, Failure>,
 }
 
 impl Marks {
+    /// Fills in the names of the aggregates that the service's host belongs to.
     pub(super) fn add_aggregates(&self, service: &mut Service) {
-        let names = self.aggregates.get(&service.host.to_ascii_lowercase());
+        let names = self.memberships.get(&service.host.to_ascii_lowercase());
         service.aggregates = names.cloned().unwrap_or_default();
     }
 
     /// Adds the marks of the instance's aggregates and image to the instance.
-    pub(super) fn apply(&self, server: &mut Server) {
+    pub(super) fn add_to_server(&self, server: &mut Server) {
         if let Some(host) = server.host.as_ref().map(|host| host.to_ascii_lowercase()) {
-            self.apply_source(MarkSource::Aggregate, &host, server);
+            self.add_from_source(MarkSource::Aggregate, &host, server);
         }
         if let Some(image) = server.image.clone() {
-            self.apply_source(MarkSource::Image, &image, server);
+            self.add_from_source(MarkSource::Image, &image, server);
         }
     }
 
     /// Adds the marks that one source has under `key`, which is the instance's host or image.
-    fn apply_source(&self, source: MarkSource, key: &str, server: &mut Server) {
+    fn add_from_source(&self, source: MarkSource, key: &str, server: &mut Server) {
         let Some(values) = self.values.get(&source) else {
             // A refused read does not set `has_unread_marks`, because a credential that lacks the permission can never
             // read the marks. The coverage report shows that problem instead.
@@ -87,11 +96,37 @@ impl Marks {
             server.marks.push((source, value.clone()));
         }
     }
+
+    /// Stores the results of a read. A source that could not be read keeps its earlier values.
+    fn update(
+        &mut self,
+        aggregates: Result<Aggregates, Failure>,
+        images: Result<MarkValues, Failure>,
+    ) {
+        self.failures.clear();
+        match aggregates {
+            Ok(aggregates) => {
+                self.memberships = aggregates.memberships;
+                self.values.insert(MarkSource::Aggregate, aggregates.marks);
+            }
+            Err(failure) => {
+                self.failures.insert(MarkSource::Aggregate, failure);
+            }
+        }
+        match images {
+            Ok(values) => {
+                self.values.insert(MarkSource::Image, values);
+            }
+            Err(failure) => {
+                self.failures.insert(MarkSource::Image, failure);
+            }
+        }
+    }
 }
 
 impl MarkCache {
     /// Returns the cached marks, or reads them again within [`WAIT_MAX`] if the cache has expired.
-    pub(super) async fn recent(&self, client: &Client) -> Arc<Marks> {
+    pub(super) async fn get_or_refresh(&self, client: &Client) -> Arc<Marks> {
         let cached = self.0.lock().clone();
         if let Some(Cached { marks, valid_until }) = cached
             && clock::now() < valid_until
@@ -99,13 +134,13 @@ impl MarkCache {
             return marks;
         }
         let deadline = client.deadline().min(clock::now() + WAIT_MAX);
-        self.read(client, deadline).await
+        self.refresh(client, deadline).await
     }
 
-    /// Reads the marks and updates the cache. A source that cannot be read keeps its earlier values.
-    pub(super) async fn read(&self, client: &Client, deadline: Instant) -> Arc<Marks> {
+    /// Reads the marks and updates the cache, however recent it is.
+    pub(super) async fn refresh(&self, client: &Client, deadline: Instant) -> Arc<Marks> {
         let (aggregates, images) = tokio::join!(
-            read_aggregate_marks(client, deadline),
+            read_aggregates(client, deadline),
             read_image_marks(client, deadline)
         );
         let mut cache = self.0.lock();
@@ -113,24 +148,7 @@ impl MarkCache {
             Some(earlier) => Marks::clone(&earlier.marks),
             None => Marks::default(),
         };
-        marks.failures.clear();
-        match aggregates {
-            Ok((values, memberships)) => {
-                marks.aggregates = memberships;
-                marks.values.insert(MarkSource::Aggregate, values);
-            }
-            Err(failure) => {
-                marks.failures.insert(MarkSource::Aggregate, failure);
-            }
-        }
-        match images {
-            Ok(values) => {
-                marks.values.insert(MarkSource::Image, values);
-            }
-            Err(failure) => {
-                marks.failures.insert(MarkSource::Image, failure);
-            }
-        }
+        marks.update(aggregates, images);
 
         let has_outage = marks.failures.values().any(is_outage);
         let lifetime = if has_outage { RETRY_AFTER } else { AGE_MAX };
@@ -149,39 +167,40 @@ fn is_outage(failure: &Failure) -> bool {
 }
 
 /// Reads the marks that each host gets from its aggregates, and the names of those aggregates.
-async fn read_aggregate_marks(
-    client: &Client,
-    deadline: Instant,
-) -> Result<(Values, Memberships), Failure> {
+async fn read_aggregates(client: &Client, deadline: Instant) -> Result<Aggregates, Failure> {
     let page = client
         .call(&Call::get(&["os-aggregates"], &[]), deadline)
         .await
         .map_err(request_failure)?;
-    let mut values = Values::new();
+    let mut values = MarkValues::new();
     let mut memberships = Memberships::new();
     for aggregate in records::items(&page, "aggregates")? {
         let marks = aggregate
             .get("metadata")
-            .map(records::marks)
+            .map(records::mark_values)
             .unwrap_or_default();
+        let name = records::string_field(aggregate, "name");
         for host in strings_under(aggregate, "hosts") {
+            let host = host.to_ascii_lowercase();
             values
-                .entry(host.to_ascii_lowercase())
+                .entry(host.clone())
                 .or_default()
                 .extend(marks.clone());
-            let name = aggregate.get("name").and_then(Value::as_str);
             memberships
-                .entry(host.to_ascii_lowercase())
+                .entry(host)
                 .or_default()
                 .extend(name.map(str::to_owned));
         }
     }
-    Ok((values, memberships))
+    Ok(Aggregates {
+        marks: values,
+        memberships,
+    })
 }
 
 /// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.
-async fn read_image_marks(client: &Client, deadline: Instant) -> Result<Values, Failure> {
-    let mut values = Values::new();
+async fn read_image_marks(client: &Client, deadline: Instant) -> Result<MarkValues, Failure> {
+    let mut values = MarkValues::new();
     let service_types = client
         .service_types(deadline)
         .await
@@ -195,12 +214,13 @@ async fn read_image_marks(client: &Client, deadline: Instant) -> Result<Values, 
         .iter()
         .map(|query| Call::get(&["images"], query))
         .collect();
-    let pages: Vec<_> = calls
+    let requests: Vec<_> = calls
         .iter()
         .map(|call| glance.call(call, deadline))
         .collect();
-    for page in try_join_all(pages).await.map_err(request_failure)? {
-        if page.get("next").is_some() {
+    for page in try_join_all(requests).await.map_err(request_failure)? {
+        let has_more_pages = page.get("next").is_some();
+        if has_more_pages {
             let message = format!("more than {IMAGES_MAX} images have the mark");
             return Err(Failure {
                 kind: FailureKind::Unknown,
@@ -208,7 +228,7 @@ async fn read_image_marks(client: &Client, deadline: Instant) -> Result<Values, 
             });
         }
         for image in records::items(&page, "images")? {
-            if let Some(id) = records::text(image, "id") {
+            if let Some(id) = records::string_field(image, "id") {
                 values.insert(id.to_owned(), marks_of_image(image));
             }
         }
@@ -235,7 +255,7 @@ fn marked_image_queries() -> Vec<[(&'static str, &'static str); 4]> {
 
 /// Returns the values of an image's mark. A tag has no value, and counts as `true`.
 fn marks_of_image(image: &Value) -> Vec<String> {
-    let mut marks = records::marks(image);
+    let mut marks = records::mark_values(image);
     if strings_under(image, "tags").any(|tag| tag.eq_ignore_ascii_case(MARK_KEY)) {
         marks.push("true".to_owned());
     }

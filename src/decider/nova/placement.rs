@@ -43,8 +43,28 @@ struct Usage {
     used: u64,
 }
 
+impl ProviderSummary {
+    fn free_resources(&self) -> Resources {
+        let shared_cpus = self.free_amount("VCPU");
+        let dedicated_cpus = self.free_amount("PCPU");
+        Resources {
+            cpus: shared_cpus.saturating_add(dedicated_cpus),
+            memory_mb: self.free_amount("MEMORY_MB"),
+        }
+    }
+
+    fn free_amount(&self, resource_class: &str) -> u64 {
+        match self.resources.get(resource_class) {
+            Some(usage) => usage.capacity.saturating_sub(usage.used),
+            None => 0,
+        }
+    }
+}
+
 /// The free resources by provider name, read with the credentials of Nova's client.
-pub(super) async fn free(nova: &Client) -> Result<BTreeMap<String, Resources>, Failure> {
+pub(super) async fn read_free_resources(
+    nova: &Client,
+) -> Result<BTreeMap<String, Resources>, Failure> {
     let client = nova
         .for_service("placement", "")
         .with_microversion(MICROVERSION);
@@ -53,23 +73,20 @@ pub(super) async fn free(nova: &Client) -> Result<BTreeMap<String, Resources>, F
     // all providers that have free memory.
     let query = [("resources", "MEMORY_MB:1")];
     let candidates: Candidates = get(&client, "allocation_candidates", &query).await?;
-    let entry = |provider: Provider| {
-        let summary = candidates.provider_summaries.get(&provider.uuid);
-        let free = |class: &str| {
-            let usage = summary.and_then(|summary| summary.resources.get(class));
-            usage.map_or(0, |usage| usage.capacity.saturating_sub(usage.used))
+
+    let mut free_by_name = BTreeMap::new();
+    for provider in providers.resource_providers {
+        let free = match candidates.provider_summaries.get(&provider.uuid) {
+            Some(summary) => summary.free_resources(),
+            // The provider has no free memory, so it cannot take any instance.
+            None => Resources {
+                cpus: 0,
+                memory_mb: 0,
+            },
         };
-        let resources = Resources {
-            cpus: free("VCPU").saturating_add(free("PCPU")),
-            memory_mb: free("MEMORY_MB"),
-        };
-        (provider.name, resources)
-    };
-    Ok(providers
-        .resource_providers
-        .into_iter()
-        .map(entry)
-        .collect())
+        free_by_name.insert(provider.name, free);
+    }
+    Ok(free_by_name)
 }
 
 async fn get<T: DeserializeOwned>(

@@ -1,4 +1,6 @@
 //! Reads and repairs an instance's port bindings in Neutron.
+//!
+//! A binding connects a port to one host. A live migration adds an inactive binding for its target host.
 
 use std::time::Instant;
 
@@ -8,33 +10,35 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::compute::{Nova, checked_uuid};
+use super::direct::CallError;
 use super::failure::request_failure;
-use super::leftovers::delete;
-use super::peer::PeerError;
-use super::records::{items, text};
+use super::records::{items, string_field};
 
 /// The values of `binding:vif_type` of a port that no host can plug.
-const FAILED_BINDINGS: [&str; 2] = ["unbound", "binding_failed"];
+const UNBOUND_VIF_TYPES: [&str; 2] = ["unbound", "binding_failed"];
 
 impl Nova {
     /// Lists an instance's ports. Call this only for an instance that is known to have ports, because an empty listing
     /// is taken to mean that Neutron hides them.
-    pub(super) async fn ports(
+    pub(super) async fn list_ports(
         &self,
         instance: &str,
         deadline: Instant,
-    ) -> Result<Vec<Port>, PeerError> {
+    ) -> Result<Vec<Port>, CallError> {
         let query = [("device_id", checked_uuid(instance)?)];
         let call = Call::get(&["ports"], &query);
         let listing = self.neutron.read(&call, deadline).await?;
-        let ports: Option<Vec<Port>> = items(&listing, "ports")?.iter().map(parse_port).collect();
+        let records = items(&listing, "ports")?;
+
         // Neutron does not refuse a listing, but omits the ports and fields that the user may not see.
-        match ports {
-            Some(ports) if !ports.is_empty() => Ok(ports),
-            _ => Err(PeerError::hidden(
+        let ports: Vec<Port> = records.iter().filter_map(parse_port).collect();
+        let has_hidden_fields = ports.len() < records.len();
+        if records.is_empty() || has_hidden_fields {
+            return Err(CallError::hidden(
                 "Neutron does not show their bindings".to_owned(),
-            )),
+            ));
         }
+        Ok(ports)
     }
 
     /// Binds the instance's ports to `host`. Passthrough ports, whose VNIC type is not `normal`, are left alone.
@@ -43,13 +47,13 @@ impl Nova {
     /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
-        let ports = self.ports(instance, deadline).await;
-        let ports = ports.map_err(PeerError::into_failure)?;
-        let server = self.server(instance, deadline).await?;
-        let is_at_rest = server.is_some_and(|server| {
+        let ports = self.list_ports(instance, deadline).await;
+        let ports = ports.map_err(CallError::into_failure)?;
+        let server = self.read_server(instance, deadline).await?;
+        let is_idle_on_host = server.is_some_and(|server| {
             server.host.as_deref() == Some(host) && server.task_state.is_none()
         });
-        if !is_at_rest {
+        if !is_idle_on_host {
             return Err(Failure {
                 kind: FailureKind::NotSent,
                 message: "the instance has moved, or has a task".to_owned(),
@@ -68,28 +72,41 @@ impl Nova {
         Ok(())
     }
 
-    /// Deletes the bindings that a live migration has prepared on its target. Neutron requires the role `service`.
+    /// Deletes the bindings that a live migration has prepared on its target. Does nothing if the decider lacks the
+    /// role `service`, which Neutron requires for this.
     pub(super) async fn remove_inactive_bindings(
         &self,
         instance: &str,
         deadline: Instant,
-    ) -> Result<(), PeerError> {
+    ) -> Result<(), CallError> {
         if !self.client.has_service_role(deadline).await? {
             return Ok(());
         }
         let path = ["servers", instance, "os-interface"];
         let interfaces = self.client.call(&Call::get(&path, &[]), deadline).await?;
-        let interfaces = items(&interfaces, "interfaceAttachments")?.iter();
-        for port in interfaces.filter_map(|interface| text(interface, "port_id")) {
-            let path = ["ports", checked_uuid(port)?, "bindings"];
-            let bindings = self.neutron.read(&Call::get(&path, &[]), deadline).await?;
-            for binding in items(&bindings, "bindings")? {
-                if text(binding, "status") == Some("INACTIVE")
-                    && let Some(host) = text(binding, "host")
-                {
-                    let path = ["ports", port, "bindings", host];
-                    delete(&self.neutron, Call::get(&path, &[]), deadline).await?;
-                }
+        for interface in items(&interfaces, "interfaceAttachments")? {
+            if let Some(port) = string_field(interface, "port_id") {
+                self.remove_inactive_bindings_of_port(port, deadline)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove_inactive_bindings_of_port(
+        &self,
+        port: &str,
+        deadline: Instant,
+    ) -> Result<(), CallError> {
+        let path = ["ports", checked_uuid(port)?, "bindings"];
+        let bindings = self.neutron.read(&Call::get(&path, &[]), deadline).await?;
+        for binding in items(&bindings, "bindings")? {
+            if string_field(binding, "status") == Some("INACTIVE")
+                && let Some(host) = string_field(binding, "host")
+            {
+                let path = ["ports", port, "bindings", host];
+                let microversion = None;
+                self.neutron.delete(&path, microversion, deadline).await?;
             }
         }
         Ok(())
@@ -98,15 +115,17 @@ impl Nova {
 
 /// Converts Neutron's record of a port. Returns None if Neutron hides the binding.
 fn parse_port(record: &Value) -> Option<Port> {
-    let is_bound = !FAILED_BINDINGS.contains(&text(record, "binding:vif_type")?);
-    let host = match text(record, "binding:host_id") {
+    let vif_type = string_field(record, "binding:vif_type")?;
+    let is_bound = !UNBOUND_VIF_TYPES.contains(&vif_type);
+    let host = match string_field(record, "binding:host_id") {
         Some(host) if is_bound && !host.is_empty() => Some(host.to_owned()),
         _ => None,
     };
     Some(Port {
-        id: text(record, "id")?.to_owned(),
+        id: string_field(record, "id")?.to_owned(),
         host,
-        is_passthrough: text(record, "binding:vnic_type").is_some_and(|kind| kind != "normal"),
+        is_passthrough: string_field(record, "binding:vnic_type")
+            .is_some_and(|kind| kind != "normal"),
     })
 }
 

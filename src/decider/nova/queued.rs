@@ -1,10 +1,11 @@
 //! Finds the requests that Nova has sent to a host, and that the host has not executed.
 //!
-//! Nova's API records an action before it queues the request. nova-compute adds an event to the action when it takes
-//! the request. A host takes its requests in order, so only the newest harmful one has to be examined.
-//!
 //! This matters when a failed host returns after its instances were evacuated. If its message queue still holds a
 //! request such as `start`, the host could launch a second copy of a guest that now runs elsewhere.
+//!
+//! The queue's contents are inferred from each instance's action history. Nova's API records an *action* before it
+//! queues the request. When nova-compute takes the request, it adds an *event* to the action for each step. A host
+//! takes its requests in order, so only the newest harmful one has to be examined.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -19,7 +20,7 @@ use super::records::{self, ComputeEvent, InstanceAction};
 
 /// The actions for which nova-compute launches the guest, or deletes or disconnects a disk, before it checks the
 /// instance's state. `docs/reference/decider.md` explains each, and why the others are harmless.
-const HARMFUL: [&str; 12] = [
+const HARMFUL_ACTIONS: [&str; 12] = [
     "start",
     "restore",
     "resume",
@@ -37,15 +38,14 @@ const HARMFUL: [&str; 12] = [
 /// The actions that move an instance to another host while it is shut down. Their last step runs on the destination
 /// host, which binds the instance's ports to itself before it checks the instance's task state. That step is therefore
 /// harmful too if it runs late.
-const RESIZES: [&str; 2] = ["resize", "migrate"];
+const RESIZE_ACTIONS: [&str; 2] = ["resize", "migrate"];
 
-/// Maximum number of resizes that are read for one instance, newest first. The search continues with an older resize
-/// only if the newer one never finished its step on the source host. Resizes beyond this limit are ignored.
+/// Maximum number of resizes that are read for one instance, newest first. Older ones are ignored.
 const RESIZES_MAX: usize = 5;
 
 /// The action that stops an instance. If the old host executes it after the evacuation, Nova marks the instance as
 /// stopped, and the new host then stops the guest.
-const STOP: &str = "stop";
+const STOP_ACTION: &str = "stop";
 
 /// The tolerance when an action's time is compared with a migration's. Nova stores only whole seconds, and different
 /// controllers may have recorded the two times.
@@ -67,8 +67,15 @@ struct History<'a> {
     deadline: Instant,
 }
 
+/// An action whose request may still be in the host's queue.
+struct Candidate<'a> {
+    action: &'a InstanceAction,
+    /// The instance's actions that began after it, newest first.
+    later_actions: &'a [InstanceAction],
+}
+
 impl Nova {
-    /// Returns what the queue of `host` may hold for each of these instances.
+    /// Returns what the queue of `host` may hold for each instance that was evacuated from it, by instance ID.
     pub async fn find_queued(
         &self,
         host: &str,
@@ -92,7 +99,7 @@ impl Nova {
         departure: &Departure,
         deadline: Instant,
     ) -> Result<Queued, Failure> {
-        let mut actions = match self.actions(checked_uuid(instance)?, deadline).await {
+        let mut actions = match self.list_actions(checked_uuid(instance)?, deadline).await {
             Ok(actions) => actions,
             Err(failure) => {
                 // A deleted instance has no disks left to harm, so its actions are not needed.
@@ -104,7 +111,7 @@ impl Nova {
         };
         // Ignore the actions that began after the instance had left this host.
         let left_at = departure.requested_at;
-        actions.retain(|action| !is_after(action.started_at, left_at));
+        actions.retain(|action| !is_after_departure(action.started_at, left_at));
         let history = History {
             nova: self,
             host,
@@ -113,13 +120,13 @@ impl Nova {
             actions,
             deadline,
         };
-        let Some(name) = history.queued_action().await? else {
+        let Some(name) = history.find_pending_action().await? else {
             return Ok(Queued::Nothing);
         };
-        // Nova still lists the actions of a deleted instance.
+        // Nova may also list the actions of a deleted instance, for which they are harmless.
         if self.is_deleted(instance, deadline).await? {
             Ok(Queued::Nothing)
-        } else if name == STOP {
+        } else if name == STOP_ACTION {
             Ok(Queued::Stop)
         } else {
             Ok(Queued::Request(name.to_owned()))
@@ -127,90 +134,119 @@ impl Nova {
     }
 
     async fn is_deleted(&self, instance: &str, deadline: Instant) -> Result<bool, Failure> {
-        Ok(self.server(instance, deadline).await?.is_none())
+        Ok(self.read_server(instance, deadline).await?.is_none())
     }
 }
 
 impl History<'_> {
-    /// Returns the name of an action that could do harm and may still be queued or executing. A stop is returned only
-    /// if there is no other such action.
-    async fn queued_action(&self) -> Result<Option<&str>, Failure> {
-        if let Some(name) = self.newest_pending_action(&HARMFUL).await? {
+    /// Returns the name of an action that could do harm and is pending, which means that it may still be queued or
+    /// executing. A stop is the least harmful, so it is returned only if there is no other such action.
+    async fn find_pending_action(&self) -> Result<Option<&str>, Failure> {
+        if let Some(name) = self.newest_if_pending(&HARMFUL_ACTIONS).await? {
             return Ok(Some(name));
         }
-        if let Some(name) = self.unfinished_resize().await? {
+        if let Some(name) = self.find_pending_resize().await? {
             return Ok(Some(name));
         }
-        self.newest_pending_action(&[STOP]).await
+        self.newest_if_pending(&[STOP_ACTION]).await
     }
 
-    /// Returns the actions with one of these names and their positions, newest first.
-    fn candidates(&self, names: &[&str]) -> impl Iterator<Item = (usize, &InstanceAction)> {
-        // A failed action was either executed or never queued.
-        let actions = self.actions.iter().enumerate();
-        actions.filter(|(_, action)| names.contains(&action.name.as_str()) && !action.has_failed)
-    }
-
-    /// Returns the name of the newest action with one of these names, if its request may still be queued or executing.
-    async fn newest_pending_action(&self, names: &[&str]) -> Result<Option<&str>, Failure> {
-        let Some((position, action)) = self.candidates(names).next() else {
+    /// Returns the name of the newest action with one of these names, if that action is pending.
+    async fn newest_if_pending(&self, names: &[&str]) -> Result<Option<&str>, Failure> {
+        let candidates = self.candidates(names);
+        let Some(newest) = candidates.first() else {
             return Ok(None);
         };
-        let events = self.read_events(action).await?;
-        let is_pending = self.is_pending(position, &events).await?;
-        Ok(is_pending.then_some(action.name.as_str()))
+        let events = self.read_events(newest.action).await?;
+        let is_pending = self.is_pending(newest, &events).await?;
+        Ok(is_pending.then_some(newest.action.name.as_str()))
     }
 
-    /// Returns the name of a resize or cold migration that its source has handed over to the host, if the request to
-    /// finish it may still be queued or executing.
-    async fn unfinished_resize(&self) -> Result<Option<&str>, Failure> {
-        let resizes: Vec<_> = self.candidates(&RESIZES).take(RESIZES_MAX).collect();
-        for (position, action) in resizes {
-            let Some(details) = self.read_details(action).await? else {
+    /// Returns the name of a resize or cold migration to this host whose last step is pending.
+    ///
+    /// A resize has three steps, each of which requests the next:
+    ///
+    /// 1. `compute_prep_resize` on the destination host.
+    /// 2. `compute_resize_instance` on the source host.
+    /// 3. `compute_finish_resize` on the destination host. This is the harmful one.
+    async fn find_pending_resize(&self) -> Result<Option<&str>, Failure> {
+        let mut resizes = self.candidates(&RESIZE_ACTIONS);
+        resizes.truncate(RESIZES_MAX);
+        for resize in &resizes {
+            let Some(details) = self.read_details(resize.action).await? else {
+                // The steps are hidden from the decider, so no resize can be examined.
                 return Ok(None);
             };
-            let on_source = events_named(&details, "compute_resize_instance")?;
-            let is_handed_over = on_source.iter().any(|event| event.is_finished);
-            if !is_handed_over {
+            let source_events = events_named(&details, "compute_resize_instance")?;
+            let has_source_finished = source_events.iter().any(|event| event.is_finished);
+            if !has_source_finished {
+                // The last step of this resize was never requested, but that of an older one may have been.
                 continue;
             }
-            // The step `compute_prep_resize` runs on the destination, so its host shows whether the resize was headed
-            // here. Nova's policy may hide that host's name, in which case it is assumed to be this host.
-            let prepared = events_named(&details, "compute_prep_resize")?;
-            let may_be_here =
-                |event: &ComputeEvent| event.host.is_none() || self.ran_on_this_host(event);
-            if !prepared.iter().any(may_be_here) {
+            let prepare_events = events_named(&details, "compute_prep_resize")?;
+            if !self.may_be_destination(&prepare_events) {
                 return Ok(None);
             }
-            let finishing = events_named(&details, "compute_finish_resize")?;
-            let is_pending = self.is_pending(position, &finishing).await?;
-            return Ok(is_pending.then_some(action.name.as_str()));
+            let finish_events = events_named(&details, "compute_finish_resize")?;
+            let is_pending = self.is_pending(resize, &finish_events).await?;
+            return Ok(is_pending.then_some(resize.action.name.as_str()));
         }
         Ok(None)
     }
 
-    /// Whether a request of the action at `position` may still be queued or executing, given the request's events.
-    async fn is_pending(&self, position: usize, events: &[ComputeEvent]) -> Result<bool, Failure> {
-        if !events.is_empty() {
-            // The host has taken the request from its queue, so the only question is whether it is still executing it.
-            // A step that began before the evacuation was ended when the host was fenced. An unfinished step that began
-            // later may be launching the guest right now.
-            let is_executing = |event: &ComputeEvent| {
-                !event.is_finished && is_after(event.started_at, self.left_at)
-            };
-            return Ok(events.iter().any(is_executing));
-        }
-        // Without events, the request is either still queued or was lost long ago. The host takes requests in order, so
-        // this one is no longer queued if the host has begun a later action. The list is newest first, so the later
-        // actions are those before `position`.
-        let later_actions = self.actions.iter().take(position);
-        for action in later_actions.take(LATER_ACTIONS_MAX) {
-            let events = self.read_events(action).await?;
-            if events.iter().any(|event| self.ran_on_this_host(event)) {
-                return Ok(false);
+    /// Whether this host has prepared a resize. If Nova's policy hides which host did, it is assumed to be this one.
+    fn may_be_destination(&self, prepare_events: &[ComputeEvent]) -> bool {
+        prepare_events
+            .iter()
+            .any(|event| event.host.is_none() || self.ran_on_this_host(event))
+    }
+
+    /// Returns the actions with one of these names, newest first.
+    fn candidates(&self, names: &[&str]) -> Vec<Candidate<'_>> {
+        let mut candidates = Vec::new();
+        for (index, action) in self.actions.iter().enumerate() {
+            // A failed action was either executed or never queued.
+            if names.contains(&action.name.as_str()) && !action.has_failed {
+                let (later_actions, _) = self.actions.split_at(index);
+                candidates.push(Candidate {
+                    action,
+                    later_actions,
+                });
             }
         }
-        Ok(true)
+        candidates
+    }
+
+    /// Whether a request may still be queued or executing. `events` are the steps that the host has begun for it.
+    async fn is_pending(
+        &self,
+        candidate: &Candidate<'_>,
+        events: &[ComputeEvent],
+    ) -> Result<bool, Failure> {
+        let was_taken_from_queue = !events.is_empty();
+        if was_taken_from_queue {
+            return Ok(events.iter().any(|event| self.may_be_executing(event)));
+        }
+        // The request is either still queued or was lost long ago. The host takes requests in order, so it was lost if
+        // the host has begun a later one.
+        let was_lost = self.has_host_begun_any(candidate.later_actions).await?;
+        Ok(!was_lost)
+    }
+
+    /// Whether a step may be running right now. A step that began before the evacuation is not, because the host was
+    /// fenced for the evacuation.
+    fn may_be_executing(&self, event: &ComputeEvent) -> bool {
+        !event.is_finished && is_after_departure(event.started_at, self.left_at)
+    }
+
+    async fn has_host_begun_any(&self, actions: &[InstanceAction]) -> Result<bool, Failure> {
+        for action in actions.iter().take(LATER_ACTIONS_MAX) {
+            let events = self.read_events(action).await?;
+            if events.iter().any(|event| self.ran_on_this_host(event)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn ran_on_this_host(&self, event: &ComputeEvent) -> bool {
@@ -221,7 +257,7 @@ impl History<'_> {
     /// Returns the steps that nova-compute has begun for an action.
     async fn read_events(&self, action: &InstanceAction) -> Result<Vec<ComputeEvent>, Failure> {
         if let Some(details) = self.read_details(action).await? {
-            return Ok(records::compute_events(&details)?);
+            return Ok(records::parse_compute_events(&details)?);
         }
         // The details are hidden, so use the action's row in the list. If the row was updated after the action began, a
         // step has been recorded. Its host is unknown, and it is treated as unfinished.
@@ -235,11 +271,11 @@ impl History<'_> {
         }
     }
 
-    /// Returns an action's details, or None if the policy allows only the list, as that of release 0.3 does.
+    /// Returns an action's details, or None if Nova's policy lets the decider only list the actions.
     async fn read_details(&self, action: &InstanceAction) -> Result<Option<Value>, Failure> {
-        let details = self
-            .nova
-            .action_details(self.instance, &action.request, self.deadline);
+        let details =
+            self.nova
+                .read_action_details(self.instance, &action.request_id, self.deadline);
         match details.await.map_err(request_failure) {
             Ok(details) => Ok(Some(details)),
             Err(failure) if failure.kind == FailureKind::Refused => Ok(None),
@@ -250,14 +286,15 @@ impl History<'_> {
 
 /// Returns the events of one step among the details of an action.
 fn events_named(details: &Value, name: &str) -> Result<Vec<ComputeEvent>, Failure> {
+    // The parsed events have no name, so the other steps are dropped from a copy of the JSON first.
     let mut details = details.clone();
     if let Some(Value::Array(events)) = details.pointer_mut("/instanceAction/events") {
         events.retain(|event| event.get("event").and_then(Value::as_str) == Some(name));
     }
-    Ok(records::compute_events(&details)?)
+    Ok(records::parse_compute_events(&details)?)
 }
 
 /// Whether `time` is more than the clock slack after the departure. False if the departure's time is unknown.
-fn is_after(time: UtcTime, departure: Option<UtcTime>) -> bool {
+fn is_after_departure(time: UtcTime, departure: Option<UtcTime>) -> bool {
     departure.is_some_and(|at| time.seconds_since(at) > CLOCK_SLACK_SECONDS)
 }

@@ -11,16 +11,17 @@ use ha_model::UtcTime;
 use serde_json::json;
 
 use super::compute::{Nova, checked_uuid};
-use super::records::{self, InstanceAction};
+use super::records::{self, ComputeEvent, InstanceAction};
 
 /// Maximum number of unfinished evacuations that are examined. With more, the result is unknown.
 const UNFINISHED_MAX: usize = 8;
 
 impl Nova {
-    /// Sets a rebuilding instance to `error`. The evacuation may just have finished, so the instance is read first.
+    /// Ends a lost evacuation by setting the rebuilding instance to `error`. The evacuation may just have finished, so
+    /// the instance is read first.
     pub(crate) async fn reset_state(&self, instance: &str) -> Result<(), Failure> {
         let server = self
-            .server(checked_uuid(instance)?, self.client.deadline())
+            .read_server(checked_uuid(instance)?, self.client.deadline())
             .await?;
         let is_rebuilding = server.is_some_and(|server| server.is_rebuilding());
         if !is_rebuilding {
@@ -49,29 +50,46 @@ impl Nova {
         if actions.is_empty() {
             return None;
         }
-        let mut rebuilds = BTreeMap::new();
         let evacuations = actions
             .iter()
             .filter(|action| action.name == "evacuate" && !action.has_failed);
-        for (count, action) in evacuations.enumerate() {
-            if count == UNFINISHED_MAX {
+        let mut began_at_by_host = BTreeMap::new();
+        for (examined_count, evacuation) in evacuations.enumerate() {
+            if examined_count == UNFINISHED_MAX {
                 return None;
             }
-            let details = self
-                .action_details(instance, &action.request, deadline)
-                .await
-                .ok()?;
-            let events = records::compute_events(&details).ok()?;
+            let Some(events) = self.try_read_events(instance, evacuation, deadline).await else {
+                // Any host may be working on an evacuation whose events cannot be read.
+                return None;
+            };
+            // Only the evacuations since the last successful one count, and the remaining ones are older.
             let has_succeeded = !events.is_empty() && events.iter().all(|event| event.is_finished);
             if has_succeeded {
                 break;
             }
             for event in events {
-                // If Nova's policy hides the host, the result is unknown.
-                let host = event.host?;
-                rebuilds.entry(host).or_insert(event.started_at);
+                let Some(host) = event.host else {
+                    // Nova's policy hides which host is rebuilding the instance.
+                    return None;
+                };
+                // If a host appears in several evacuations, keep the time of the newest, which came first.
+                began_at_by_host.entry(host).or_insert(event.started_at);
             }
         }
-        Some(rebuilds)
+        Some(began_at_by_host)
+    }
+
+    /// Reads the steps that hosts have begun for an action. Returns None after any error.
+    async fn try_read_events(
+        &self,
+        instance: &str,
+        action: &InstanceAction,
+        deadline: Instant,
+    ) -> Option<Vec<ComputeEvent>> {
+        let details = self
+            .read_action_details(instance, &action.request_id, deadline)
+            .await
+            .ok()?;
+        records::parse_compute_events(&details).ok()
     }
 }

@@ -17,13 +17,15 @@ use serde_json::Value;
 /// Why a 2xx response cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RecordError {
+    /// Holds the kind of record, and what is wrong with it.
     #[error("unexpected {0} in Nova's response: {1}")]
     Malformed(&'static str, String),
+    /// Holds what Nova did, and the policy rule that the user lacks.
     #[error("Nova {0}; grant the policy rule os_compute_api:{1}")]
     MissingRight(&'static str, &'static str),
 }
 
-pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
+pub(super) fn parse_service(value: &Value) -> Result<Service, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         id: String,
@@ -45,6 +47,7 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
         is_up: fields.state == "up",
         updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
         zone: fields.zone,
+        // The caller fills these in from other requests.
         may_be_ironic: false,
         aggregates: BTreeSet::new(),
     })
@@ -55,13 +58,8 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
 pub(super) struct ServerFields {
     id: String,
     name: Option<String>,
-    /// The instance's host. The outer None means that Nova hides the attribute.
-    #[serde(
-        rename = "OS-EXT-SRV-ATTR:host",
-        default,
-        deserialize_with = "deserialize_present"
-    )]
-    host: Option<Option<String>>,
+    #[serde(rename = "OS-EXT-SRV-ATTR:host", default)]
+    host: HostAttribute,
     #[serde(rename = "OS-EXT-STS:vm_state")]
     vm_state: Option<String>,
     #[serde(rename = "OS-EXT-STS:task_state")]
@@ -82,6 +80,22 @@ pub(super) struct ServerFields {
     fault: Option<Fault>,
 }
 
+/// An instance's host. A missing attribute differs from a null one.
+#[derive(Default)]
+enum HostAttribute {
+    /// Nova has omitted the attribute, because the user may not see it.
+    #[default]
+    Hidden,
+    /// None if the instance is on no host.
+    Visible(Option<String>),
+}
+
+impl<'de> Deserialize<'de> for HostAttribute {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Option::<String>::deserialize(deserializer).map(HostAttribute::Visible)
+    }
+}
+
 /// An instance's flavor; empty if Nova no longer has it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -96,7 +110,7 @@ pub(super) struct Flavor {
 #[serde(untagged)]
 enum Image {
     Given(Reference),
-    None(IgnoredAny),
+    BootsFromVolume(IgnoredAny),
 }
 
 #[derive(Deserialize)]
@@ -121,11 +135,14 @@ impl Flavor {
 }
 
 impl ServerFields {
+    /// Converts the fields. Those that come from other requests, such as the action history, are left empty.
     pub(super) fn into_server(self) -> Result<Server, RecordError> {
-        let host = self.host.ok_or(RecordError::MissingRight(
-            "hides the hosts of instances",
-            "os-extended-server-attributes",
-        ))?;
+        let HostAttribute::Visible(host) = self.host else {
+            return Err(RecordError::MissingRight(
+                "hides the hosts of instances",
+                "os-extended-server-attributes",
+            ));
+        };
         let metadata = self
             .metadata
             .into_iter()
@@ -133,7 +150,7 @@ impl ServerFields {
             .collect();
         let fault = self.fault.and_then(|fault| fault.message);
         let specs = self.flavor.extra_specs.as_ref();
-        let flavor_marks = specs.map(marks).unwrap_or_default();
+        let flavor_marks = specs.map(mark_values).unwrap_or_default();
         Ok(Server {
             id: self.id,
             name: self.name.unwrap_or_default(),
@@ -149,7 +166,7 @@ impl ServerFields {
             project: self.tenant_id,
             image: match self.image {
                 Some(Image::Given(image)) => Some(image.id),
-                Some(Image::None(_)) | None => None,
+                Some(Image::BootsFromVolume(_)) | None => None,
             },
             volumes: self.volumes.into_iter().map(|volume| volume.id).collect(),
             has_ports: !self.addresses.is_empty(),
@@ -167,35 +184,37 @@ impl ServerFields {
     }
 }
 
-/// Returns the values of the `evacuable` key in a JSON object. A flavor may prefix the key with a namespace, so that
-/// the scheduler's filters ignore it.
-pub(super) fn marks(object: &Value) -> Vec<String> {
-    let entries = object.as_object().into_iter().flatten();
-    let is_mark = |key: &str| {
-        key.rsplit(':')
-            .next()
-            .is_some_and(|name| name.eq_ignore_ascii_case(MARK_KEY))
+/// Returns the values of the `evacuable` key in a JSON object. Operators set this *mark* to choose the instances to
+/// evacuate.
+pub(super) fn mark_values(object: &Value) -> Vec<String> {
+    let Some(entries) = object.as_object() else {
+        return Vec::new();
     };
-    let values = entries
-        .filter(|(key, _)| is_mark(key))
-        .filter_map(|(_, value)| value.as_str());
-    values.map(str::to_owned).collect()
+    let mut values = Vec::new();
+    for (key, value) in entries {
+        if is_mark_key(key)
+            && let Some(value) = value.as_str()
+        {
+            values.push(value.to_owned());
+        }
+    }
+    values
 }
 
-/// Deserializes a field that is present, so that null can be told from a missing field.
-fn deserialize_present<'de, D: serde::Deserializer<'de>>(
-    from: D,
-) -> Result<Option<Option<String>>, D::Error> {
-    Option::deserialize(from).map(Some)
+/// Whether the key is `evacuable` or `NAMESPACE:evacuable`. A flavor may use a namespace, so that the scheduler's
+/// filters ignore the key.
+fn is_mark_key(key: &str) -> bool {
+    let name = key.rsplit_once(':').map_or(key, |(_namespace, name)| name);
+    name.eq_ignore_ascii_case(MARK_KEY)
 }
 
-pub(super) fn server(value: &Value) -> Result<Server, RecordError> {
+pub(super) fn parse_server(value: &Value) -> Result<Server, RecordError> {
     parse::<ServerFields>("instance", value)?.into_server()
 }
 
 /// Parses an instance from a listing that was filtered by `host`. Fails if the instance is on a different host.
-pub(super) fn server_on(host: &str, value: &Value) -> Result<Server, RecordError> {
-    let server = server(value)?;
+pub(super) fn parse_server_on(host: &str, value: &Value) -> Result<Server, RecordError> {
+    let server = parse_server(value)?;
     // Nova's database compares host names case-insensitively.
     match &server.host {
         Some(actual) if actual.eq_ignore_ascii_case(host) => Ok(server),
@@ -206,8 +225,8 @@ pub(super) fn server_on(host: &str, value: &Value) -> Result<Server, RecordError
     }
 }
 
-/// A migration from the listing of one host.
-pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
+/// Parses a migration. Fails if it names no host at all, because Nova then hides the hosts.
+pub(super) fn parse_migration(value: &Value) -> Result<Migration, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         id: u64,
@@ -244,14 +263,14 @@ pub(super) struct InstanceAction {
     pub(super) started_at: UtcTime,
     /// Whether a user started the action. False if one of Nova's periodic tasks started it.
     pub(super) has_user: bool,
-    pub(super) request: String,
+    pub(super) request_id: String,
     /// Whether one of the action's steps has failed.
     pub(super) has_failed: bool,
     /// When a step last began or ended.
     pub(super) updated_at: Option<UtcTime>,
 }
 
-pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
+pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         action: Option<String>,
@@ -267,7 +286,7 @@ pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
         name: fields.action.unwrap_or_default(),
         started_at: parse_time(&fields.start_time)?,
         has_user: fields.user_id.is_some(),
-        request: fields.request_id.unwrap_or_default(),
+        request_id: fields.request_id.unwrap_or_default(),
         has_failed: fields.message.is_some(),
         updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
     })
@@ -282,7 +301,7 @@ pub(super) struct ComputeEvent {
 }
 
 /// Returns nova-compute's steps among the details of an action.
-pub(super) fn compute_events(details: &Value) -> Result<Vec<ComputeEvent>, RecordError> {
+pub(super) fn parse_compute_events(details: &Value) -> Result<Vec<ComputeEvent>, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         event: String,
@@ -308,21 +327,20 @@ pub(super) fn compute_events(details: &Value) -> Result<Vec<ComputeEvent>, Recor
 
 /// Builds an error message for a failed action from its `details`, which may be null. The message names the log that
 /// has more information.
-pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
-    let events = details.pointer("/instanceAction/events");
-    let events = events.and_then(Value::as_array).into_iter().flatten();
-    let first_failure = events
-        .filter(|event| text(event, "result") == Some("Error"))
-        .min_by_key(|event| text(event, "finish_time"));
-    let field = |key: &str| text(first_failure?, key).filter(|value| !value.is_empty());
-    let service = match field("event") {
+pub(super) fn describe_action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
+    let failed_event = first_failed_event(details).unwrap_or(&Value::Null);
+    let service = match non_empty_field(failed_event, "event") {
         Some(name) if name.starts_with("compute_") => "nova-compute",
         Some(_) => "nova-conductor",
         None => "Nova",
     };
-    let host = field("host").map_or(String::new(), |host| format!(" on {host}"));
-    let message = field("details").or(fault).unwrap_or("no message");
-    let place = format!("see {request} in the log of {service}{host}");
+    let place = match non_empty_field(failed_event, "host") {
+        Some(host) => format!("see {request} in the log of {service} on {host}"),
+        None => format!("see {request} in the log of {service}"),
+    };
+    let message = non_empty_field(failed_event, "details")
+        .or(fault)
+        .unwrap_or("no message");
     format!(
         "{}; {}",
         one_line(message).trim_end_matches('.'),
@@ -330,8 +348,17 @@ pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) 
     )
 }
 
+/// Returns the event that failed first, among the details of an action.
+fn first_failed_event(details: &Value) -> Option<&Value> {
+    let events = details.pointer("/instanceAction/events")?.as_array()?;
+    events
+        .iter()
+        .filter(|event| string_field(event, "result") == Some("Error"))
+        .min_by_key(|event| string_field(event, "finish_time"))
+}
+
 /// Converts a server group into one entry per member.
-pub(super) fn memberships(value: &Value) -> Result<Vec<(String, Group)>, RecordError> {
+pub(super) fn parse_group_members(value: &Value) -> Result<Vec<(String, Group)>, RecordError> {
     #[derive(Deserialize)]
     struct Fields {
         id: String,
@@ -359,12 +386,19 @@ pub(super) fn items<'a>(page: &'a Value, key: &str) -> Result<&'a Vec<Value>, Re
 /// Returns the pagination marker for the next page. The `next` link itself is not used, because behind a proxy it often
 /// names the wrong server.
 pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, RecordError> {
-    let links = page.get(format!("{key}_links")).or(page.get("links"));
-    let mut links = links.and_then(Value::as_array).into_iter().flatten();
-    let Some(next) = links.find(|link| link.get("rel").is_some_and(|rel| rel == "next")) else {
+    match page.get(format!("{key}_links")).or(page.get("links")) {
+        Some(links) => next_marker_in_links(links),
+        None => Ok(None),
+    }
+}
+
+/// Returns the marker of the `next` link in a page's list of links, or None on the last page.
+pub(super) fn next_marker_in_links(links: &Value) -> Result<Option<String>, RecordError> {
+    let mut links = links.as_array().into_iter().flatten();
+    let Some(next) = links.find(|link| string_field(link, "rel") == Some("next")) else {
         return Ok(None);
     };
-    match marker_in(next) {
+    match marker_parameter(next) {
         Some(marker) => Ok(Some(marker)),
         None => Err(RecordError::Malformed(
             "link",
@@ -373,16 +407,21 @@ pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, Rec
     }
 }
 
-fn marker_in(link: &Value) -> Option<String> {
-    let url = Url::parse(text(link, "href")?).ok()?;
+fn marker_parameter(link: &Value) -> Option<String> {
+    let url = Url::parse(string_field(link, "href")?).ok()?;
     let (_, marker) = url.query_pairs().find(|(name, _)| name == "marker")?;
     Some(marker.into_owned())
 }
 
-pub(super) fn text<'a>(record: &'a Value, key: &str) -> Option<&'a str> {
+pub(super) fn string_field<'a>(record: &'a Value, key: &str) -> Option<&'a str> {
     record.get(key)?.as_str()
 }
 
+fn non_empty_field<'a>(record: &'a Value, key: &str) -> Option<&'a str> {
+    string_field(record, key).filter(|value| !value.is_empty())
+}
+
+/// Deserializes a record. `what` names it in the error.
 pub(super) fn parse<T: DeserializeOwned>(
     what: &'static str,
     value: &Value,
@@ -415,7 +454,7 @@ mod tests {
             if is_mark {
                 expected.push((MarkSource::Flavor, "true".to_owned()));
             }
-            assert_eq!(server(&fields).unwrap().marks, expected, "{key}");
+            assert_eq!(parse_server(&fields).unwrap().marks, expected, "{key}");
         }
     }
 }

@@ -35,7 +35,8 @@ pub(super) const PROXY_MICROVERSION: &str = "compute 2.35";
 const NO_SERVICE: &str = "00000000-0000-4000-8000-000000000000";
 
 impl Nova {
-    /// Tests the permission to update services, and each permission listed in `samples`.
+    /// Tests the permission to update services, and each permission listed in `samples`. Also lists the server groups,
+    /// whose affinity rules restrict where an instance can be evacuated to.
     pub async fn preflight(&self, samples: &Samples) -> Preflight {
         let deadline = self.client.deadline().min(clock::now() + DURATION_MAX);
         let mut instance_tests = Vec::new();
@@ -62,80 +63,59 @@ impl Nova {
         }
     }
 
-    /// Tests a permission on the sample instances.
-    ///
-    /// One success is enough to confirm the permission, because a failure may be specific to one instance. Encryption
-    /// keys are the exception. Each key has its own access list, so one refusal means that the permission is denied.
+    /// Tests a permission on one sample instance after another, until a result is conclusive.
     async fn test_on_samples(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
-        let own_project = self.client.project(deadline).await.ok().flatten();
-        let own_project = own_project.as_ref().map(|project| project.id.as_str());
+        // If the login fails here, the tests below report that.
+        let own_project = self.client.project(deadline).await.unwrap_or_default();
+        let own_project_id = own_project.as_ref().map(|project| project.id.as_str());
 
         let mut results = Vec::new();
-        for sample in prefer_other_projects(samples, own_project) {
+        for sample in prefer_other_projects(samples, own_project_id) {
             let access = self.test_on_sample(right, sample, deadline).await;
-            let is_decisive = match right {
-                Right::Keys => matches!(access, Access::Denied(_)),
-                _ => access == Access::Granted,
-            };
-            if is_decisive {
+            if is_conclusive(right, &access) {
                 return access;
             }
             results.push(access);
         }
-
-        // No result was decisive, so report the best one.
-        let rank = |access: &Access| match access {
-            Access::Granted => 0,
-            Access::Denied(_) => 1,
-            Access::Unverified(_) => 2,
-        };
-        let best = results.into_iter().min_by_key(rank);
-        best.unwrap_or_else(|| Access::Unverified("no instance was given".to_owned()))
+        most_informative(results)
     }
 
     /// Tests one permission on one sample instance.
     async fn test_on_sample(&self, right: Right, sample: &Sample, deadline: Instant) -> Access {
+        let instance = sample.instance.as_str();
         match right {
             Right::Services => self.test_services(deadline).await,
             Right::CleanUp => self
-                .test_cleanup(&sample.instance, deadline)
+                .test_cleanup(instance, deadline)
                 .await
                 .unwrap_or_else(access_from_error),
-            // These two requests are harmless. Nova always rejects a forced move without a target host, whatever the
-            // instance's state.
-            Right::Evacuate => {
-                let body = json!({"evacuate": {"force": true}});
-                self.test_action(&sample.instance, &body, StatusCode::BAD_REQUEST, deadline)
-                    .await
-            }
-            Right::Migrate => {
-                let options = json!({"host": null, "block_migration": "auto", "force": true});
-                let body = json!({"os-migrateLive": options});
-                self.test_action(&sample.instance, &body, StatusCode::BAD_REQUEST, deadline)
-                    .await
-            }
-            Right::Start => self.test_start(&sample.instance, deadline).await,
-            Right::Actions => {
-                let path = ["servers", &sample.instance, "os-instance-actions"];
-                let result = self.client.call(&Call::get(&path, &[]), deadline).await;
-                result.map_or_else(access_from_error, |_| Access::Granted)
-            }
-            Right::Ports => self.test_ports(&sample.instance, deadline).await,
-            Right::Volumes => {
-                let volume = sample.volumes.first().map_or("", String::as_str);
-                self.test_proxy(["os-volumes", volume], "Cinder hides volume", deadline)
-                    .await
-            }
-            Right::Images => {
-                let image = sample.image.as_deref().unwrap_or_default();
-                self.test_proxy(["images", image], "Glance hides image", deadline)
-                    .await
-            }
+            Right::Evacuate => self.test_evacuate(instance, deadline).await,
+            Right::Migrate => self.test_migrate(instance, deadline).await,
+            Right::Start => self.test_start(instance, deadline).await,
+            Right::Actions => self.test_action_history(instance, deadline).await,
+            Right::Ports => self.test_ports(instance, deadline).await,
+            Right::Volumes => self.test_volume(sample, deadline).await,
+            Right::Images => self.test_image(sample, deadline).await,
             Right::Keys => self
                 .test_keys(&sample.volumes, deadline)
                 .await
                 .unwrap_or_else(unverified),
         }
+    }
+
+    /// Requests a forced evacuation without a target host. Nova always rejects that, whatever the instance's state.
+    async fn test_evacuate(&self, instance: &str, deadline: Instant) -> Access {
+        let body = json!({"evacuate": {"force": true}});
+        self.test_action(instance, &body, StatusCode::BAD_REQUEST, deadline)
+            .await
+    }
+
+    /// Requests a forced live migration without a target host, which Nova always rejects too.
+    async fn test_migrate(&self, instance: &str, deadline: Instant) -> Access {
+        let options = json!({"host": null, "block_migration": "auto", "force": true});
+        let body = json!({"os-migrateLive": options});
+        self.test_action(instance, &body, StatusCode::BAD_REQUEST, deadline)
+            .await
     }
 
     /// Sends an instance action that Nova rejects with the status `expected` if the user is authorized.
@@ -154,7 +134,7 @@ impl Nova {
     async fn test_start(&self, instance: &str, deadline: Instant) -> Access {
         // Reread the instance, because the sample may be minutes old. A start request is certain to be rejected only if
         // the instance is active.
-        match self.server(instance, deadline).await {
+        match self.read_server(instance, deadline).await {
             Ok(Some(server)) if server.vm_state == "active" && server.task_state.is_none() => {
                 let body = json!({"os-start": null});
                 self.test_action(instance, &body, StatusCode::CONFLICT, deadline)
@@ -165,6 +145,7 @@ impl Nova {
         }
     }
 
+    /// Updates a service that does not exist. Nova answers 404 only if the user is authorized.
     async fn test_services(&self, deadline: Instant) -> Access {
         let path = ["os-services", NO_SERVICE];
         let body = json!({"forced_down": false});
@@ -175,6 +156,15 @@ impl Nova {
         )
     }
 
+    async fn test_action_history(&self, instance: &str, deadline: Instant) -> Access {
+        let path = ["servers", instance, "os-instance-actions"];
+        match self.client.call(&Call::get(&path, &[]), deadline).await {
+            Ok(_) => Access::Granted,
+            Err(error) => access_from_error(error),
+        }
+    }
+
+    /// Lists the ports of an instance that has some. If the list is empty, Neutron has hidden them.
     async fn test_ports(&self, instance: &str, deadline: Instant) -> Access {
         let path = ["servers", instance, "os-interface"];
         match self.client.call(&Call::get(&path, &[]), deadline).await {
@@ -184,13 +174,26 @@ impl Nova {
         }
     }
 
-    /// Reads a volume or an image through Nova's proxy API. If Nova does not find it, the permission is denied, and
-    /// `cause` begins the message.
-    async fn test_proxy(&self, path: [&str; 2], cause: &str, deadline: Instant) -> Access {
+    async fn test_volume(&self, sample: &Sample, deadline: Instant) -> Access {
+        let volume = sample.volumes.first().map_or("", String::as_str);
+        let denial = format!("Cinder hides volume {volume}");
+        self.test_proxy(["os-volumes", volume], denial, deadline)
+            .await
+    }
+
+    async fn test_image(&self, sample: &Sample, deadline: Instant) -> Access {
+        let image = sample.image.as_deref().unwrap_or_default();
+        let denial = format!("Glance hides image {image}");
+        self.test_proxy(["images", image], denial, deadline).await
+    }
+
+    /// Reads a volume or an image through Nova's proxy API. If Nova does not find it, the permission is denied with the
+    /// message `denial`.
+    async fn test_proxy(&self, path: [&str; 2], denial: String, deadline: Instant) -> Access {
         let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
         match self.client.call(&call, deadline).await {
             Ok(_) => Access::Granted,
-            Err(error) if is_not_found(&error) => Access::Denied(format!("{cause} {}", path[1])),
+            Err(error) if is_not_found(&error) => Access::Denied(denial),
             Err(error) => unverified(error),
         }
     }
@@ -200,18 +203,23 @@ impl Nova {
     async fn test_keys(&self, volumes: &[String], deadline: Instant) -> Result<Access, Error> {
         let cinder = self.new_cinder_client(deadline).await?;
         let barbican = self.client.for_service("key-manager", "v1");
-        let mut access = Access::Unverified("Cinder names no key".to_owned());
+        let mut has_tested_key = false;
         for volume in volumes {
             let path = ["volumes", volume, "encryption"];
             let encryption = cinder.call(&Call::get(&path, &[]), deadline).await?;
             if let Some(key) = encryption.get("encryption_key_id").and_then(Value::as_str) {
-                access = test_key(&barbican, key, deadline).await;
+                let access = test_key(&barbican, key, deadline).await;
                 if access != Access::Granted {
-                    break;
+                    return Ok(access);
                 }
+                has_tested_key = true;
             }
         }
-        Ok(access)
+        if has_tested_key {
+            Ok(Access::Granted)
+        } else {
+            Ok(Access::Unverified("Cinder names no key".to_owned()))
+        }
     }
 
     /// Returns the server group of each instance that is in one, by instance ID.
@@ -237,10 +245,30 @@ impl Nova {
             }
             count += items.len();
             for item in items {
-                groups.extend(records::memberships(item)?);
+                groups.extend(records::parse_group_members(item)?);
             }
         }
     }
+}
+
+/// Whether one sample's result settles the permission for all samples.
+fn is_conclusive(right: Right, access: &Access) -> bool {
+    match right {
+        // Each encryption key has its own access list, so a success shows nothing about the other keys.
+        Right::Keys => matches!(access, Access::Denied(_)),
+        // A failure may be specific to one instance, but a success confirms the permission.
+        _ => *access == Access::Granted,
+    }
+}
+
+/// Chooses among inconclusive results. A definite answer is preferred to a test that could not be made.
+fn most_informative(results: Vec<Access>) -> Access {
+    let best = results.into_iter().min_by_key(|access| match access {
+        Access::Granted => 0,
+        Access::Denied(_) => 1,
+        Access::Unverified(_) => 2,
+    });
+    best.unwrap_or_else(|| Access::Unverified("no instance was given".to_owned()))
 }
 
 /// Returns the samples from other projects, or all samples if there are none. A permission in the decider's own project
@@ -266,7 +294,7 @@ async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
         Ok(_) => barbican.call(&Call::get(&payload, &[]), deadline).await,
         // The key's owner may have deleted it.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return unverified(error),
-        failed => failed,
+        Err(error) => Err(error),
     };
     expect_rejection(result, StatusCode::NOT_ACCEPTABLE)
 }

@@ -2,6 +2,9 @@
 //!
 //! An attachment is Cinder's record that a volume is reserved for, or connected to, an instance on one host. An
 //! unfinished evacuation or migration can leave a volume with several attachments, of which Nova uses only one.
+//!
+//! An attachment is `reserved` at first, `attaching` once a host has asked to connect, and `attached` once that host
+//! has completed it.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -14,10 +17,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::compute::{Nova, checked_uuid};
+use super::direct::{CallError, DirectClient};
 use super::failure::request_failure;
-use super::leftovers::delete;
-use super::peer::{Peer, PeerError};
-use super::records::{RecordError, items, text};
+use super::records::{RecordError, items, string_field};
 use super::rights::PROXY_MICROVERSION;
 
 /// The microversion of Xena, the first release that names the attachment that Nova uses.
@@ -33,36 +35,40 @@ pub(super) type Statuses = BTreeMap<String, String>;
 struct VolumeAttachments {
     volume: String,
     /// The ID of the attachment that Nova uses. Cinder may no longer have that attachment.
-    used: String,
+    used_id: String,
     /// The status of each attachment that Cinder has, by attachment ID.
     statuses: BTreeMap<String, String>,
 }
 
 impl Nova {
     /// Reads the attachments that Nova uses, and the status of the volumes.
-    pub(super) async fn volumes(
+    pub(super) async fn read_volumes(
         &self,
         query: &ConnectionQuery,
         deadline: Instant,
-    ) -> Result<(Vec<Attachment>, Statuses), PeerError> {
+    ) -> Result<(Vec<Attachment>, Statuses), CallError> {
         let cinder = self.cinder(deadline).await?;
         let reads = query
             .volumes
             .iter()
             .map(|id| read_volume(cinder, id, deadline));
         let listing = self.list_attachments(cinder, &query.instance, deadline);
-        let (volume_records, listed) = tokio::try_join!(try_join_all(reads), listing)?;
+        let (volume_records, attachments_by_volume) =
+            tokio::try_join!(try_join_all(reads), listing)?;
+
         let mut statuses = Statuses::new();
-        for (id, volume) in query.volumes.iter().zip(&volume_records) {
-            statuses.insert(id.clone(), volume_status(volume)?);
+        for (id, record) in query.volumes.iter().zip(&volume_records) {
+            statuses.insert(id.clone(), volume_status(record)?);
         }
-        let attachments = listed
+        let used_attachments = attachments_by_volume
             .iter()
-            .map(|volume| volume.to_attachment(&volume_records));
-        Ok((attachments.collect(), statuses))
+            .map(|volume| volume.describe_used(&volume_records))
+            .collect();
+        Ok((used_attachments, statuses))
     }
 
-    /// Reads the status of volumes through Nova's proxy, which passes the token on as an evacuation does.
+    /// Reads the status of volumes through Nova's proxy API. Nova forwards the decider's token to Cinder, as it does
+    /// in an evacuation.
     pub(super) async fn statuses_through_nova(
         &self,
         volumes: &[String],
@@ -72,53 +78,76 @@ impl Nova {
         for id in volumes {
             let path = ["os-volumes", checked_uuid(id)?];
             let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
-            let volume = self.client.call(&call, deadline).await;
-            statuses.insert(
-                id.clone(),
-                volume_status(&volume.map_err(request_failure)?)?,
-            );
+            let record = self
+                .client
+                .call(&call, deadline)
+                .await
+                .map_err(request_failure)?;
+            statuses.insert(id.clone(), volume_status(&record)?);
         }
         Ok(statuses)
     }
 
-    /// Deletes the attachments that Nova does not use, and completes those that it does. `is_running` states
-    /// whether the instance's guest is running, in which case only unused reservations are deleted.
+    /// Deletes the attachments that Nova does not use, and completes those that it does. The instance's guest must not
+    /// be running.
     pub(super) async fn repair_attachments(
         &self,
         instance: &str,
-        is_running: bool,
         deadline: Instant,
-    ) -> Result<(), PeerError> {
-        let used = self.used_attachments(instance, deadline).await?;
-        if items(&used, "volumeAttachments")?.is_empty() {
+    ) -> Result<(), CallError> {
+        if !self.has_volumes(instance, deadline).await? {
             return Ok(());
         }
         let cinder = self.cinder(deadline).await?;
         let volumes = self.list_attachments(cinder, instance, deadline).await?;
-        if is_running {
-            // If the instance has a task, its owner may just have begun a migration. That migration's new attachments
-            // would look unused, so nothing is deleted.
-            let server = self.server(instance, deadline).await?;
-            let is_at_rest = server.is_some_and(|server| server.task_state.is_none());
-            if !is_at_rest {
-                return Ok(());
-            }
-        }
         for volume in volumes {
-            for id in volume.removable_ids(is_running) {
+            for id in volume.unused_ids() {
                 delete_attachment(cinder, id, deadline).await?;
             }
             // While the volume is `attaching`, Cinder refuses the new attachment that the next evacuation needs.
             // Completing the current attachment ends that state.
-            if !is_running && volume.used_status() == Some("attaching") {
-                complete_attachment(cinder, &volume.used, deadline).await?;
+            if volume.used_status() == Some("attaching") {
+                complete_attachment(cinder, &volume.used_id, deadline).await?;
             }
         }
         Ok(())
     }
 
-    /// Reads Nova's list of the instance's volume attachments.
-    pub(super) async fn used_attachments(
+    /// Deletes the unused attachments that are only `reserved`. This is harmless for a running guest, which may be
+    /// doing I/O through any connected attachment, even one that Nova does not list.
+    pub(super) async fn remove_unused_reservations(
+        &self,
+        instance: &str,
+        deadline: Instant,
+    ) -> Result<(), CallError> {
+        if !self.has_volumes(instance, deadline).await? {
+            return Ok(());
+        }
+        let cinder = self.cinder(deadline).await?;
+        let volumes = self.list_attachments(cinder, instance, deadline).await?;
+
+        // If the instance has a task, its owner may just have begun a migration. That migration's new attachments
+        // would look unused, so nothing is deleted.
+        let server = self.read_server(instance, deadline).await?;
+        let is_idle = server.is_some_and(|server| server.task_state.is_none());
+        if !is_idle {
+            return Ok(());
+        }
+        for volume in volumes {
+            for id in volume.unused_reservation_ids() {
+                delete_attachment(cinder, id, deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_volumes(&self, instance: &str, deadline: Instant) -> Result<bool, CallError> {
+        let listing = self.read_nova_attachments(instance, deadline).await?;
+        Ok(!items(&listing, "volumeAttachments")?.is_empty())
+    }
+
+    /// Reads Nova's list of the instance's volumes, each with the ID of the attachment that Nova uses.
+    pub(super) async fn read_nova_attachments(
         &self,
         instance: &str,
         deadline: Instant,
@@ -135,55 +164,68 @@ impl Nova {
     /// Cinder's list, and cannot be mistaken for an unused one.
     async fn list_attachments(
         &self,
-        cinder: &Peer,
+        cinder: &DirectClient,
         instance: &str,
         deadline: Instant,
-    ) -> Result<Vec<VolumeAttachments>, PeerError> {
+    ) -> Result<Vec<VolumeAttachments>, CallError> {
         let query = [
             ("all_tenants", "1"),
             ("instance_id", checked_uuid(instance)?),
         ];
         let call = Call::get(&["attachments"], &query).at(ATTACHMENTS_MICROVERSION);
-        let listed = cinder.read(&call, deadline).await?;
-        let used = self.used_attachments(instance, deadline).await?;
-        let listed = items(&listed, "attachments")?;
-        let used = items(&used, "volumeAttachments")?.iter();
-        Ok(used
-            .filter_map(|used| VolumeAttachments::from_records(used, listed, instance))
+        let cinder_listing = cinder.read(&call, deadline).await?;
+        let nova_listing = self.read_nova_attachments(instance, deadline).await?;
+
+        let cinder_records = items(&cinder_listing, "attachments")?;
+        let nova_records = items(&nova_listing, "volumeAttachments")?;
+        Ok(nova_records
+            .iter()
+            .filter_map(|nova_record| {
+                VolumeAttachments::from_records(nova_record, cinder_records, instance)
+            })
             .collect())
     }
 }
 
 impl VolumeAttachments {
-    /// Combines Nova's record of an attached volume (`used`) with Cinder's list of attachments (`listed`). Returns None
-    /// for a volume that was attached before Cinder had attachment IDs.
-    fn from_records(used: &Value, listed: &[Value], instance: &str) -> Option<VolumeAttachments> {
-        let volume = text(used, "volumeId")?;
-        // Other instances may share the volume.
-        let is_own = |record: &&Value| {
-            text(record, "volume_id") == Some(volume) && text(record, "instance") == Some(instance)
-        };
-        let entry = |record: &Value| {
-            let id = text(record, "id")?;
-            Some((id.to_owned(), text(record, "status")?.to_owned()))
-        };
+    /// Combines Nova's record of an attached volume with Cinder's attachments of that volume. Returns None for a volume
+    /// that was attached before Cinder had attachment IDs.
+    fn from_records(
+        nova_record: &Value,
+        cinder_records: &[Value],
+        instance: &str,
+    ) -> Option<VolumeAttachments> {
+        let volume = string_field(nova_record, "volumeId")?;
+        let used_id = string_field(nova_record, "attachment_id")?;
+        let mut statuses = BTreeMap::new();
+        for record in cinder_records {
+            // The instance is compared too, because other instances may share the volume.
+            if string_field(record, "volume_id") == Some(volume)
+                && string_field(record, "instance") == Some(instance)
+                && let Some(id) = string_field(record, "id")
+                && let Some(status) = string_field(record, "status")
+            {
+                statuses.insert(id.to_owned(), status.to_owned());
+            }
+        }
         Some(VolumeAttachments {
             volume: volume.to_owned(),
-            used: text(used, "attachment_id")?.to_owned(),
-            statuses: listed.iter().filter(is_own).filter_map(entry).collect(),
+            used_id: used_id.to_owned(),
+            statuses,
         })
     }
 
+    /// The status of the attachment that Nova uses, or None if Cinder does not have it.
     fn used_status(&self) -> Option<&str> {
-        self.statuses.get(&self.used).map(String::as_str)
+        self.statuses.get(&self.used_id).map(String::as_str)
     }
 
     /// Describes the attachment that Nova uses. `volumes` are Cinder's records of the volumes, which are needed because
     /// the list of attachments does not name the host.
-    fn to_attachment(&self, volumes: &[Value]) -> Attachment {
+    fn describe_used(&self, volumes: &[Value]) -> Attachment {
         let state = match self.used_status() {
             Some("attached") => AttachmentState::Attached {
-                host: attachment_host(&self.used, volumes),
+                host: attachment_host(&self.used_id, volumes),
             },
             Some("attaching") => AttachmentState::Attaching,
             _ => AttachmentState::Disconnected,
@@ -191,46 +233,59 @@ impl VolumeAttachments {
         Attachment {
             volume: self.volume.clone(),
             state,
-            has_unused_siblings: self.statuses.keys().any(|id| *id != self.used),
+            has_unused_siblings: self.statuses.keys().any(|id| *id != self.used_id),
         }
     }
 
-    /// Returns the IDs of the attachments that can be deleted.
-    ///
-    /// The result is empty if Cinder lacks the attachment that Nova uses. In that case, either an evacuation has
-    /// replaced that attachment meanwhile, or only the remaining attachments keep another instance from taking the
-    /// volume.
-    fn removable_ids(&self, is_running: bool) -> Vec<&str> {
+    /// Returns the IDs of the attachments that Nova does not use.
+    fn unused_ids(&self) -> Vec<&str> {
+        // If Cinder lacks the attachment that Nova uses, none may be deleted. Either an evacuation has replaced it
+        // meanwhile, or only the remaining attachments keep another instance from taking the volume.
         if self.used_status().is_none() {
             return Vec::new();
         }
-        let mut removable = Vec::new();
-        for (id, status) in &self.statuses {
-            let is_unused = *id != self.used;
-            // A running guest may be doing I/O through any connected attachment, even one that Nova does not list. An
-            // attachment that is only `reserved` is not connected, so it is safe to delete.
-            let is_safe_to_remove = !is_running || status == "reserved";
-            if is_unused && is_safe_to_remove {
-                removable.push(id.as_str());
-            }
-        }
-        removable
+        let ids = self.statuses.keys().map(String::as_str);
+        ids.filter(|id| *id != self.used_id.as_str()).collect()
+    }
+
+    /// Returns the IDs of the unused attachments that no host has connected.
+    fn unused_reservation_ids(&self) -> Vec<&str> {
+        let mut ids = self.unused_ids();
+        ids.retain(|id| {
+            self.statuses
+                .get(*id)
+                .is_some_and(|status| status == "reserved")
+        });
+        ids
     }
 }
 
-async fn read_volume(cinder: &Peer, volume: &str, deadline: Instant) -> Result<Value, PeerError> {
+async fn read_volume(
+    cinder: &DirectClient,
+    volume: &str,
+    deadline: Instant,
+) -> Result<Value, CallError> {
     let path = ["volumes", checked_uuid(volume)?];
     cinder.read(&Call::get(&path, &[]), deadline).await
 }
 
-async fn delete_attachment(cinder: &Peer, id: &str, deadline: Instant) -> Result<(), PeerError> {
+async fn delete_attachment(
+    cinder: &DirectClient,
+    id: &str,
+    deadline: Instant,
+) -> Result<(), CallError> {
     let path = ["attachments", checked_uuid(id)?];
-    let target = Call::get(&path, &[]).at(ATTACHMENTS_MICROVERSION);
-    delete(cinder, target, deadline).await?;
+    cinder
+        .delete(&path, Some(ATTACHMENTS_MICROVERSION), deadline)
+        .await?;
     Ok(())
 }
 
-async fn complete_attachment(cinder: &Peer, id: &str, deadline: Instant) -> Result<(), PeerError> {
+async fn complete_attachment(
+    cinder: &DirectClient,
+    id: &str,
+    deadline: Instant,
+) -> Result<(), CallError> {
     let path = ["attachments", checked_uuid(id)?, "action"];
     let body = json!({"os-complete": null});
     let call = Call::with_body(Method::POST, &path, &body).at(ATTACHMENTS_MICROVERSION);
@@ -238,22 +293,24 @@ async fn complete_attachment(cinder: &Peer, id: &str, deadline: Instant) -> Resu
     Ok(())
 }
 
-fn volume_status(shown: &Value) -> Result<String, RecordError> {
-    let status = shown.pointer("/volume/status").and_then(Value::as_str);
-    let missing = || RecordError::Malformed("volume", "it has no status".to_owned());
-    status
-        .map(ha_openstack::error::one_line)
-        .ok_or_else(missing)
+fn volume_status(record: &Value) -> Result<String, RecordError> {
+    match record.pointer("/volume/status").and_then(Value::as_str) {
+        Some(status) => Ok(ha_openstack::error::one_line(status)),
+        None => Err(RecordError::Malformed(
+            "volume",
+            "it has no status".to_owned(),
+        )),
+    }
 }
 
 /// Finds the host of an attachment in Cinder's records of the volumes.
 fn attachment_host(attachment: &str, volumes: &[Value]) -> Option<String> {
     let record = volumes
         .iter()
-        .filter_map(|shown| shown.pointer("/volume/attachments")?.as_array())
+        .filter_map(|volume| volume.pointer("/volume/attachments")?.as_array())
         .flatten()
-        .find(|record| text(record, "attachment_id") == Some(attachment))?;
-    let host = text(record, "host_name")?;
+        .find(|record| string_field(record, "attachment_id") == Some(attachment))?;
+    let host = string_field(record, "host_name")?;
     (!host.is_empty()).then(|| host.to_owned())
 }
 
@@ -283,7 +340,7 @@ mod tests {
             ("web", "used", "attached"),
             ("db", "shared", "attached"),
         ]);
-        assert_eq!(volume.removable_ids(false), ["source"]);
+        assert_eq!(volume.unused_ids(), ["source"]);
     }
 
     #[test]
@@ -293,15 +350,15 @@ mod tests {
             ("web", "spare", "reserved"),
             ("web", "used", "attached"),
         ]);
-        assert_eq!(volume.removable_ids(true), ["spare"]);
+        assert_eq!(volume.unused_reservation_ids(), ["spare"]);
     }
 
     #[test]
     fn nothing_is_removed_once_the_attachment_in_use_has_been_replaced() {
         let volume = attachments(&[("web", "evacuated", "attached")]);
-        assert_eq!(volume.removable_ids(false), [""; 0]);
+        assert_eq!(volume.unused_ids(), [""; 0]);
         assert_eq!(
-            volume.to_attachment(&[]).state,
+            volume.describe_used(&[]).state,
             AttachmentState::Disconnected
         );
     }
@@ -313,7 +370,7 @@ mod tests {
             {"attachment_id": "source", "host_name": "n1"},
             {"attachment_id": "used", "host_name": "n2"},
         ]}});
-        let summary = volume.to_attachment(&[shown]);
+        let summary = volume.describe_used(&[shown]);
         let host = Some("n2".to_owned());
         assert_eq!(summary.state, AttachmentState::Attached { host });
         assert!(summary.has_unused_siblings);
