@@ -14,13 +14,13 @@ const INITIAL_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Backoff {
     /// The maximum delay.
-    longest: Duration,
+    max_delay: Duration,
     /// The next delay, before jitter is applied.
-    next: Duration,
+    next_step: Duration,
     /// The source of the jitter.
     random: RandomState,
     /// The number of delays returned so far. It is hashed to get a different jitter each time.
-    tries: u64,
+    delay_count: u64,
 }
 
 impl Backoff {
@@ -28,27 +28,27 @@ impl Backoff {
     /// recovered.
     pub fn up_to(longest: Duration) -> Self {
         Backoff {
-            longest,
-            next: INITIAL_DELAY,
+            max_delay: longest,
+            next_step: INITIAL_DELAY,
             random: RandomState::new(),
-            tries: 0,
+            delay_count: 0,
         }
     }
 
     /// Returns the delay after another failure: a random value between half and all of the current step.
     pub fn pause(&mut self) -> Duration {
-        let step = self.next;
-        self.next = (step * 2).min(self.longest);
-        self.tries += 1;
+        let step = self.next_step;
+        self.next_step = (step * 2).min(self.max_delay);
+        self.delay_count += 1;
         // The hasher has random keys, so hashing a counter yields jitter without a random number generator.
-        let permille = u32::try_from(self.random.hash_one(self.tries) % 1000).unwrap_or(0);
+        let permille = u32::try_from(self.random.hash_one(self.delay_count) % 1000).unwrap_or(0);
         let half = step / 2;
         half + half * permille / 1000
     }
 
     /// Resets the delay to its initial value after a success.
     pub fn worked(&mut self) {
-        self.next = INITIAL_DELAY;
+        self.next_step = INITIAL_DELAY;
     }
 }
 

@@ -1,4 +1,7 @@
-//! Connects to the nodes of a RabbitMQ cluster in turn, with or without TLS.
+//! Connects to the nodes (*members*) of a RabbitMQ cluster in turn, with or without TLS.
+//!
+//! A [`Broker`] holds the settings and chooses the node. A [`Link`] is one open connection. Both use the AMQP client
+//! library lapin, and put a timeout on every request.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -34,8 +37,9 @@ pub struct Broker {
     /// The connection name shown in RabbitMQ's management tools.
     name: String,
     /// Index of the cluster node to try next.
-    next: AtomicUsize,
-    /// Set once the cluster has refused a transient queue. All connections to the cluster share this flag.
+    next_member: AtomicUsize,
+    /// Set once the cluster has refused a transient (neither durable nor exclusive) queue. From then on, all
+    /// connections to the cluster declare quorum queues instead.
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
 }
 
@@ -46,6 +50,7 @@ pub struct Link {
     connection: Connection,
     /// The address of the cluster node, formatted for messages.
     member: String,
+    /// The flag of the same name in [`Broker`].
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
     /// Set while Ceilometer's exchange is missing and the fallback exchange is used instead.
     pub(super) uses_fallback: AtomicBool,
@@ -58,7 +63,7 @@ impl Broker {
         Broker {
             settings,
             name: name.into(),
-            next: AtomicUsize::new(0),
+            next_member: AtomicUsize::new(0),
             refuses_transient_queues: Arc::default(),
         }
     }
@@ -71,7 +76,9 @@ impl Broker {
     /// Connects to the current cluster node. After a failure, the next call tries the next node.
     pub async fn connect(&self) -> Result<Link, BrokerError> {
         let members = &self.settings.members;
-        let index = self.next.load(Ordering::Relaxed) % members.len().max(1);
+        let next_member = self.next_member.load(Ordering::Relaxed);
+        // Start again at the first node after the last one.
+        let index = next_member.checked_rem(members.len()).unwrap_or(0);
         let Some(member) = members.get(index) else {
             return Err(BrokerError::TooLate {
                 doing: "failed to connect to RabbitMQ: no host is configured".to_owned(),
@@ -80,7 +87,7 @@ impl Broker {
         };
         let connected = self.connect_to(member).await;
         if connected.is_err() {
-            self.next.store(index + 1, Ordering::Relaxed);
+            self.next_member.store(index + 1, Ordering::Relaxed);
         }
         connected
     }
@@ -93,15 +100,16 @@ impl Broker {
             limit: CONNECT_LIMIT,
         };
         let opening = socket::open(member, self.settings.tls.as_ref(), CONNECT_LIMIT);
-        // Here and below, the first `?` handles the timeout, and the second the error of the operation itself.
-        let (stream, guard) = timeout(CONNECT_LIMIT, opening)
-            .await
-            .map_err(|_| timed_out("connect to"))??;
+        let (stream, guard) = match timeout(CONNECT_LIMIT, opening).await {
+            Ok(opened) => opened?,
+            Err(_) => return Err(timed_out("connect to")),
+        };
         let time_left = deadline.saturating_duration_since(clock::now());
-        // A failure drops `guard`, which ends the thread that waits for the broker's reply.
-        let connection = timeout(time_left, self.log_in(member, stream))
-            .await
-            .map_err(|_| timed_out("log in to"))??;
+        // A failure drops `guard`. That shuts the socket down, so lapin's I/O thread stops waiting for a reply.
+        let connection = match timeout(time_left, self.log_in(member, stream)).await {
+            Ok(logged_in) => logged_in?,
+            Err(_) => return Err(timed_out("log in to")),
+        };
         Ok(Link {
             connection,
             member: member.to_string(),

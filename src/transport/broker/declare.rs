@@ -6,6 +6,8 @@
 //!
 //! A transient queue is one that is neither durable nor exclusive; some brokers no longer allow these. A quorum queue
 //! is RabbitMQ's durable queue type that is replicated across the cluster.
+//!
+//! [`Declared`] holds the configured name of the exchange, and the configured properties of queues and exchange.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -16,7 +18,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use parking_lot::Mutex;
 
 use super::connect::{Broker, Link, REPLY_LIMIT, in_time};
-use super::error::{BrokerError, PRECONDITION_FAILED, unless_refused};
+use super::error::{BrokerError, PRECONDITION_FAILED};
 use super::exchange::ExchangeOutcome;
 
 /// The delivery limit for quorum queues that only this project declares. By default, RabbitMQ 4 drops a message after
@@ -34,7 +36,8 @@ pub struct Queue {
     pub name: String,
     /// The binding's routing key, or `None` for a queue that is only addressed by name.
     pub routing_key: Option<String>,
-    /// Options and arguments specific to this queue, or `None` to use the configured ones.
+    /// The options and arguments of a queue that only this project declares. `None` for a topic's queue, which
+    /// Ceilometer may declare too, and which therefore uses the configured properties.
     pub own: Option<(QueueDeclareOptions, FieldTable)>,
 }
 
@@ -55,9 +58,17 @@ impl Queue {
 enum Outcome {
     AsConfigured,
     /// The queue is a quorum queue instead of a transient one.
-    Replaced,
+    ReplacedByQuorum,
     /// The queue already existed with other properties.
     Different,
+}
+
+/// A way to declare a queue.
+#[derive(Debug, Clone, Copy)]
+enum Declaration {
+    AsConfigured,
+    /// As a quorum queue, although the queue is configured as transient.
+    AsQuorum,
 }
 
 impl Broker {
@@ -70,9 +81,8 @@ impl Broker {
         queues: &[Queue],
     ) -> Result<Link, BrokerError> {
         loop {
-            // The flag is set by the first refusal, and never cleared. Reading it before the attempt limits the loop to
-            // one retry.
-            let was_refused = self.refuses_transient_queues.load(Ordering::Relaxed);
+            // The first refusal of a transient queue sets this flag for good, so the loop repeats at most once.
+            let was_refused_before = self.refuses_transient_queues.load(Ordering::Relaxed);
             let link = self.connect().await?;
             let is_own_exchange = declared.exchange == self.settings().declared.exchange;
             let result = if is_own_exchange {
@@ -83,10 +93,13 @@ impl Broker {
             match result {
                 Ok(_) => return Ok(link),
                 // Refusing a transient queue closes the whole connection, so the loop connects again.
-                Err(error) if error.is_transient_queue_refusal() && !was_refused => tracing::info!(
-                    broker = link.member(),
-                    "RabbitMQ does not allow transient queues; declaring quorum queues instead"
-                ),
+                Err(error) if error.is_transient_queue_refusal() && !was_refused_before => {
+                    tracing::info!(
+                        broker = link.member(),
+                        "RabbitMQ does not allow transient queues; declaring quorum queues instead"
+                    );
+                }
+                // A broker that does not reply would not reply to a graceful close either.
                 Err(error @ BrokerError::TooLate { .. }) => return Err(error),
                 Err(error) => {
                     link.close().await;
@@ -109,12 +122,7 @@ impl Link {
         queues: &[Queue],
     ) -> Result<Vec<String>, BrokerError> {
         let outcomes = self.ensure_queues(declared, queues).await?;
-        // Whether the exchange may be created with oslo.messaging's default properties.
-        let has_defaults = !declared.durable
-            && !declared.auto_delete
-            && outcomes
-                .iter()
-                .all(|outcome| *outcome == Outcome::AsConfigured);
+        let has_defaults = matches_oslo_defaults(declared, &outcomes);
         let keys: Vec<&str> = queues
             .iter()
             .filter_map(|queue| queue.routing_key.as_deref())
@@ -166,11 +174,10 @@ impl Link {
             .own
             .clone()
             .unwrap_or_else(|| configured_properties(declared));
-        for &outcome in self.declarations_to_try(declared, queue, options) {
-            let (options, arguments) = if outcome == Outcome::Replaced {
-                as_quorum(arguments.clone())
-            } else {
-                (options, arguments.clone())
+        for declaration in self.declarations_to_try(declared, queue, options) {
+            let ((options, arguments), outcome) = match declaration {
+                Declaration::AsConfigured => ((options, arguments.clone()), Outcome::AsConfigured),
+                Declaration::AsQuorum => (as_quorum(arguments.clone()), Outcome::ReplacedByQuorum),
             };
             if self.try_declare(queue, options, arguments).await? {
                 return Ok(outcome);
@@ -193,29 +200,31 @@ impl Link {
         declared: &Declared,
         queue: &Queue,
         options: QueueDeclareOptions,
-    ) -> &'static [Outcome] {
-        if options.durable || options.exclusive {
-            return &[Outcome::AsConfigured];
+    ) -> &'static [Declaration] {
+        let is_transient = !options.durable && !options.exclusive;
+        if !is_transient {
+            return &[Declaration::AsConfigured];
         }
-        // The queue is transient.
         if self.refuses_transient_queues.load(Ordering::Relaxed) {
-            return &[Outcome::Replaced];
+            return &[Declaration::AsQuorum];
         }
-        if queue.own.is_none() {
-            return &[Outcome::AsConfigured];
+        // Ceilometer may declare a topic's queue too, and would fail if the queue had another type.
+        let is_topic_queue = queue.own.is_none();
+        if is_topic_queue {
+            return &[Declaration::AsConfigured];
         }
         if declared.quorum {
             // Fall back to a transient queue for two cases: an older collector has already declared the queue as
             // transient, or RabbitMQ is older than 3.10 and has no message TTL for quorum queues.
-            &[Outcome::Replaced, Outcome::AsConfigured]
+            &[Declaration::AsQuorum, Declaration::AsConfigured]
         } else {
             // An earlier run may already have declared this queue as a quorum queue. Accept that without a warning.
-            &[Outcome::AsConfigured, Outcome::Replaced]
+            &[Declaration::AsConfigured, Declaration::AsQuorum]
         }
     }
 
     /// Sends one queue declaration. Returns true if the broker accepted it, and false if the queue exists with
-    /// different properties.
+    /// different properties. If the broker refuses transient queues, that is remembered for the next connection.
     async fn try_declare(
         &self,
         queue: &Queue,
@@ -224,7 +233,7 @@ impl Link {
     ) -> Result<bool, BrokerError> {
         // Set the delivery limit only on our own queues. oslo.messaging may also declare a topic's queue, and its
         // declaration would fail if the queue had an extra argument.
-        if queue.own.is_some() && arguments.inner().get("x-queue-type") == Some(&quorum_type()) {
+        if queue.own.is_some() && is_quorum(&arguments) {
             arguments.insert(
                 "x-delivery-limit".into(),
                 AMQPValue::LongInt(DELIVERY_LIMIT),
@@ -240,14 +249,18 @@ impl Link {
             declaring,
         )
         .await;
-        if let Err(error) = &result
-            && error.is_transient_queue_refusal()
-        {
+        let Err(error) = result else {
+            return Ok(true);
+        };
+        if error.is_transient_queue_refusal() {
             self.refuses_transient_queues.store(true, Ordering::Relaxed);
         }
-        // The broker replies `PRECONDITION_FAILED` if the queue exists with other properties. `unless_refused` turns
-        // that reply into `None`, and passes any other error on.
-        Ok(unless_refused(PRECONDITION_FAILED, result)?.is_some())
+        let exists_with_other_properties = error.has_reply_code(PRECONDITION_FAILED);
+        if exists_with_other_properties {
+            Ok(false)
+        } else {
+            Err(error)
+        }
     }
 
     /// Binds each queue that has a routing key to `exchange`.
@@ -271,6 +284,15 @@ impl Link {
     }
 }
 
+/// Whether this deployment appears to use oslo.messaging's default properties: neither `durable` nor `auto_delete` is
+/// configured, and the broker accepted every queue as configured.
+fn matches_oslo_defaults(declared: &Declared, outcomes: &[Outcome]) -> bool {
+    let are_queues_as_configured = outcomes
+        .iter()
+        .all(|outcome| *outcome == Outcome::AsConfigured);
+    !declared.durable && !declared.auto_delete && are_queues_as_configured
+}
+
 /// Returns the names of the queues that already existed with other properties.
 fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
     queues
@@ -291,6 +313,10 @@ fn as_quorum(mut arguments: FieldTable) -> Properties {
         ..QueueDeclareOptions::default()
     };
     (options, arguments)
+}
+
+fn is_quorum(arguments: &FieldTable) -> bool {
+    arguments.inner().get("x-queue-type") == Some(&quorum_type())
 }
 
 /// Returns the value of the argument `x-queue-type` that selects a quorum queue.

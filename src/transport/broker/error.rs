@@ -90,6 +90,14 @@ pub enum BrokerError {
 }
 
 impl BrokerError {
+    /// Whether the broker refused the operation with this AMQP reply code.
+    pub(super) fn has_reply_code(&self, code: u16) -> bool {
+        match self {
+            BrokerError::Failed { source, .. } => reply_code(source) == Some(code),
+            _ => false,
+        }
+    }
+
     /// Whether RabbitMQ refused a transient, non-exclusive queue, as 4.3 does by default. The reply code is the
     /// generic 541, so only the name of the deprecated feature identifies the cause.
     pub(super) fn is_transient_queue_refusal(&self) -> bool {
@@ -107,16 +115,5 @@ pub(super) fn reply_code(error: &lapin::Error) -> Option<u16> {
     match error.kind() {
         ErrorKind::ProtocolError(error) => Some(error.get_id()),
         _ => None,
-    }
-}
-
-/// Maps a refusal with this reply code to `Ok(None)`, and passes other results through.
-pub(super) fn unless_refused<T>(
-    code: u16,
-    result: Result<T, BrokerError>,
-) -> Result<Option<T>, BrokerError> {
-    match result {
-        Err(BrokerError::Failed { source, .. }) if reply_code(&source) == Some(code) => Ok(None),
-        other => other.map(Some),
     }
 }

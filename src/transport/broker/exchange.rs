@@ -24,10 +24,10 @@ use lapin::options::{ExchangeBindOptions, ExchangeDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 
 use super::connect::{Link, REPLY_LIMIT, in_time};
-use super::error::{ACCESS_REFUSED, BrokerError, NOT_FOUND, PRECONDITION_FAILED, unless_refused};
+use super::error::{ACCESS_REFUSED, BrokerError, NOT_FOUND, PRECONDITION_FAILED};
 
 /// Ceilometer's exchange.
-const SHARED: &str = "ceilometer";
+const CEILOMETER: &str = "ceilometer";
 /// The exchange that is used while Ceilometer's exchange does not exist.
 const FALLBACK: &str = "ceilometer_ha";
 /// An exchange without outgoing bindings, which therefore passes every message to its alternate exchange.
@@ -59,37 +59,45 @@ impl Link {
         &self,
         declared: &Declared,
         has_defaults: bool,
-        keys: &[&str],
+        routing_keys: &[&str],
     ) -> Result<ExchangeOutcome, BrokerError> {
         self.uses_fallback.store(false, Ordering::Relaxed);
-        let could_break_ceilometer = declared.exchange == SHARED && !has_defaults;
+        let could_break_ceilometer = declared.exchange == CEILOMETER && !has_defaults;
         if !could_break_ceilometer {
             return self.declare_configured(declared).await;
         }
-        if self.exchange_exists(SHARED).await? {
-            self.forward_shared_to_fallback(keys).await?;
+        if self.exchange_exists(CEILOMETER).await? {
+            self.forward_ceilometer_to_fallback(routing_keys).await?;
             return Ok(ExchangeOutcome::Accepted);
         }
-        let is_forbidden = unless_refused(ACCESS_REFUSED, self.declare_fallback().await)?.is_none();
-        if is_forbidden {
-            tracing::warn!(
-                "no permission to declare the RabbitMQ exchanges {FALLBACK} and {FORWARD}; creating {SHARED} instead, \
-                 which breaks a Ceilometer with different queue durability settings"
-            );
-            return self.declare_configured(declared).await;
+        match self.declare_fallback().await {
+            Ok(()) => {
+                self.uses_fallback.store(true, Ordering::Relaxed);
+                return Ok(ExchangeOutcome::Accepted);
+            }
+            Err(error) if error.has_reply_code(ACCESS_REFUSED) => tracing::warn!(
+                "no permission to declare the RabbitMQ exchanges {FALLBACK} and {FORWARD}; creating {CEILOMETER} \
+                 instead, which breaks a Ceilometer with different queue durability settings"
+            ),
+            Err(error) => return Err(error),
         }
-        self.uses_fallback.store(true, Ordering::Relaxed);
-        Ok(ExchangeOutcome::Accepted)
+        self.declare_configured(declared).await
     }
 
-    /// Makes [`SHARED`] forward messages with these routing keys to [`FALLBACK`], where that is possible.
-    async fn forward_shared_to_fallback(&self, keys: &[&str]) -> Result<(), BrokerError> {
-        for key in keys {
-            let bound = self.bind_exchange(SHARED, FALLBACK, key).await;
-            // The fallback exchange exists only if some client has needed it.
-            let bound = unless_refused(NOT_FOUND, bound);
-            // A restricted user may lack permission to bind it.
-            unless_refused(ACCESS_REFUSED, bound)?;
+    /// Makes [`CEILOMETER`] forward messages with these routing keys to [`FALLBACK`], where that is possible.
+    async fn forward_ceilometer_to_fallback(
+        &self,
+        routing_keys: &[&str],
+    ) -> Result<(), BrokerError> {
+        for key in routing_keys {
+            match self.bind_exchange(CEILOMETER, FALLBACK, key).await {
+                Ok(()) => {}
+                // The fallback exchange exists only if some client has needed it.
+                Err(error) if error.has_reply_code(NOT_FOUND) => {}
+                // A restricted user may lack permission to bind it.
+                Err(error) if error.has_reply_code(ACCESS_REFUSED) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
@@ -105,36 +113,45 @@ impl Link {
             ..ExchangeDeclareOptions::default()
         };
         let declaring = self.declare_exchange(&declared.exchange, options, FieldTable::default());
-        match unless_refused(PRECONDITION_FAILED, declaring.await)? {
-            Some(()) => Ok(ExchangeOutcome::Accepted),
-            None => Ok(ExchangeOutcome::Different),
+        match declaring.await {
+            Ok(()) => Ok(ExchangeOutcome::Accepted),
+            Err(error) if error.has_reply_code(PRECONDITION_FAILED) => {
+                Ok(ExchangeOutcome::Different)
+            }
+            Err(error) => Err(error),
         }
     }
 
-    /// Declares the exchanges [`FALLBACK`] and [`FORWARD`], and binds them so that messages flow on to [`SHARED`].
+    /// Declares the exchanges [`FALLBACK`] and [`FORWARD`], and binds them so that messages flow on to [`CEILOMETER`].
     async fn declare_fallback(&self) -> Result<(), BrokerError> {
         let durable = ExchangeDeclareOptions {
             durable: true,
             ..ExchangeDeclareOptions::default()
         };
-        let mut to_shared = FieldTable::default();
-        to_shared.insert(
+        let mut to_ceilometer = FieldTable::default();
+        to_ceilometer.insert(
             "alternate-exchange".into(),
-            AMQPValue::LongString(SHARED.into()),
+            AMQPValue::LongString(CEILOMETER.into()),
         );
-        self.declare_exchange(FORWARD, durable, to_shared).await?;
+        self.declare_exchange(FORWARD, durable, to_ceilometer)
+            .await?;
         self.declare_exchange(FALLBACK, durable, FieldTable::default())
             .await?;
         self.bind_exchange(FALLBACK, FORWARD, "#").await
     }
 
+    /// Uses a passive declaration, which fails for a missing exchange instead of creating it.
     async fn exchange_exists(&self, name: &str) -> Result<bool, BrokerError> {
         let passive = ExchangeDeclareOptions {
             passive: true,
             ..ExchangeDeclareOptions::default()
         };
         let declaring = self.declare_exchange(name, passive, FieldTable::default());
-        Ok(unless_refused(NOT_FOUND, declaring.await)?.is_some())
+        match declaring.await {
+            Ok(()) => Ok(true),
+            Err(error) if error.has_reply_code(NOT_FOUND) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     async fn declare_exchange(

@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use lapin::options::{BasicPublishOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Event};
 
 use super::connect::{Link, REPLY_LIMIT, in_time};
-use super::error::{BrokerError, NOT_FOUND, unless_refused};
+use super::error::{BrokerError, NOT_FOUND};
 
 /// A routing key that matches no queue, for test messages.
 const UNROUTABLE_KEY: &str = "ceilometer-ha.is-anybody-there";
@@ -37,11 +37,14 @@ impl Link {
         };
         let declaring = channel.queue_declare(name.into(), options, FieldTable::default());
         let doing = format!("failed to inspect queue {name}");
-        let reply = in_time(doing, REPLY_LIMIT, declaring).await;
-        Ok(unless_refused(NOT_FOUND, reply)?.map(|queue| QueueState {
-            messages: queue.message_count(),
-            consumers: queue.consumer_count(),
-        }))
+        match in_time(doing, REPLY_LIMIT, declaring).await {
+            Ok(queue) => Ok(Some(QueueState {
+                messages: queue.message_count(),
+                consumers: queue.consumer_count(),
+            })),
+            Err(error) if error.has_reply_code(NOT_FOUND) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns why the broker blocks publishers, or `None` if it doesn't. RabbitMQ only notifies connections that
@@ -52,27 +55,41 @@ impl Link {
         let mut events = pin!(self.connection().events_listener());
         let channel = self.confirming_channel().await?;
         for _ in 0..2 {
-            let mut returned = pin!(publish_unroutable(&channel));
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(event) = events.next() => if let Event::ConnectionBlocked(why) = event {
-                        return Ok(Some(why));
-                    },
-                    answer = &mut returned => {
-                        answer?;
-                        break;
-                    }
-                }
+            if let Some(why) = publish_and_watch_for_block(&channel, &mut events).await? {
+                return Ok(Some(why));
             }
         }
         Ok(None)
     }
 }
 
+/// Publishes one test message. Returns the broker's reason if it blocks the connection before it returns the message.
+async fn publish_and_watch_for_block(
+    channel: &Channel,
+    events: &mut (impl Stream<Item = Event> + Unpin),
+) -> Result<Option<String>, BrokerError> {
+    let mut publishing = pin!(publish_unroutable(channel));
+    loop {
+        tokio::select! {
+            // Check the events first, so that a block is reported even if the message has been returned too.
+            biased;
+            Some(event) = events.next() => {
+                if let Event::ConnectionBlocked(why) = event {
+                    return Ok(Some(why));
+                }
+            }
+            result = &mut publishing => {
+                result?;
+                return Ok(None);
+            }
+        }
+    }
+}
+
 /// Publishes an unroutable message and waits until the broker returns it.
 async fn publish_unroutable(channel: &Channel) -> Result<(), BrokerError> {
     let options = BasicPublishOptions {
+        // Makes the broker return an unroutable message instead of silently dropping it.
         mandatory: true,
         immediate: false,
     };

@@ -20,18 +20,19 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 /// Wraps the current tokio runtime for lapin.
-pub(super) fn runtime() -> Runtime<RuntimeParts<Tokio, AnySocket>> {
+pub(super) fn runtime() -> Runtime<RuntimeParts<Tokio, BoxedSocketReactor>> {
     Runtime::new(RuntimeParts::new(
         Tokio::current(),
-        AnySocket(Tokio::current()),
+        BoxedSocketReactor(Tokio::current()),
     ))
 }
 
-/// Tokio's reactor with a boxed [`Socket`] as its stream type.
+/// Tokio's reactor with a boxed [`Socket`] as its stream type. Every method delegates to tokio, and only
+/// `tcp_connect_addr` adds anything: it boxes the new stream.
 #[derive(Debug, Clone)]
-pub(super) struct AnySocket(Tokio);
+pub(super) struct BoxedSocketReactor(Tokio);
 
-impl Reactor for AnySocket {
+impl Reactor for BoxedSocketReactor {
     type TcpStream = Box<dyn Socket>;
     type Sleep = <Tokio as Reactor>::Sleep;
 

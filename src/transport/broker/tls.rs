@@ -21,28 +21,33 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Builds a TLS connector from the settings. The files are read on each call, so renewed certificates apply from the
 /// next connection.
 pub(super) fn build_connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError> {
-    let trusted = match &tls.ca {
-        Some(path) => {
-            RustlsConnectorConfig::default().with_parsable_certificates(read_certificates(path)?)
-        }
-        None => {
-            RustlsConnectorConfig::new_with_native_certs().map_err(|source| BrokerError::File {
-                path: "the system's CA certificates".to_owned(),
-                source,
-            })?
-        }
+    let config = load_trusted_cas(tls.ca.as_deref())?;
+    let Some((certificate_path, key_path)) = &tls.identity else {
+        // Without a client certificate, only the CA file can be at fault. The system's CAs have no path to report.
+        let ca_path = tls.ca.as_deref().unwrap_or(Path::new(""));
+        return config
+            .connector_with_no_client_auth()
+            .map_err(|error| invalid_file_error(ca_path, error));
     };
-    let Some((certificate, key)) = &tls.identity else {
-        return trusted.connector_with_no_client_auth().map_err(|error| {
-            invalid_file_error(tls.ca.as_deref().unwrap_or(Path::new("")), error)
-        });
-    };
-    let chain = read_certificates(certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&read_pem_file(key)?)
-        .map_err(|error| invalid_file_error(key, error))?;
-    trusted
+    let chain = read_certificates(certificate_path)?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem_file(key_path)?)
+        .map_err(|error| invalid_file_error(key_path, error))?;
+    config
         .connector_with_single_cert(chain, key)
-        .map_err(|error| invalid_file_error(certificate, error))
+        .map_err(|error| invalid_file_error(certificate_path, error))
+}
+
+/// Creates a TLS configuration that trusts the CAs in this file, or the system's CAs if there is no file.
+fn load_trusted_cas(ca_path: Option<&Path>) -> Result<RustlsConnectorConfig, BrokerError> {
+    if let Some(path) = ca_path {
+        return Ok(
+            RustlsConnectorConfig::default().with_parsable_certificates(read_certificates(path)?)
+        );
+    }
+    RustlsConnectorConfig::new_with_native_certs().map_err(|source| BrokerError::File {
+        path: "the system's CA certificates".to_owned(),
+        source,
+    })
 }
 
 /// Returns a readable explanation of a TLS error, naming the broker's host or the option to check. Returns `None` for

@@ -1,6 +1,10 @@
 //! The bounded queue between the pollsters and one publisher.
 //!
-//! When it is full the oldest round is dropped, because the newest state matters most.
+//! A *round* is the set of readings from one poll. When the queue is full, the oldest round is dropped, because the
+//! newest state matters most.
+//!
+//! A consumer that is a thread blocks in one of the `pop` methods. An async consumer uses the `take` methods, which
+//! never block, and awaits [`Queue::changed`] in between.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,9 +28,9 @@ pub type Batch = Arc<[Reading]>;
 pub struct Queue {
     inner: Mutex<Inner>,
     /// Wakes a blocking consumer.
-    arrived: Condvar,
+    wake_thread: Condvar,
     /// Wakes an async consumer.
-    changed: Notify,
+    wake_task: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -46,8 +50,8 @@ impl Queue {
             dropped += oldest.map_or(0, |(_, oldest)| oldest.len());
         }
         inner.batches.push_back((clock::now(), batch));
-        self.arrived.notify_one();
-        self.changed.notify_one();
+        self.wake_thread.notify_one();
+        self.wake_task.notify_one();
         dropped
     }
 
@@ -61,26 +65,29 @@ impl Queue {
             if inner.closed {
                 return None;
             }
-            self.arrived.wait(&mut inner);
+            self.wake_thread.wait(&mut inner);
         }
     }
 
-    /// Waits for the next round. Returns that round together with any rounds that arrive within `linger` after it.
+    /// Waits for the next round. Returns that round together with any rounds that arrive within `linger` after it,
+    /// or `None` once the queue is closed and empty.
     #[doc(hidden)]
     pub fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
         let mut inner = self.inner.lock();
-        self.arrived.wait_while(&mut inner, |inner| {
+        self.wake_thread.wait_while(&mut inner, |inner| {
             inner.batches.is_empty() && !inner.closed
         });
         let (arrived_at, first) = inner.batches.pop_front()?;
         // The wait counts from the arrival of the first round, so a consumer that is behind adds no delay.
         let deadline = arrived_at + linger;
-        self.arrived
+        self.wake_thread
             .wait_while_until(&mut inner, |inner| !inner.closed, deadline);
-        let count = inner.batches.partition_point(|(at, _)| *at < deadline);
-        let mut batches = Vec::with_capacity(1 + count);
+        let in_time = inner
+            .batches
+            .partition_point(|(arrived_at, _)| *arrived_at < deadline);
+        let mut batches = Vec::with_capacity(1 + in_time);
         batches.push(first);
-        batches.extend(inner.batches.drain(..count).map(|(_, batch)| batch));
+        batches.extend(inner.batches.drain(..in_time).map(|(_, batch)| batch));
         Some(batches)
     }
 
@@ -103,7 +110,7 @@ impl Queue {
     /// Waits until a round is pushed or the queue is closed. Returns immediately if either has happened since the last
     /// call.
     pub async fn changed(&self) {
-        self.changed.notified().await;
+        self.wake_task.notified().await;
     }
 
     /// Waits until the queue is closed.
@@ -131,8 +138,8 @@ impl Queue {
     /// Closes the queue. The consumer drains the remaining rounds and then stops.
     pub fn close(&self) {
         self.inner.lock().closed = true;
-        self.arrived.notify_all();
-        self.changed.notify_one();
+        self.wake_thread.notify_all();
+        self.wake_task.notify_one();
     }
 }
 

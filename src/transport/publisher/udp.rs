@@ -24,7 +24,7 @@ use super::{PUBLISHED, SENT_AGE, SENT_BYTES};
 /// tunnel silently drops packets that the local MTU allows.
 const PAYLOAD_MAX: usize = 1200;
 /// The size of the IPv4 and UDP headers in bytes.
-const IPV4_AND_UDP: usize = 28;
+const IPV4_AND_UDP_HEADER_BYTES: usize = 28;
 
 /// How long the publisher waits after a poll for other polls that can share the same compact frame. A source's
 /// pollsters start together, and on a healthy host they finish within a few milliseconds. The result of a slower
@@ -104,7 +104,7 @@ pub struct UdpPublisher {
     /// Whether readings are sent as compact frames instead of in Ceilometer's format.
     is_compact: bool,
     /// The simulated source address, which [`UdpPublisher::pretend`] sets.
-    source: Option<Ipv4Addr>,
+    simulated_source: Option<Ipv4Addr>,
     /// The open socket, or `None` if the next datagram must open one.
     connection: Option<Connection>,
 }
@@ -134,7 +134,7 @@ impl UdpPublisher {
             path: path.to_owned(),
             signing: signing.clone(),
             is_compact: false,
-            source: None,
+            simulated_source: None,
             connection: None,
         }
     }
@@ -162,7 +162,7 @@ impl UdpPublisher {
     /// Simulates another host by using this address in 127.0.0.0/8 as the source address. Applies only to loopback
     /// destinations.
     pub fn pretend(&mut self, source: Ipv4Addr) {
-        self.source = Some(source);
+        self.simulated_source = Some(source);
     }
 
     /// The source and destination addresses of this publisher's datagrams, or `None` while no socket is open.
@@ -185,14 +185,17 @@ impl UdpPublisher {
 
     /// Sends one datagram, and retries once on a new socket if that fails. A connected socket can fail because it
     /// reports an error caused by an earlier datagram, or because its source address has been removed.
-    fn send(&mut self, datagram: &[u8]) -> io::Result<Sent> {
-        let source = self.source;
-        let Err(first_error) = self.ensure_connection()?.send(datagram, source) else {
-            return Ok(Sent::AtOnce);
-        };
-        self.connection = None;
-        self.ensure_connection()?.send(datagram, source)?;
-        Ok(Sent::OnRetry(first_error))
+    fn send_with_retry(&mut self, datagram: &[u8]) -> io::Result<Sent> {
+        let source = self.simulated_source;
+        let first_attempt = self.ensure_connection()?.send(datagram, source);
+        match first_attempt {
+            Ok(()) => Ok(Sent::AtOnce),
+            Err(first_error) => {
+                self.connection = None;
+                self.ensure_connection()?.send(datagram, source)?;
+                Ok(Sent::OnRetry(first_error))
+            }
+        }
     }
 
     /// Sends readings, and continues after errors. The call may block, but not indefinitely.
@@ -233,7 +236,7 @@ impl UdpPublisher {
     pub fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
         let mut outcome = Outcome::default();
         for Datagram { bytes, messages } in datagrams {
-            match self.send(&bytes) {
+            match self.send_with_retry(&bytes) {
                 Ok(sent) => {
                     outcome.sent += messages;
                     outcome.datagrams += 1;
@@ -269,7 +272,7 @@ impl UdpPublisher {
         // need not decode it again.
         for group in polls.chunk_by(|poll, next| interval_of(poll) == interval_of(next)) {
             let mut group = group.to_vec();
-            group.sort_by_key(|poll| rank_in_frame(poll));
+            group.sort_by_key(|poll| order_in_frame(poll));
             let readings = group.into_iter().flatten();
             datagrams.extend(ha_wire::frames(readings, &self.path, &signing, limit));
         }
@@ -296,13 +299,22 @@ fn interval_of(poll: &[Reading]) -> Option<f64> {
     poll.first()?.sample.metadata.get(INTERVAL)?.as_f64()
 }
 
-/// Returns a poll's sort key within a frame. Pollsters finish in any order. The heartbeat and libvirt's connectivity
-/// always come last, so that the content of the frames stays the same from poll to poll.
-fn rank_in_frame(poll: &[Reading]) -> u8 {
+/// The order of polls within a frame. Pollsters finish in any order. Sorting the heartbeat and libvirt's connectivity
+/// to the end keeps the content of the frames the same from poll to poll.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum OrderInFrame {
+    Other,
+    Heartbeat,
+    HypervisorConnectivity,
+}
+
+fn order_in_frame(poll: &[Reading]) -> OrderInFrame {
     match poll.first() {
-        Some(first) if first.sample.meter == meters::HEARTBEAT => 1,
-        Some(first) if first.sample.meter == meters::HYPERVISOR_CONNECTIVITY => 2,
-        _ => 0,
+        Some(first) if first.sample.meter == meters::HEARTBEAT => OrderInFrame::Heartbeat,
+        Some(first) if first.sample.meter == meters::HYPERVISOR_CONNECTIVITY => {
+            OrderInFrame::HypervisorConnectivity
+        }
+        _ => OrderInFrame::Other,
     }
 }
 
@@ -332,8 +344,9 @@ impl Connection {
         })
     }
 
-    fn send(&self, datagram: &[u8], source: Option<Ipv4Addr>) -> io::Result<()> {
-        match source {
+    /// Sends a datagram. A simulated source address is used only towards an IPv4 loopback address.
+    fn send(&self, datagram: &[u8], simulated_source: Option<Ipv4Addr>) -> io::Result<()> {
+        match simulated_source {
             Some(source) if self.is_loopback_v4 => self.send_from(datagram, source),
             _ => self.socket.send(datagram).map(drop),
         }
@@ -375,12 +388,13 @@ pub fn connected(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Returns the payload limit for a destination: [`PAYLOAD_MAX`], or less if the IPv4 path MTU is known to be smaller.
+/// The limit is never below half of [`PAYLOAD_MAX`].
 fn payload_max(socket: &UdpSocket, address: SocketAddr) -> usize {
     if address.is_ipv4()
         && let Ok(mtu) = getsockopt(socket, sockopt::IpMtu)
         && let Ok(mtu) = usize::try_from(mtu)
     {
-        mtu.saturating_sub(IPV4_AND_UDP)
+        mtu.saturating_sub(IPV4_AND_UDP_HEADER_BYTES)
             .clamp(PAYLOAD_MAX / 2, PAYLOAD_MAX)
     } else {
         PAYLOAD_MAX

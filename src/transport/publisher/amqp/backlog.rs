@@ -1,6 +1,10 @@
 //! The backlog of undelivered polling rounds, kept or dropped according to the publisher URL's `policy`.
 //!
-//! Readings sent from the backlog become history only, never current state.
+//! A *round* is the set of readings from one poll. Readings sent from the backlog become history only, never current
+//! state.
+//!
+//! The publisher adds a round with [`Backlog::put`]. To retry, it gets copies from [`Backlog::peek`], publishes them,
+//! and only then removes them with [`Backlog::sent`]. [`Memory`] is one implementation, and the disk spool the other.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,7 +23,8 @@ pub struct Undelivered {
 }
 
 /// Rounds waiting to be retried, oldest first. No method may block on disk I/O. A disk-backed implementation must read
-/// on a separate thread, and return only the rounds that have already been read.
+/// on a separate thread, and return only the rounds that have already been read. It needs `now` to notice that this
+/// thread hangs.
 pub trait Backlog: Send {
     /// Appends a round. Returns the number of readings dropped. These come from the oldest rounds, to make room, or
     /// from the new round if it cannot be kept.
@@ -79,29 +84,37 @@ impl Memory {
 
     /// Drops rounds that exceed the retry limit or the capacity. Returns the number of readings dropped.
     fn enforce_limits(&mut self) -> usize {
+        let out_of_tries = self.drop_rounds_out_of_tries();
+        let surplus_rounds = self.rounds.len().saturating_sub(self.rounds_max);
+        let over_capacity = count_readings(self.rounds.drain(..surplus_rounds));
+        out_of_tries + over_capacity
+    }
+
+    /// Drops the rounds that have reached the retry limit. Returns the number of readings dropped.
+    fn drop_rounds_out_of_tries(&mut self) -> usize {
+        let Some(tries_max) = self.tries_max else {
+            return 0;
+        };
         let mut dropped = 0;
-        if let Some(tries_max) = self.tries_max {
-            self.rounds.retain(|(_, round)| {
-                let may_retry = round.tries < tries_max;
-                if !may_retry {
-                    dropped += round.batch.len();
-                }
-                may_retry
-            });
-        }
-        let surplus = self.rounds.len().saturating_sub(self.rounds_max);
-        dropped + count_readings(self.rounds.drain(..surplus))
+        self.rounds.retain(|(_, round)| {
+            let may_retry = round.tries < tries_max;
+            if !may_retry {
+                dropped += round.batch.len();
+            }
+            may_retry
+        });
+        dropped
     }
 }
 
 impl Backlog for Memory {
-    fn put(&mut self, round: Undelivered, _: Instant) -> usize {
+    fn put(&mut self, round: Undelivered, _now: Instant) -> usize {
         self.last_number += 1;
         self.rounds.push_back((self.last_number, round));
         self.enforce_limits()
     }
 
-    fn peek(&mut self, most: usize, _: Instant) -> Vec<(u64, Undelivered)> {
+    fn peek(&mut self, most: usize, _now: Instant) -> Vec<(u64, Undelivered)> {
         self.rounds.iter().take(most).cloned().collect()
     }
 

@@ -1,5 +1,7 @@
 //! Encodes the readings of a polling round as one AMQP message body, or several if the round is large.
 //!
+//! Each reading becomes one signed *message*. A *body* is an oslo.messaging notification that holds a list of messages.
+//!
 //! Pure: no I/O and no clock.
 
 use std::hash::{BuildHasher, RandomState};
@@ -38,28 +40,44 @@ pub(super) struct EncodedBatch {
     pub(super) bodies: Vec<Vec<u8>>,
 }
 
+impl EncodedBatch {
+    /// Whether the batch is a single reading that fits no body, and so can never be sent.
+    pub(super) fn is_too_large(&self) -> bool {
+        self.bodies.is_empty()
+    }
+}
+
 impl BodyEncoder<'_> {
     /// Encodes a polling round in order, splitting it into batches that each fit one body.
     pub(super) fn encode_batches(&self, batch: &Batch, at: UtcTime) -> Vec<EncodedBatch> {
         let mut batches = Vec::new();
-        // A stack of the parts that remain to be encoded, with the earliest on top.
-        let mut pending = vec![Batch::clone(batch)];
-        while let Some(batch) = pending.pop() {
-            if batch.len() <= READINGS_MAX
-                && let Some(bodies) = self.encode_bodies(&batch, at)
-            {
-                batches.push(EncodedBatch { batch, bodies });
-            } else if batch.len() == 1 {
-                // A single reading cannot be split further, so it is too large to be sent.
-                let bodies = Vec::new();
-                batches.push(EncodedBatch { batch, bodies });
-            } else {
-                let size = batch.len().div_ceil(2).min(READINGS_MAX);
-                pending.extend(batch.chunks(size).rev().map(Batch::from));
-            }
-        }
-        batches.retain(|encoded| !encoded.batch.is_empty());
+        self.encode_or_split(Batch::clone(batch), at, &mut batches);
         batches
+    }
+
+    /// Appends `batch` to `out` if it fits one body. Otherwise, splits it and does the same with each part.
+    fn encode_or_split(&self, batch: Batch, at: UtcTime, out: &mut Vec<EncodedBatch>) {
+        if batch.is_empty() {
+            return;
+        }
+        if batch.len() <= READINGS_MAX
+            && let Some(bodies) = self.encode_bodies(&batch, at)
+        {
+            out.push(EncodedBatch { batch, bodies });
+            return;
+        }
+        if batch.len() == 1 {
+            // A single reading cannot be split further, so it is too large to be sent.
+            out.push(EncodedBatch {
+                batch,
+                bodies: Vec::new(),
+            });
+            return;
+        }
+        let half = batch.len().div_ceil(2);
+        for part in batch.chunks(half.min(READINGS_MAX)) {
+            self.encode_or_split(Batch::from(part), at, out);
+        }
     }
 
     /// Encodes readings as one body, plus one for each meter if configured. Returns `None` if a body is too large.
@@ -81,17 +99,21 @@ impl BodyEncoder<'_> {
     /// Encodes messages as one notification. Returns `None` if the body exceeds [`BODY_BYTES_MAX`], or if a message
     /// cannot be represented in JSON.
     fn encode_body(&self, event_type: &str, messages: &[Message], at: UtcTime) -> Option<Vec<u8>> {
-        // Each `RandomState` has different keys, so each call yields 64 new bits.
-        let random = || u128::from(RandomState::new().hash_one(0));
         let notification = Notification {
             host: self.host,
             event_type,
-            id: (random() << 64) | random(),
+            id: random_id(),
             at,
         };
         ha_wire::envelope::encode(&notification, messages)
             .filter(|body| body.len() <= BODY_BYTES_MAX)
     }
+}
+
+/// Returns 128 random bits. Each `RandomState` has different keys, so hashing a constant yields 64 new bits.
+fn random_id() -> u128 {
+    let random_64_bits = || u128::from(RandomState::new().hash_one(0));
+    (random_64_bits() << 64) | random_64_bits()
 }
 
 fn meter_name(message: &Message) -> String {

@@ -58,8 +58,8 @@ pub struct NotifierPublisher {
     queue: Arc<Queue>,
     on_event: Tell,
     backoff: Backoff,
-    /// When shutdown was first noticed.
-    shutdown_since: Option<Instant>,
+    /// When to stop sending during shutdown. It is set when the publisher first sees that its queue is closed.
+    drain_deadline: Option<Instant>,
     /// The last reported backlog size, in rounds.
     reported_backlog: usize,
 }
@@ -90,6 +90,7 @@ impl<E: std::error::Error> From<E> for ConnectionLost {
 /// Creates the in-memory backlog for a policy.
 pub fn in_memory(policy: DeliveryPolicy) -> Box<dyn Backlog> {
     Box::new(match policy {
+        // A backlog without capacity drops every round at once.
         DeliveryPolicy::Drop => Memory::new(0, None),
         DeliveryPolicy::Retry(tries) => Memory::new(super::queue::ROUNDS_MAX, Some(tries)),
         DeliveryPolicy::Queue(rounds) => Memory::new(rounds, None),
@@ -118,7 +119,7 @@ impl NotifierPublisher {
             queue,
             on_event,
             backoff: Backoff::up_to(PAUSE_LIMIT),
-            shutdown_since: None,
+            drain_deadline: None,
             reported_backlog: 0,
         }
     }
@@ -129,7 +130,7 @@ impl NotifierPublisher {
         while let Err(ConnectionLost { why, .. }) = self.run_connection(pause) {
             (self.on_event)(&Delivery::Disconnected { why: &why });
             self.count_failed_attempt();
-            if self.poll_shutdown().is_some() {
+            if self.queue.is_closed() {
                 break;
             }
             pause = self.backoff.pause();
@@ -157,7 +158,7 @@ impl NotifierPublisher {
     }
 
     async fn connect_and_publish(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
-        // `wait_for` borrows `self` mutably, so the future needs its own handles.
+        // `await_while_expiring` borrows `self` mutably, so the future needs its own handles.
         let queue = Arc::clone(&self.queue);
         let broker = Arc::clone(&self.broker);
         let topic = self.target.topic.clone();
@@ -168,7 +169,7 @@ impl NotifierPublisher {
             let declared = &broker.settings().declared;
             broker.connect_and_declare(declared, &queues).await
         };
-        let Some(connect_result) = self.wait_for(connecting).await else {
+        let Some(connect_result) = self.await_while_expiring(connecting).await else {
             // Shutdown completed while the publisher was still connecting.
             return Ok(());
         };
@@ -182,37 +183,38 @@ impl NotifierPublisher {
     }
 
     /// Awaits `future`, moving stale rounds to the backlog in the meantime. Returns `None` if shutdown completes first.
-    async fn wait_for<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+    async fn await_while_expiring<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         loop {
             // `timeout` polls the future first, so a result that is ready is never discarded.
             if let Ok(output) = timeout(POLL_INTERVAL, future.as_mut()).await {
                 return Some(output);
             }
-            self.expire_stale_rounds();
-            if self.is_finished() {
+            self.move_stale_rounds_to_backlog();
+            let is_shutdown_complete = self.advance_shutdown();
+            if is_shutdown_complete {
                 return None;
             }
         }
     }
 
-    /// Checks whether the queue has been closed, which starts the shutdown. Returns the time at which this function
-    /// first noticed that, or `None` while the queue is open.
-    fn poll_shutdown(&mut self) -> Option<Instant> {
-        if self.queue.is_closed() {
-            self.shutdown_since.get_or_insert_with(clock::now);
+    /// Starts the [`DRAIN_LIMIT`] timer if the queue has been closed, unless the timer is already running.
+    fn start_drain_timer_if_closed(&mut self) {
+        if self.queue.is_closed() && self.drain_deadline.is_none() {
+            self.drain_deadline = Some(clock::now() + DRAIN_LIMIT);
         }
-        self.shutdown_since
     }
 
-    /// Whether shutdown is complete: the queue is closed, and either nothing is left to send or [`DRAIN_LIMIT`] has
-    /// expired.
-    fn is_finished(&mut self) -> bool {
+    /// Starts the shutdown if the queue has been closed. Returns whether the shutdown is complete: either nothing is
+    /// left to send, or [`DRAIN_LIMIT`] has expired.
+    fn advance_shutdown(&mut self) -> bool {
         let is_drained = self.is_drained();
-        if self.poll_shutdown().is_none() {
+        self.start_drain_timer_if_closed();
+        let is_shutting_down = self.drain_deadline.is_some();
+        if !is_shutting_down {
             return false;
         }
-        is_drained || self.is_past_drain_limit()
+        is_drained || self.is_past_drain_deadline()
     }
 
     /// Whether nothing is left that must be sent before shutdown. A persistent backlog survives the shutdown.
@@ -223,17 +225,17 @@ impl NotifierPublisher {
         self.backlog.is_empty() || self.backlog.is_kept()
     }
 
-    fn is_past_drain_limit(&mut self) -> bool {
-        self.poll_shutdown()
-            .is_some_and(|since| clock::now() >= since + DRAIN_LIMIT)
+    fn is_past_drain_deadline(&self) -> bool {
+        self.drain_deadline
+            .is_some_and(|deadline| clock::now() >= deadline)
     }
 
     /// Moves rounds older than [`LIVE_LIMIT`] to the backlog, because they are no longer current state.
-    fn expire_stale_rounds(&mut self) {
-        let Some(since) = clock::now().checked_sub(LIVE_LIMIT) else {
+    fn move_stale_rounds_to_backlog(&mut self) {
+        let Some(cutoff) = clock::now().checked_sub(LIVE_LIMIT) else {
             return;
         };
-        while let Some(batch) = self.queue.take_older(since) {
+        while let Some(batch) = self.queue.take_older(cutoff) {
             let tries = 0;
             self.move_to_backlog(batch, Undeliverable::Late, tries);
         }

@@ -77,20 +77,28 @@ struct Group {
     last_backlog_round: Option<u64>,
 }
 
+impl Group {
+    /// Whether there is nothing to do. A backlog round whose readings are all too large adds no batch, but must still
+    /// be removed from the backlog.
+    fn is_empty(&self) -> bool {
+        self.batches.is_empty() && self.last_backlog_round.is_none()
+    }
+}
+
 impl InFlight {
     /// Whether any of the batch's bodies is in `bodies`.
-    fn is_among(&self, bodies: &[Vec<u8>]) -> bool {
+    fn has_body_in(&self, bodies: &[Vec<u8>]) -> bool {
         self.encoded.bodies.iter().any(|body| bodies.contains(body))
     }
 }
 
 /// The bodies of a group that the broker did not accept.
 #[derive(Default)]
-struct Unconfirmed {
+struct FailedBodies {
     /// Bodies returned as unroutable.
-    returned: Vec<Vec<u8>>,
+    unroutable: Vec<Vec<u8>>,
     /// Bodies that the broker rejected.
-    refused: Vec<Vec<u8>>,
+    rejected: Vec<Vec<u8>>,
 }
 
 impl<'a> Session<'a> {
@@ -113,12 +121,15 @@ impl<'a> Session<'a> {
     async fn run(mut self) -> Result<(), ConnectionLost> {
         let mut events = self.link.connection().events_listener();
         let queue = Arc::clone(&self.publisher.queue);
-        while !self.publisher.is_finished() {
-            self.publisher.expire_stale_rounds();
+        loop {
+            let is_shutdown_complete = self.publisher.advance_shutdown();
+            if is_shutdown_complete {
+                return Ok(());
+            }
+            self.publisher.move_stale_rounds_to_backlog();
             let mut group = self.next_group();
-            // There is nothing to send. Wait for a connection event or a new round, and check the backlog again after a
-            // short time.
-            if group.batches.is_empty() && group.last_backlog_round.is_none() {
+            if group.is_empty() {
+                // Wait for a connection event or a new round, and check the backlog again after a short time.
                 tokio::select! {
                     event = events.next() => self.handle_event(event)?,
                     () = queue.changed() => {}
@@ -135,7 +146,6 @@ impl<'a> Session<'a> {
                 self.publisher.report_backlog();
             }
         }
-        Ok(())
     }
 
     /// Builds the next group: fresh rounds first, then backlog rounds. It is empty while the broker blocks publishing.
@@ -163,8 +173,7 @@ impl<'a> Session<'a> {
     /// Encodes a round and adds its batches to the group. A reading that is too large is reported as lost instead.
     fn add_round(&self, group: &mut Group, round: &Undelivered, origin: Origin) {
         for encoded in self.publisher.encode_batches(&round.batch) {
-            if encoded.bodies.is_empty() {
-                // The reading is too large, so retrying is pointless.
+            if encoded.is_too_large() {
                 let reason = Undeliverable::TooLarge;
                 let readings = encoded.batch.len();
                 (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
@@ -186,14 +195,14 @@ impl<'a> Session<'a> {
         group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<(), ConnectionLost> {
-        self.send_once(group, events).await?;
+        self.send_and_keep_unroutable(group, events).await?;
         if group.is_empty() {
             return Ok(());
         }
         // The remaining batches were unroutable, which means that the queue was deleted. Declare it again.
         let topic = &self.publisher.target.topic;
         declare_topic_queue(&self.publisher.broker, self.link, topic).await?;
-        self.send_once(group, events).await?;
+        self.send_and_keep_unroutable(group, events).await?;
         if group.is_empty() {
             return Ok(());
         }
@@ -206,42 +215,48 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Sends a group once. Only unroutable batches remain in `group`.
-    async fn send_once(
+    /// Sends a group once. Confirmed batches are reported, rejected ones move to the backlog, and unroutable ones stay
+    /// in `group`.
+    async fn send_and_keep_unroutable(
         &mut self,
         group: &mut Vec<InFlight>,
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<(), ConnectionLost> {
-        let Unconfirmed { returned, refused } = self.await_confirms(group, events).await?;
+        let FailedBodies {
+            unroutable,
+            rejected,
+        } = self.publish_with_timeout(group, events).await?;
         // Open a new channel if everything was rejected. RabbitMQ 3.10 keeps rejecting messages on a channel that was
         // opened while a quorum queue had no leader.
-        let is_all_refused =
-            !refused.is_empty() && group.iter().all(|flight| flight.is_among(&refused));
-        if is_all_refused {
+        let is_all_rejected = !rejected.is_empty()
+            && group
+                .iter()
+                .all(|in_flight| in_flight.has_body_in(&rejected));
+        if is_all_rejected {
             self.channel = self.link.confirming_channel().await?;
         }
-        for flight in std::mem::take(group) {
-            if flight.is_among(&returned) {
-                group.push(flight);
-            } else if flight.is_among(&refused) {
-                let batch = flight.encoded.batch;
-                let tries = flight.tries.saturating_add(1);
+        for in_flight in std::mem::take(group) {
+            if in_flight.has_body_in(&unroutable) {
+                group.push(in_flight);
+            } else if in_flight.has_body_in(&rejected) {
+                let batch = in_flight.encoded.batch;
+                let tries = in_flight.tries.saturating_add(1);
                 self.publisher
                     .move_to_backlog(batch, Undeliverable::Refused, tries);
                 self.retry_backlog_at = clock::now() + REFUSED_PAUSE;
             } else {
-                self.report_confirmed(&flight.encoded);
+                self.report_confirmed(&in_flight.encoded);
             }
         }
         Ok(())
     }
 
     /// Publishes a group and waits for its confirms, moving stale rounds to the backlog in the meantime.
-    async fn await_confirms(
+    async fn publish_with_timeout(
         &mut self,
         group: &[InFlight],
         events: &mut (impl Stream<Item = Event> + Unpin),
-    ) -> Result<Unconfirmed, ConnectionLost> {
+    ) -> Result<FailedBodies, ConnectionLost> {
         let declared = &self.publisher.broker.settings().declared;
         let exchange = self.link.exchange(declared).to_owned();
         let queue = Queue::of_topic(&self.publisher.target.topic).name;
@@ -250,11 +265,11 @@ impl<'a> Session<'a> {
         let mut waiting_since = clock::now();
         loop {
             tokio::select! {
-                unconfirmed = &mut publishing => return Ok(unconfirmed?),
+                failed = &mut publishing => return Ok(failed?),
                 event = events.next() => self.handle_event(event)?,
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            self.publisher.expire_stale_rounds();
+            self.publisher.move_stale_rounds_to_backlog();
             let now = clock::now();
             if self.is_blocked {
                 // The confirm timeout doesn't run while the broker blocks publishing.
@@ -268,7 +283,8 @@ impl<'a> Session<'a> {
                     reason: Undeliverable::Late,
                 });
             }
-            if self.publisher.is_past_drain_limit() {
+            self.publisher.start_drain_timer_if_closed();
+            if self.publisher.is_past_drain_deadline() {
                 return Err(ConnectionLost::new(
                     &"shutdown timed out while waiting for publisher confirms",
                 ));
@@ -288,11 +304,12 @@ impl<'a> Session<'a> {
         });
     }
 
-    /// Abandons a group after a connection error. Fresh rounds go to the backlog, and backlog rounds stay there.
+    /// Abandons a group after a connection error. Fresh rounds go to the backlog. Rounds from the backlog are still in
+    /// it, because `peek` does not remove them, so they are only reported.
     fn abandon_group(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
-        for flight in group {
-            let batch = flight.encoded.batch;
-            match flight.origin {
+        for in_flight in group {
+            let batch = in_flight.encoded.batch;
+            match in_flight.origin {
                 Origin::Live => {
                     let tries = 1;
                     self.publisher.move_to_backlog(batch, reason, tries);
@@ -333,20 +350,21 @@ async fn publish(
     exchange: &str,
     queue: &str,
     group: &[InFlight],
-) -> lapin::Result<Unconfirmed> {
+) -> lapin::Result<FailedBodies> {
     let options = BasicPublishOptions {
         // Makes the broker return an unroutable message instead of silently dropping it.
         mandatory: true,
         immediate: false,
     };
-    let mut sent = Vec::new();
-    for flight in group {
+    let mut pending_confirms = Vec::new();
+    for in_flight in group {
         // Backlog rounds go only to the history queue, so that old readings never reach the queues for current state.
-        let exchange = match flight.origin {
+        let exchange = match in_flight.origin {
             Origin::Live => exchange,
             Origin::Backlog => DEFAULT_EXCHANGE,
         };
-        for body in &flight.encoded.bodies {
+        for body in &in_flight.encoded.bodies {
+            // The queue's name is also the routing key that the queue is bound with.
             let publishing = channel.basic_publish(
                 exchange.into(),
                 queue.into(),
@@ -354,20 +372,20 @@ async fn publish(
                 body,
                 message_properties(),
             );
-            sent.push((body, publishing.await?));
+            pending_confirms.push((body, publishing.await?));
         }
     }
-    let mut unconfirmed = Unconfirmed::default();
-    for (body, confirm) in sent {
+    let mut failed = FailedBodies::default();
+    for (body, confirm) in pending_confirms {
         let confirm = confirm.await?;
         if !confirm.is_ack() {
-            unconfirmed.refused.push(body.clone());
+            failed.rejected.push(body.clone());
         }
         if let Some(returned) = confirm.take_message() {
-            unconfirmed.returned.push(returned.delivery.data);
+            failed.unroutable.push(returned.delivery.data);
         }
     }
-    Ok(unconfirmed)
+    Ok(failed)
 }
 
 /// The AMQP properties that oslo.messaging sets on a message.

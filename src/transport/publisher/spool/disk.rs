@@ -26,10 +26,13 @@ const QUARANTINED_MAX: usize = 4;
 /// Maximum length of the readable part of a spool directory's name. The rest of the name is a digest.
 const NAME_CHARS_MAX: usize = 64;
 
+/// The number of hexadecimal digits of the digest in a spool directory's name.
+const DIGEST_DIGITS: usize = 16;
+
 /// The file extension of a segment.
-const SEGMENT: &str = "seg";
+const SEGMENT_EXTENSION: &str = "seg";
 /// The file extension of a quarantined, damaged segment.
-const DAMAGED: &str = "damaged";
+const DAMAGED_EXTENSION: &str = "damaged";
 
 /// The spool directory of a publisher under `state_path`. Its name is a readable form of the publisher's URL, followed
 /// by a digest of the full URL.
@@ -41,7 +44,7 @@ pub fn folder_of(state_path: &Path, publisher: &str) -> PathBuf {
         .join("-");
     let readable: String = readable.chars().take(NAME_CHARS_MAX).collect();
     let mut digest = base16ct::lower::encode_string(&Sha256::digest(publisher.as_bytes()));
-    digest.truncate(16);
+    digest.truncate(DIGEST_DIGITS);
     state_path
         .join("spool")
         .join(format!("{readable}.{digest}"))
@@ -62,14 +65,17 @@ pub fn used(dir: &Path) -> io::Result<Used> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Used::default()),
         other => other?,
     };
+    // Fail if the spool has a format that this build does not support.
     version::check(dir)?;
     let mut used = Used::default();
     for entry in entries {
         let path = entry?.path();
         match path.extension().and_then(OsStr::to_str) {
             // The segment may have been sent and deleted in the meantime.
-            Some(SEGMENT) => used.bytes += fs::metadata(&path).map_or(0, |metadata| metadata.len()),
-            Some(DAMAGED) => used.damaged += 1,
+            Some(SEGMENT_EXTENSION) => {
+                used.bytes += fs::metadata(&path).map_or(0, |metadata| metadata.len())
+            }
+            Some(DAMAGED_EXTENSION) => used.damaged += 1,
             _ => {}
         }
     }
@@ -85,7 +91,7 @@ pub struct DiskFolder {
     /// The file that records the position up to which records have been sent.
     progress: File,
     /// The number and the open file of the segment that is being written.
-    writing: Option<(u64, File)>,
+    open_segment: Option<(u64, File)>,
 }
 
 impl DiskFolder {
@@ -111,7 +117,7 @@ impl DiskFolder {
             path: path.to_owned(),
             _lock: lock,
             progress: open_or_create(&path.join("progress"))?,
-            writing: None,
+            open_segment: None,
         })
     }
 
@@ -143,17 +149,17 @@ impl DiskFolder {
             .create(true)
             .truncate(true)
             .mode(0o600)
-            .open(self.segment_path(segment, SEGMENT))
+            .open(self.segment_path(segment, SEGMENT_EXTENSION))
     }
 }
 
 impl Folder for DiskFolder {
     fn segments(&mut self) -> io::Result<Vec<u64>> {
-        self.list_segment_numbers(SEGMENT)
+        self.list_segment_numbers(SEGMENT_EXTENSION)
     }
 
     fn read(&mut self, from: Position, most: usize) -> io::Result<Vec<u8>> {
-        let mut file = File::open(self.segment_path(from.segment, SEGMENT))?;
+        let mut file = File::open(self.segment_path(from.segment, SEGMENT_EXTENSION))?;
         file.seek(SeekFrom::Start(to_u64(from.offset)))?;
         let mut bytes = Vec::new();
         file.take(to_u64(most)).read_to_end(&mut bytes)?;
@@ -161,13 +167,14 @@ impl Folder for DiskFolder {
     }
 
     fn append(&mut self, at: Position, bytes: &[u8]) -> io::Result<()> {
-        let open_file = self.writing.take();
+        // The file is put back only after a successful write, so nothing can be appended behind a partial record.
+        let open_segment = self.open_segment.take();
         let is_new_segment = at.offset == 0;
         let file = if is_new_segment {
             self.create_segment(at.segment)?
         } else {
             // A segment is never reopened, so only the one that is still open can be continued.
-            match open_file {
+            match open_segment {
                 Some((segment, file)) if segment == at.segment => file,
                 _ => return Err(io::ErrorKind::NotFound.into()),
             }
@@ -179,33 +186,34 @@ impl Folder for DiskFolder {
             sync_dir(&self.path)?;
         }
         // Writing to a deleted file succeeds, but the data is lost when the file is closed.
-        if file.metadata()?.nlink() == 0 {
+        let is_deleted = file.metadata()?.nlink() == 0;
+        if is_deleted {
             let error = "the spool file was deleted while it was being written";
             return Err(io::Error::new(io::ErrorKind::NotFound, error));
         }
-        // Keep the file open for appending only after a successful write.
-        self.writing = Some((at.segment, file));
+        self.open_segment = Some((at.segment, file));
         Ok(())
     }
 
     fn remove(&mut self, segment: u64) -> io::Result<()> {
-        match fs::remove_file(self.segment_path(segment, SEGMENT)) {
+        match fs::remove_file(self.segment_path(segment, SEGMENT_EXTENSION)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         }
     }
 
+    /// Quarantines a damaged segment by renaming it, and deletes the oldest ones beyond [`QUARANTINED_MAX`].
     fn set_aside(&mut self, segment: u64) -> io::Result<()> {
-        let from = self.segment_path(segment, SEGMENT);
-        let to = self.segment_path(segment, DAMAGED);
+        let from = self.segment_path(segment, SEGMENT_EXTENSION);
+        let to = self.segment_path(segment, DAMAGED_EXTENSION);
         match fs::rename(from, to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         }
-        let quarantined = self.list_segment_numbers(DAMAGED)?;
+        let quarantined = self.list_segment_numbers(DAMAGED_EXTENSION)?;
         let surplus = quarantined.len().saturating_sub(QUARANTINED_MAX);
         for number in quarantined.into_iter().take(surplus) {
-            fs::remove_file(self.segment_path(number, DAMAGED))?;
+            fs::remove_file(self.segment_path(number, DAMAGED_EXTENSION))?;
         }
         Ok(())
     }

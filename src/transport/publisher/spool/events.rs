@@ -1,4 +1,4 @@
-//! Logs and counts the events of a publisher's spool.
+//! Logs and counts the events of a publisher's spool, the on-disk queue of readings that could not be delivered yet.
 
 use std::time::{Duration, Instant};
 
@@ -61,9 +61,9 @@ impl SpoolEvent {
             SpoolEvent::Lost(loss, readings) => {
                 let reason = loss.as_str();
                 LOST.add(&[publisher, reason], *readings);
-                if let Some(suppressed) =
-                    now_and_then("spool_lost", &format!("{publisher} {reason}"), now)
-                {
+                // Limit the rate of this warning. `suppressed` is the number of lines left out since the last one.
+                let rate_limit_key = format!("{publisher} {reason}");
+                if let Some(suppressed) = now_and_then("spool_lost", &rate_limit_key, now) {
                     tracing::warn!(
                         publisher,
                         readings,

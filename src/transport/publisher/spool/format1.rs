@@ -3,7 +3,7 @@
 //!
 //! A record is a 28-byte header and a msgpack list of readings. The header holds, in little-endian order: magic, body
 //! length (u32), reading count (u32), time in microseconds (i64), body checksum and header checksum. Each checksum is
-//! a CRC-32C that also covers the record's position.
+//! a CRC-32C that also covers the record's position, which is the number of its segment file and its offset in there.
 //!
 //! Pure: no I/O and no clock.
 
@@ -53,31 +53,26 @@ fn corrupt_length(bytes: &[u8]) -> usize {
 /// Decodes the position in a progress file, whose layout is: magic, segment (u64), offset (u64), checksum. Returns
 /// `None` if the file is corrupt.
 pub(super) fn read_progress(bytes: &[u8]) -> Option<Position> {
-    let (content, sum) = bytes.split_last_chunk()?;
+    let (content, stored_checksum) = bytes.split_last_chunk()?;
+    if CRC.checksum(content).to_le_bytes() != *stored_checksum {
+        return None;
+    }
     let mut fields = content.strip_prefix(PROGRESS_MAGIC)?;
-    let position = Position {
-        segment: u64::from_le_bytes(take_bytes(&mut fields)?),
-        offset: u64::from_le_bytes(take_bytes(&mut fields)?)
-            .try_into()
-            .ok()?,
-    };
-    (CRC.checksum(content).to_le_bytes() == *sum).then_some(position)
+    let segment = u64::from_le_bytes(take_bytes(&mut fields)?);
+    let offset = u64::from_le_bytes(take_bytes(&mut fields)?);
+    Some(Position {
+        segment,
+        offset: usize::try_from(offset).ok()?,
+    })
 }
 
 /// Decodes the record at the start of `bytes`, which was read from position `begin`. Returns `None` if the record is
 /// truncated or corrupt.
 fn decode_record(bytes: &[u8], begin: Position) -> Option<Decoded> {
-    let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
-    let (header, header_sum) = header.split_last_chunk()?;
-    let mut fields = header.strip_prefix(RECORD_MAGIC)?;
-    let length: usize = u32::from_le_bytes(take_bytes(&mut fields)?)
-        .try_into()
-        .ok()?;
-    let _count: [u8; 4] = take_bytes(&mut fields)?;
-    let at = UtcTime::from_unix_micros(i64::from_le_bytes(take_bytes(&mut fields)?));
-    let body_sum = fields;
-    let body = rest.get(..length)?;
-    if checksum(begin, header) != *header_sum || checksum(begin, body) != body_sum {
+    let (header, after_header) = bytes.split_at_checked(HEADER_BYTES)?;
+    let header = decode_header(header, begin)?;
+    let body = after_header.get(..header.body_bytes)?;
+    if checksum(begin, body) != header.body_checksum {
         return None;
     }
     let readings = msgpack::messages(body)
@@ -86,9 +81,34 @@ fn decode_record(bytes: &[u8], begin: Position) -> Option<Decoded> {
         .collect::<Option<_>>()?;
     Some(Decoded {
         begin,
-        end: begin.after(HEADER_BYTES + length),
-        at,
+        end: begin.after(HEADER_BYTES + header.body_bytes),
+        at: header.written_at,
         readings,
+    })
+}
+
+/// The fields of a record's header that are needed to read its body.
+struct Header {
+    body_bytes: usize,
+    written_at: UtcTime,
+    body_checksum: [u8; 4],
+}
+
+/// Decodes the header of the record at position `begin`. Returns `None` if it is corrupt.
+fn decode_header(header: &[u8], begin: Position) -> Option<Header> {
+    let (content, stored_checksum) = header.split_last_chunk()?;
+    if checksum(begin, content) != *stored_checksum {
+        return None;
+    }
+    let mut fields = content.strip_prefix(RECORD_MAGIC)?;
+    let body_bytes = u32::from_le_bytes(take_bytes(&mut fields)?);
+    let _reading_count = u32::from_le_bytes(take_bytes(&mut fields)?);
+    let unix_micros = i64::from_le_bytes(take_bytes(&mut fields)?);
+    let body_checksum = take_bytes(&mut fields)?;
+    Some(Header {
+        body_bytes: usize::try_from(body_bytes).ok()?,
+        written_at: UtcTime::from_unix_micros(unix_micros),
+        body_checksum,
     })
 }
 

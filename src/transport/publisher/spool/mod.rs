@@ -7,8 +7,8 @@
 //! oldest round that is not being written is dropped.
 //!
 //! A round is the batch of readings from one poll. Normally, an undelivered round moves through these stages: it waits
-//! in memory (`waiting`), the worker writes it to disk as a record and later reads it back (`ready`), the publisher
-//! takes it (`handed_out`), and after the broker's confirmation the worker deletes the record.
+//! in memory (`to_write`), the worker writes it to disk as a record and later reads it back (`read_ahead`), the
+//! publisher takes it (`in_flight`), and after the broker's confirmation the worker deletes the record.
 
 pub mod disk;
 pub mod events;
@@ -57,22 +57,22 @@ pub struct Spool {
 #[derive(Default)]
 struct State {
     /// Rounds that are only in memory, oldest first.
-    waiting: VecDeque<Batch>,
-    /// How many of the oldest rounds in `waiting` the worker is writing.
-    writing: usize,
+    to_write: VecDeque<Batch>,
+    /// How many of the oldest rounds in `to_write` the worker is writing.
+    being_written: usize,
     /// Rounds read ahead from disk that the publisher has not requested yet, oldest first. Each comes with the end
     /// position of its record.
-    ready: VecDeque<(Position, Batch)>,
+    read_ahead: VecDeque<(Position, Batch)>,
     /// Rounds handed to the publisher and not yet confirmed as sent, in order.
-    handed_out: VecDeque<HandedOut>,
-    /// The number assigned to the last round in `handed_out`. Numbering starts at 1.
+    in_flight: VecDeque<InFlight>,
+    /// The number assigned to the last round in `in_flight`. Numbering starts at 1.
     last_round_number: u64,
     /// All records before this position have been sent. The worker resets this field to `None` when it takes the value.
     sent_until: Option<Position>,
     /// The size and contents of the store on disk.
     stats: Stats,
-    /// When the worker last accessed the disk, and the age of the oldest record at that time.
-    oldest: Option<(Instant, Duration)>,
+    /// The age of the oldest record when the worker last accessed the disk.
+    oldest_record: Option<MeasuredAge>,
     /// Whether the disk worked when the worker last used it.
     is_disk_working: bool,
     /// When the worker began its current task.
@@ -83,8 +83,15 @@ struct State {
     is_closed: bool,
 }
 
+/// An age, and the time at which it was measured.
+#[derive(Clone, Copy)]
+struct MeasuredAge {
+    age: Duration,
+    measured_at: Instant,
+}
+
 /// A round that was handed to the publisher.
-struct HandedOut {
+struct InFlight {
     /// The round number, which the publisher passes to [`Backlog::sent`].
     number: u64,
     /// The record's end position on disk, or `None` if the round is only in memory.
@@ -92,7 +99,7 @@ struct HandedOut {
     batch: Batch,
 }
 
-impl HandedOut {
+impl InFlight {
     fn is_only_in_memory(&self) -> bool {
         self.end.is_none()
     }
@@ -100,8 +107,8 @@ impl HandedOut {
 
 /// One unit of work for the I/O thread.
 struct Task {
-    /// The rounds to write.
-    group: Vec<Batch>,
+    /// Copies of the oldest rounds in `State::to_write`.
+    rounds_to_write: Vec<Batch>,
     /// All records before this position have been sent and may be deleted.
     sent_until: Option<Position>,
     /// The number of rounds to read ahead.
@@ -127,8 +134,8 @@ impl Spool {
     /// Returns a snapshot of the spool. `works` is false until the worker has opened the disk.
     pub fn view(&self, now: Instant) -> SpoolView {
         let state = self.state.lock();
-        let oldest = match state.oldest {
-            Some((measured_at, age)) if state.stats.records > 0 => {
+        let oldest = match state.oldest_record {
+            Some(MeasuredAge { age, measured_at }) if state.stats.records > 0 => {
                 Some(age + now.saturating_duration_since(measured_at))
             }
             _ => None,
@@ -137,8 +144,8 @@ impl Spool {
             bytes: state.stats.bytes,
             readings: state.stats.readings,
             oldest,
-            waiting: state.unwritten_rounds(),
-            works: state.is_usable(now),
+            waiting: state.rounds_only_in_memory(),
+            works: state.is_disk_usable(now),
         }
     }
 
@@ -149,14 +156,15 @@ impl Spool {
         loop {
             let now = clock::now();
             let time_left = due.saturating_duration_since(now);
-            let is_due = time_left.is_zero() || state.is_closed;
+            // At shutdown, a failed disk gets one last attempt without waiting.
+            let is_retry_due = time_left.is_zero() || state.is_closed;
             // After a failure, writing waits until the retry is due.
-            let can_write = state.is_disk_working && !state.waiting.is_empty();
+            let can_write = state.is_disk_working && !state.to_write.is_empty();
             // Refill the read-ahead buffer only once it is half empty.
-            let can_read_ahead = has_unread && state.ready.len() <= READY_MAX / 2;
+            let can_read_ahead = has_unread && state.read_ahead.len() <= READY_MAX / 2;
             let has_work = can_write || can_read_ahead || state.deletable_until().is_some();
-            if is_due || has_work {
-                return state.begin_task(is_due, now);
+            if is_retry_due || has_work {
+                return state.begin_task(is_retry_due, now);
             }
             self.changed.wait_for(&mut state, time_left);
         }
@@ -186,8 +194,9 @@ impl Spool {
         }
     }
 
-    /// Wakes the worker, and reports a hung disk once if the worker has been busy for too long.
-    fn wake_worker_and_check_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
+    /// Releases the lock and wakes the worker. Also reports a hung disk, once, because a worker that is stuck in disk
+    /// I/O cannot do so itself.
+    fn wake_worker_and_report_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
         let is_new_hang = state.is_hung(now) && !state.failure_is_reported;
         if is_new_hang {
             state.failure_is_reported = true;
@@ -206,17 +215,14 @@ impl Spool {
 impl Backlog for Arc<Spool> {
     fn put(&mut self, round: Undelivered, now: Instant) -> usize {
         let mut state = self.state.lock();
-        state.waiting.push_back(round.batch);
+        state.to_write.push_back(round.batch);
         let mut dropped = 0;
-        if state.unwritten_rounds() > self.rounds_max {
-            // Don't drop a round that is being written, because it may be on disk in a moment.
-            let after_writing = state.writing;
-            dropped = state
-                .waiting
-                .remove(after_writing)
-                .map_or(0, |batch| batch.len());
+        if state.rounds_only_in_memory() > self.rounds_max
+            && let Some(oldest) = state.remove_oldest_not_being_written()
+        {
+            dropped = oldest.len();
         }
-        self.wake_worker_and_check_hang(state, now);
+        self.wake_worker_and_report_hang(state, now);
         if dropped > 0 {
             (self.on_event)(SpoolEvent::Lost(SpoolLoss::Disk, dropped));
         }
@@ -226,13 +232,13 @@ impl Backlog for Arc<Spool> {
     fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)> {
         let mut state = self.state.lock();
         // Rounds that were handed out but not yet sent are returned again, so fetch only the difference.
-        while state.handed_out.len() < most
+        while state.in_flight.len() < most
             && let Some(round) = state.take_next_round(now)
         {
-            state.handed_out.push_back(round);
+            state.in_flight.push_back(round);
         }
         let rounds = state
-            .handed_out
+            .in_flight
             .iter()
             .take(most)
             .map(|round| {
@@ -242,21 +248,23 @@ impl Backlog for Arc<Spool> {
             })
             .collect();
         // Wake the worker, because the read-ahead buffer has room again.
-        self.wake_worker_and_check_hang(state, now);
+        self.wake_worker_and_report_hang(state, now);
         rounds
     }
 
+    /// Forgets the rounds up to `number`, and asks the worker to delete their records.
     fn sent(&mut self, number: u64) {
         let state = &mut *self.state.lock();
         let count = state
-            .handed_out
+            .in_flight
             .partition_point(|round| round.number <= number);
-        for round in state.handed_out.drain(..count) {
+        for round in state.in_flight.drain(..count) {
             // A round that was sent from memory has no record to delete.
             if round.is_only_in_memory() {
                 continue;
             }
             state.sent_until = state.sent_until.max(round.end);
+            // Update the statistics now, so that `len` is right before the worker has deleted the record.
             state.stats.records = state.stats.records.saturating_sub(1);
             state.stats.readings = state.stats.readings.saturating_sub(round.batch.len());
         }
@@ -270,7 +278,7 @@ impl Backlog for Arc<Spool> {
 
     fn len(&self) -> usize {
         let state = self.state.lock();
-        state.stats.records + state.unwritten_rounds()
+        state.stats.records + state.rounds_only_in_memory()
     }
 
     fn is_kept(&self) -> bool {
@@ -283,10 +291,10 @@ impl Backlog for Arc<Spool> {
         // Rounds that were handed out from memory and never confirmed exist nowhere else, so queue them for writing.
         // They are older than the other waiting rounds, so they go to the front, behind only those that the worker is
         // writing now. Inserting them in reverse at one index keeps their order.
-        let after_writing = state.writing;
-        for round in std::mem::take(&mut state.handed_out).into_iter().rev() {
+        let first_not_being_written = state.being_written;
+        for round in std::mem::take(&mut state.in_flight).into_iter().rev() {
             if round.is_only_in_memory() {
-                state.waiting.insert(after_writing, round.batch);
+                state.to_write.insert(first_not_being_written, round.batch);
             }
         }
         state.is_closed = true;
@@ -297,25 +305,33 @@ impl Backlog for Arc<Spool> {
 
 impl State {
     /// Returns the number of rounds that are not on disk.
-    fn unwritten_rounds(&self) -> usize {
+    fn rounds_only_in_memory(&self) -> usize {
         let unwritten = self
-            .handed_out
+            .in_flight
             .iter()
             .filter(|round| round.is_only_in_memory());
-        self.waiting.len() + unwritten.count()
+        self.to_write.len() + unwritten.count()
+    }
+
+    /// Removes the oldest round from `to_write`, skipping those that the worker is writing and that may be on disk in a
+    /// moment.
+    fn remove_oldest_not_being_written(&mut self) -> Option<Batch> {
+        self.to_write.remove(self.being_written)
     }
 
     /// Removes the next round for the publisher, and gives it a number. A round that is not on disk yet is taken only
     /// while the disk is unusable.
-    fn take_next_round(&mut self, now: Instant) -> Option<HandedOut> {
-        let (end, batch) = match self.ready.pop_front() {
-            Some((end, batch)) => (Some(end), batch),
-            None if self.is_usable(now) => return None,
-            // Skip the rounds that the worker is writing.
-            None => (None, self.waiting.remove(self.writing)?),
+    fn take_next_round(&mut self, now: Instant) -> Option<InFlight> {
+        let (end, batch) = if let Some((end, batch)) = self.read_ahead.pop_front() {
+            (Some(end), batch)
+        } else if self.is_disk_usable(now) {
+            // The worker will write the remaining rounds and read them back.
+            return None;
+        } else {
+            (None, self.remove_oldest_not_being_written()?)
         };
         self.last_round_number += 1;
-        Some(HandedOut {
+        Some(InFlight {
             number: self.last_round_number,
             end,
             batch,
@@ -328,20 +344,19 @@ impl State {
     /// publisher marks its record as sent and appends the round to the backlog again. Until that copy has been written,
     /// the old record is the only one that would survive a crash.
     fn deletable_until(&self) -> Option<Position> {
-        let sent_until = self.sent_until?;
-        if self.unwritten_rounds() == 0 {
-            Some(sent_until)
+        if self.sent_until.is_some() && self.rounds_only_in_memory() == 0 {
+            self.sent_until
         } else {
             None
         }
     }
 
-    /// Builds the worker's next task and marks it as started. `is_due` allows writing even if the disk failed last
-    /// time.
-    fn begin_task(&mut self, is_due: bool, now: Instant) -> Task {
-        let may_write = is_due || self.is_disk_working;
-        let group = if may_write {
-            self.next_group()
+    /// Builds the worker's next task and marks it as started. `is_retry_due` allows writing even if the disk failed
+    /// last time.
+    fn begin_task(&mut self, is_retry_due: bool, now: Instant) -> Task {
+        let may_write = is_retry_due || self.is_disk_working;
+        let rounds_to_write = if may_write {
+            self.next_rounds_to_write()
         } else {
             Vec::new()
         };
@@ -349,22 +364,22 @@ impl State {
         if sent_until.is_some() {
             self.sent_until = None;
         }
-        self.writing = group.len();
+        self.being_written = rounds_to_write.len();
         self.busy_since = Some(now);
         Task {
-            group,
+            rounds_to_write,
             sent_until,
-            rounds_to_read: READY_MAX.saturating_sub(self.ready.len()),
+            rounds_to_read: READY_MAX.saturating_sub(self.read_ahead.len()),
             may_write,
             is_closed: self.is_closed,
         }
     }
 
     /// Returns the oldest waiting rounds, up to [`GROUP_READINGS_MAX`] readings but at least one round.
-    fn next_group(&self) -> Vec<Batch> {
+    fn next_rounds_to_write(&self) -> Vec<Batch> {
         let mut group = Vec::new();
         let mut readings = 0;
-        for batch in &self.waiting {
+        for batch in &self.to_write {
             readings += batch.len();
             if readings > GROUP_READINGS_MAX && !group.is_empty() {
                 break;
@@ -376,13 +391,13 @@ impl State {
 
     /// Whether the worker of a closed spool goes on: the disk works, and something remains to be written or deleted.
     fn has_work_after_closing(&self) -> bool {
-        let has_work = !self.waiting.is_empty() || self.deletable_until().is_some();
+        let has_work = !self.to_write.is_empty() || self.deletable_until().is_some();
         self.is_disk_working && has_work
     }
 
     /// Marks the worker's task as finished.
     fn finish_task(&mut self) {
-        self.writing = 0;
+        self.being_written = 0;
         self.busy_since = None;
     }
 
@@ -392,7 +407,7 @@ impl State {
             .is_some_and(|since| now.saturating_duration_since(since) > HANG_LIMIT)
     }
 
-    fn is_usable(&self, now: Instant) -> bool {
+    fn is_disk_usable(&self, now: Instant) -> bool {
         self.is_disk_working && !self.is_hung(now)
     }
 }

@@ -1,5 +1,11 @@
 //! Encodes and decodes spool format 2: one line of text per record.
 //!
+//! ```text
+//! CHECKSUM WRITE_TIME [READING,READING,…]
+//! ```
+//!
+//! The write time is in Unix microseconds, and the readings are JSON. A *segment* is a numbered file of such lines.
+//!
 //! Each line starts with a checksum that also covers its segment and offset, so stale blocks that reappear after a
 //! power failure are never read as records. Each line is also preceded by a newline, so a corrupt record cannot damage
 //! its neighbours.
@@ -16,11 +22,17 @@ pub const READINGS_BYTES_MAX: usize = 65_535;
 /// Maximum number of readings in one record. A larger round is split into several records.
 pub const READINGS_MAX: usize = 256;
 
-/// The overhead of a record in bytes: newline, checksum, space, time, space, brackets, newline.
-const FRAME_BYTES: usize = 1 + 16 + 1 + 20 + 1 + 2 + 1;
+/// The number of hexadecimal digits in a checksum.
+const CHECKSUM_DIGITS: usize = 16;
+
+/// The number of digits to which the write time is padded.
+const TIME_DIGITS: usize = 20;
+
+/// The size of a record without its readings: checksum and time, two newlines, two spaces and two brackets.
+const OVERHEAD_BYTES: usize = CHECKSUM_DIGITS + TIME_DIGITS + "\n\n  []".len();
 
 /// Maximum size of a record in bytes.
-pub const RECORD_BYTES_MAX: usize = FRAME_BYTES + READINGS_BYTES_MAX;
+pub const RECORD_BYTES_MAX: usize = OVERHEAD_BYTES + READINGS_BYTES_MAX;
 
 /// A position in the spool: a segment, and an offset in its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -30,6 +42,12 @@ pub struct Position {
     /// The byte offset in the segment file.
     pub offset: usize,
 }
+
+/// The position that the checksum of the progress file covers, because that file is in no segment.
+const PROGRESS_POSITION: Position = Position {
+    segment: 0,
+    offset: 0,
+};
 
 impl Position {
     /// This position advanced by `bytes`.
@@ -57,6 +75,7 @@ impl Record {
         let mut too_large = 0;
         for reading in readings {
             let text = serde_json::to_string(reading).unwrap_or_default();
+            // The text is empty if the reading cannot be serialised. Such a reading is counted as too large.
             if text.is_empty() || text.len() > READINGS_BYTES_MAX {
                 too_large += 1;
                 continue;
@@ -80,12 +99,12 @@ impl Record {
 
     /// The record's size on disk in bytes.
     pub fn bytes(&self) -> usize {
-        FRAME_BYTES + self.text.len()
+        OVERHEAD_BYTES + self.text.len()
     }
 
     /// Encodes the record for writing at `position`, with the timestamp `at`.
     pub fn line(&self, position: Position, at: UtcTime) -> String {
-        let text = format!("{:020} [{}]", at.unix_micros(), self.text);
+        let text = format!("{:0TIME_DIGITS$} [{}]", at.unix_micros(), self.text);
         // The checksum covers the position of the line itself, which begins after the leading newline.
         format!("\n{}\n", with_checksum(position.after(1), &text))
     }
@@ -139,12 +158,12 @@ pub fn read_line(line: &[u8], position: Position) -> Option<(UtcTime, Vec<Readin
 /// Encodes the progress file, which records that everything before `done` was sent.
 pub fn progress(done: Position) -> String {
     let text = format!("{:020} {:020}", done.segment, done.offset);
-    with_checksum(Position::default(), &text)
+    with_checksum(PROGRESS_POSITION, &text)
 }
 
 /// Decodes the progress file. Returns `None` if it is corrupt.
 pub fn read_progress(text: &[u8]) -> Option<Position> {
-    let (segment, offset) = verify_checksum(text, Position::default())?.split_once(' ')?;
+    let (segment, offset) = verify_checksum(text, PROGRESS_POSITION)?.split_once(' ')?;
     Some(Position {
         segment: segment.parse().ok()?,
         offset: offset.parse().ok()?,
@@ -162,10 +181,10 @@ fn verify_checksum(line: &[u8], position: Position) -> Option<&str> {
     (stored_checksum == checksum(position, text)).then_some(text)
 }
 
-/// The first 16 hex digits of the SHA-256 of the position and text.
+/// The first hexadecimal digits of the SHA-256 of the position and text.
 fn checksum(Position { segment, offset }: Position, text: &str) -> String {
     let mut digits =
         base16ct::lower::encode_string(&Sha256::digest(format!("{segment} {offset} {text}")));
-    digits.truncate(16);
+    digits.truncate(CHECKSUM_DIGITS);
     digits
 }

@@ -109,10 +109,9 @@ pub struct Store<F> {
     /// The next segment's number. Numbers are never reused.
     next_segment: u64,
     /// The unsent records, oldest first.
-    records: VecDeque<IndexEntry>,
-    /// How many of the oldest `records` have been read but not yet marked as sent. This is also the index of the next
-    /// record to read.
-    read_count: usize,
+    unsent: VecDeque<IndexEntry>,
+    /// The index in `unsent` of the next record to read. The records before it are on their way to the broker.
+    next_to_read: usize,
     /// The progress that was last saved.
     saved_progress: Position,
     losses: Losses,
@@ -154,8 +153,8 @@ impl<F: Folder> Store<F> {
             can_append: false,
             // The progress may name a segment that no longer exists, whose number must not be reused.
             next_segment: last.max(sent_until.segment).saturating_add(1),
-            records: VecDeque::new(),
-            read_count: 0,
+            unsent: VecDeque::new(),
+            next_to_read: 0,
             saved_progress: sent_until,
             losses: Losses::default(),
         };
@@ -171,13 +170,15 @@ impl<F: Folder> Store<F> {
 
     /// Restores the read position after the store has been reopened. All records before `read` count as already read.
     pub fn resume(&mut self, read: Position) {
-        self.read_count = self.records.partition_point(|record| record.end <= read);
+        self.next_to_read = self.unsent.partition_point(|record| record.end <= read);
+        // Number new segments after `read`, so that their records are not mistaken for ones that were already read.
         self.next_segment = self.next_segment.max(read.segment.saturating_add(1));
     }
 
     /// Appends and syncs records, and returns how many were written. If the segment fills up, only some of the records
     /// are written. After an error, no record counts as appended.
     pub fn append(&mut self, records: &[Record], at: UtcTime) -> io::Result<usize> {
+        // Make room for the first record only. The caller calls again for the records that do not fit behind it.
         let first_bytes = records.first().map_or(0, Record::bytes);
         self.make_room(first_bytes);
         if !self.has_room(first_bytes) {
@@ -188,7 +189,7 @@ impl<F: Folder> Store<F> {
         let begin = self.append_position(first_bytes);
         let (text, new_entries) = self.encode_fitting(records, begin, at);
         self.write(begin, &text)?;
-        self.records.extend(&new_entries);
+        self.unsent.extend(&new_entries);
         Ok(new_entries.len())
     }
 
@@ -251,7 +252,8 @@ impl<F: Folder> Store<F> {
         self.can_append = false;
         self.dir.append(begin, text.as_bytes())?;
         self.can_append = true;
-        if begin.offset == 0 {
+        let is_new_segment = begin.offset == 0;
+        if is_new_segment {
             self.next_segment = begin.segment.saturating_add(1);
             self.segments.push_back(Segment {
                 number: begin.segment,
@@ -269,12 +271,12 @@ impl<F: Folder> Store<F> {
     pub fn read(&mut self, most: usize, now: UtcTime) -> io::Result<Vec<Stored>> {
         let mut stored = Vec::new();
         while stored.len() < most
-            && let Some(&record) = self.records.get(self.read_count)
+            && let Some(&record) = self.unsent.get(self.next_to_read)
         {
             let IndexEntry { begin, end, .. } = record;
             if is_too_old(&record, now) {
                 self.losses.too_old += record.readings;
-                self.records.remove(self.read_count);
+                self.unsent.remove(self.next_to_read);
                 continue;
             }
             let bytes = match self.dir.read(begin, end.offset - begin.offset) {
@@ -287,11 +289,11 @@ impl<F: Folder> Store<F> {
             // The bytes hold exactly one record. The result is `None` if that record is corrupt.
             let decoded = decode(&bytes, begin).into_iter().next().flatten();
             if let Some(Decoded { readings, .. }) = decoded {
-                self.read_count += 1;
+                self.next_to_read += 1;
                 stored.push(Stored { readings, end });
             } else {
                 self.losses.damaged += record.readings;
-                self.records.remove(self.read_count);
+                self.unsent.remove(self.next_to_read);
                 self.mark_damaged(begin.segment);
             }
         }
@@ -301,17 +303,22 @@ impl<F: Folder> Store<F> {
 
     /// Whether there are records that have not been read.
     pub fn has_unread(&self) -> bool {
-        self.read_count < self.records.len()
+        self.next_to_read < self.unsent.len()
     }
 
     /// Marks all records before `end` as sent. `end` is the end position of a record that was read. After an error, the
     /// next run may send those records again.
     pub fn sent(&mut self, end: Position) -> io::Result<()> {
-        let sent = self.records.partition_point(|record| record.end <= end);
-        self.records.drain(..sent);
-        self.read_count = self.read_count.saturating_sub(sent);
+        let sent_count = self.unsent.partition_point(|record| record.end <= end);
+        self.unsent.drain(..sent_count);
+        self.next_to_read = self.next_to_read.saturating_sub(sent_count);
         self.delete_finished_segments();
-        let sent_until = match self.records.front() {
+        self.save_progress()
+    }
+
+    /// Saves the position from which the next run must send, if it has changed.
+    fn save_progress(&mut self) -> io::Result<()> {
+        let sent_until = match self.unsent.front() {
             Some(oldest) => oldest.begin,
             None => self.next_segment_start(),
         };
@@ -324,11 +331,11 @@ impl<F: Folder> Store<F> {
 
     /// Drops expired records. Records that have already been read are kept and will still be sent.
     pub fn expire(&mut self, now: UtcTime) {
-        while let Some(record) = self.records.get(self.read_count)
+        while let Some(record) = self.unsent.get(self.next_to_read)
             && is_too_old(record, now)
         {
             self.losses.too_old += record.readings;
-            self.records.remove(self.read_count);
+            self.unsent.remove(self.next_to_read);
         }
         self.delete_finished_segments();
     }
@@ -342,9 +349,9 @@ impl<F: Folder> Store<F> {
     pub fn stats(&self) -> Stats {
         Stats {
             bytes: self.total_bytes(),
-            records: self.records.len(),
-            readings: self.records.iter().map(|record| record.readings).sum(),
-            oldest: self.records.iter().map(|record| record.at).min(),
+            records: self.unsent.len(),
+            readings: self.unsent.iter().map(|record| record.readings).sum(),
+            oldest: self.unsent.iter().map(|record| record.at).min(),
         }
     }
 
@@ -381,6 +388,7 @@ impl<F: Folder> Store<F> {
             segment: segment.number,
             offset,
         };
+        // The number of readings in unreadable data is unknown, so each failure counts as one lost reading.
         let Ok(bytes) = self.dir.read(from, SEGMENT_BYTES_MAX) else {
             segment.is_damaged = true;
             self.losses.damaged += 1;
@@ -393,7 +401,7 @@ impl<F: Folder> Store<F> {
                 self.losses.damaged += 1;
                 continue;
             };
-            self.records.push_back(IndexEntry {
+            self.unsent.push_back(IndexEntry {
                 begin: record.begin,
                 end: record.end,
                 readings: record.readings.len(),
@@ -404,17 +412,10 @@ impl<F: Folder> Store<F> {
 
     /// Drops the oldest segments until `bytes` more bytes fit. Records that were already read will still be sent.
     fn make_room(&mut self, bytes: usize) {
-        while self.is_full_for(bytes)
-            && let Some(oldest) = self.records.front().map(|record| record.begin.segment)
+        while self.needs_room_for(bytes)
+            && let Some(oldest) = self.oldest_needed_segment()
         {
-            let count = self
-                .records
-                .partition_point(|record| record.begin.segment <= oldest);
-            // Drop all records of the oldest segment. Only the unread ones count as lost, because the others are
-            // already in memory and on their way to the broker.
-            let unread = self.records.drain(..count).skip(self.read_count);
-            self.losses.full += unread.map(|record| record.readings).sum::<usize>();
-            self.read_count = self.read_count.saturating_sub(count);
+            self.drop_records_up_to_segment(oldest);
             let segments_before = self.segments.len();
             self.delete_finished_segments();
             // If nothing could be deleted, dropping more records would not free any space.
@@ -424,12 +425,31 @@ impl<F: Folder> Store<F> {
         }
     }
 
+    /// Removes the records of this and all earlier segments from the index. Only the unread ones count as lost, because
+    /// the others are already in memory and on their way to the broker.
+    fn drop_records_up_to_segment(&mut self, segment: u64) {
+        let count = self
+            .unsent
+            .partition_point(|record| record.begin.segment <= segment);
+        let unread = self.unsent.drain(..count).skip(self.next_to_read);
+        let lost_readings: usize = unread.map(|record| record.readings).sum();
+        self.losses.full += lost_readings;
+        self.next_to_read = self.next_to_read.saturating_sub(count);
+    }
+
+    /// Returns the number of the segment that holds the oldest unsent record.
+    fn oldest_needed_segment(&self) -> Option<u64> {
+        self.unsent.front().map(|record| record.begin.segment)
+    }
+
     /// Deletes the oldest segments that have no unsent records. A failed deletion is retried later.
     fn delete_finished_segments(&mut self) {
-        let oldest = self.records.front().map(|record| record.begin.segment);
-        while let Some(segment) = self.segments.front()
-            && oldest.is_none_or(|oldest| segment.number < oldest)
-        {
+        let oldest_needed = self.oldest_needed_segment();
+        while let Some(segment) = self.segments.front() {
+            let is_needed = oldest_needed.is_some_and(|oldest| segment.number >= oldest);
+            if is_needed {
+                return;
+            }
             // The segment that is being written is about to be deleted, so the next record needs a new one.
             if self.segments.len() == 1 {
                 self.can_append = false;
@@ -463,7 +483,7 @@ impl<F: Folder> Store<F> {
     }
 
     /// Whether `bytes` more bytes would exceed the size limit, or the number of segments is at its limit.
-    fn is_full_for(&self, bytes: usize) -> bool {
+    fn needs_room_for(&self, bytes: usize) -> bool {
         !self.has_room(bytes) || self.segments.len() >= SEGMENTS_MAX
     }
 

@@ -12,8 +12,8 @@ use ha_support::clock;
 
 use super::events::{SpoolEvent, SpoolLoss};
 use super::record::{Position, Record};
-use super::store::{Folder, Losses, Store, Stored};
-use super::{Spool, Task};
+use super::store::{Folder, Losses, Stats, Store, Stored};
+use super::{MeasuredAge, Spool, Task};
 use crate::publisher::queue::Batch;
 
 /// The initial pause before retrying after a disk error.
@@ -38,11 +38,11 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         started: clock::now(),
         retry_pause: PAUSE_FIRST,
         // The first task is due immediately, and opens the store.
-        due: clock::now(),
+        next_task_due: clock::now(),
     };
     loop {
         let has_unread = worker.store.as_ref().is_some_and(Store::has_unread);
-        let task = spool.next_task(worker.due, has_unread);
+        let task = spool.next_task(worker.next_task_due, has_unread);
         let result = worker.run_task(&task);
         spool.state.lock().finish_task();
         match result {
@@ -54,7 +54,8 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         }
         let mut state = spool.state.lock();
         if task.is_closed && !state.has_work_after_closing() {
-            let unwritten = std::mem::take(&mut state.waiting);
+            // Any round that is still in memory could not be written, and is lost.
+            let unwritten = std::mem::take(&mut state.to_write);
             drop(state);
             let lost = unwritten.iter().map(|batch| batch.len()).sum();
             worker.report_lost(SpoolLoss::Disk, lost);
@@ -83,14 +84,16 @@ struct Worker<'a, F, O> {
     /// The delay before the next retry. It doubles with each consecutive disk error.
     retry_pause: Duration,
     /// When to run a task even if the publisher has no work: to retry after an error, or to drop expired records.
-    due: Instant,
+    next_task_due: Instant,
 }
 
 impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     /// Performs a task, opening the store first if necessary, and passes the results to the spool.
     fn run_task(&mut self, task: &Task) -> io::Result<()> {
-        self.sent_until = self.sent_until.max(task.sent_until.unwrap_or_default());
-        let now = self.now();
+        if let Some(sent_until) = task.sent_until {
+            self.sent_until = self.sent_until.max(sent_until);
+        }
+        let now = self.steady_utc();
         let mut store = match self.store.take() {
             Some(store) => store,
             None => self.open_store()?,
@@ -98,8 +101,9 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         store.expire(now);
         // Attempt all three steps, and return their errors only at the end. On a full disk writing fails, but reading
         // and deleting must go on, because only they free space.
+        // `Store::sent` deletes the records before the given position.
         let delete_result = store.sent(self.sent_until);
-        let write_result = self.write_group(&mut store, &task.group, now);
+        let write_result = self.write_rounds(&mut store, &task.rounds_to_write, now);
         let read_result = store.read(task.rounds_to_read, now);
         self.report_store_losses(store.losses());
         let stats = store.stats();
@@ -107,19 +111,22 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
 
         let state = &mut *self.spool.state.lock();
         // The rounds of this task are on disk now, so their copies in memory can go. After a failed write, they stay in
-        // `waiting` for the next attempt.
+        // `to_write` for the next attempt.
         if write_result.is_ok() {
-            state.waiting.drain(..state.writing);
-            state.writing = 0;
+            state.to_write.drain(..state.being_written);
+            state.being_written = 0;
         }
-        let age = stats.oldest.map_or(0.0, |oldest| now.seconds_since(oldest));
-        state.oldest = Some((clock::now(), Duration::from_secs_f64(age.max(0.0))));
+        state.oldest_record = Some(MeasuredAge {
+            age: age_of_oldest_record(&stats, now),
+            measured_at: clock::now(),
+        });
         state.stats = stats;
         for Stored { readings, end } in read_result? {
             self.read_until = end;
-            state.ready.push_back((end, readings.into()));
+            state.read_ahead.push_back((end, readings.into()));
         }
-        write_result.and(delete_result)
+        write_result?;
+        delete_result
     }
 
     /// Opens the store, and continues reading where this run left off.
@@ -130,26 +137,26 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         Ok(store)
     }
 
-    /// Writes a group of rounds, with a single sync if it fits in one segment.
-    fn write_group(&self, store: &mut Store<F>, group: &[Batch], now: UtcTime) -> io::Result<()> {
+    /// Writes rounds, with a single sync if they fit in one segment.
+    fn write_rounds(&self, store: &mut Store<F>, rounds: &[Batch], now: UtcTime) -> io::Result<()> {
         let mut records = Vec::new();
         let mut too_large = 0;
-        for batch in group {
+        for batch in rounds {
             let (batch_records, left_out) = Record::of(batch);
             records.extend(batch_records);
             too_large += left_out;
         }
         let mut unwritten = records.as_slice();
         while !unwritten.is_empty() {
-            let taken = store.append(unwritten, now)?;
-            unwritten = unwritten.get(taken..).unwrap_or_default();
+            let appended = store.append(unwritten, now)?;
+            unwritten = unwritten.get(appended..).unwrap_or_default();
         }
         let written: usize = records.iter().map(|record| record.readings).sum();
         if written > 0 {
             (self.spool.on_event)(SpoolEvent::Written(written));
         }
         self.report_lost(SpoolLoss::TooLarge, too_large);
-        for batch in group {
+        for batch in rounds {
             (self.spool.on_event)(SpoolEvent::Accepted(batch.clone()));
         }
         Ok(())
@@ -159,23 +166,23 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     fn handle_success(&mut self) {
         self.spool.record_disk_working();
         self.retry_pause = PAUSE_FIRST;
-        self.due = clock::now() + EXPIRE_PERIOD;
+        self.next_task_due = clock::now() + EXPIRE_PERIOD;
     }
 
     /// Records a disk error, and schedules the retry.
     fn handle_failure(&mut self, error: &io::Error) {
         // A full or read-only disk leaves the files unchanged. After any other error, the next task reopens the store.
-        let is_intact = matches!(
+        let are_files_intact = matches!(
             error.kind(),
             io::ErrorKind::StorageFull
                 | io::ErrorKind::QuotaExceeded
                 | io::ErrorKind::ReadOnlyFilesystem
         );
-        if !is_intact {
+        if !are_files_intact {
             self.store = None;
         }
         self.spool.record_disk_failure(error.to_string());
-        self.due = clock::now() + self.retry_pause;
+        self.next_task_due = clock::now() + self.retry_pause;
         self.retry_pause = (self.retry_pause * 2).min(PAUSE_LIMIT);
     }
 
@@ -197,9 +204,17 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     }
 
     /// Returns the wall-clock time at startup plus the monotonic time that has passed since.
-    fn now(&self) -> UtcTime {
+    fn steady_utc(&self) -> UtcTime {
         let elapsed = clock::now().saturating_duration_since(self.started);
         let micros = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
         UtcTime::from_unix_micros(self.started_utc.unix_micros().saturating_add(micros))
+    }
+}
+
+/// Returns zero if there is no record, or if its write time is in the future.
+fn age_of_oldest_record(stats: &Stats, now: UtcTime) -> Duration {
+    match stats.oldest {
+        Some(written_at) => Duration::from_secs_f64(now.seconds_since(written_at).max(0.0)),
+        None => Duration::ZERO,
     }
 }
