@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use ha_model::{UtcTime, Value, uuid};
 use serde::{Serialize, Serializer};
 
-use super::msgpack::Message as Decoded;
+use super::msgpack::Message;
 use super::{Refusal, json};
 
 /// Maximum size of an AMQP body. One poll of an agent yields a few hundred messages of 0.7 kB each, and Ceilometer's
@@ -52,12 +52,13 @@ pub fn encode<K: AsRef<str>>(
     notification: &Notification<'_>,
     messages: &[Vec<(K, Value)>],
 ) -> Option<Vec<u8>> {
+    let uuid_version = 4;
     let inner = NotificationJson {
-        message_id: uuid(notification.id, 4),
+        message_id: uuid(notification.id, uuid_version),
         publisher_id: format!("telemetry.publisher.{}", notification.host),
         event_type: notification.event_type,
         priority: "SAMPLE",
-        payload: messages.iter().map(|message| Message(message)).collect(),
+        payload: messages.iter().map(|message| JsonObject(message)).collect(),
         timestamp: notification.at.to_sql_text(),
         unique_id: format!("{:032x}", notification.id),
     };
@@ -86,23 +87,28 @@ pub(super) fn unwrap_notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> 
         return Err(Refusal::TooLarge);
     }
     let text = std::str::from_utf8(body).map_err(|_| Refusal::BadText)?;
-    let [Some(message), Some(version)] = find_members(text, ["oslo.message", "oslo.version"])?
-    else {
+    let envelope_members = find_members(text, ["oslo.message", "oslo.version"])?;
+    let [Some(message), Some(version)] = envelope_members else {
         return Ok(Cow::Borrowed(text));
     };
-    // Minor versions are backward compatible.
     let version = json::decode_string(version)?;
-    let is_supported = version.is_some_and(|text| text.split('.').next() == Some("2"));
-    match json::decode_string(message)? {
+    let notification = json::decode_string(message)?;
+    let is_supported = version.as_deref().is_some_and(is_supported_version);
+    match notification {
         Some(text) if is_supported => Ok(Cow::Owned(text.into_owned())),
         _ => Err(Refusal::NotAnEnvelope),
     }
 }
 
+/// Whether an envelope's major version is 2. Minor versions are backward compatible.
+fn is_supported_version(version: &str) -> bool {
+    version.split('.').next() == Some("2")
+}
+
 impl Body<'_> {
     /// Decodes the messages lazily, without verifying them. An invalid message does not affect the others. Only one
     /// decoded message is in memory at a time, unless the caller keeps them.
-    pub fn messages(&self) -> impl Iterator<Item = Result<Decoded<'_>, Refusal>> {
+    pub fn messages(&self) -> impl Iterator<Item = Result<Message<'_>, Refusal>> {
         // Take one message more than allowed, so that all of the excess counts as one rejection.
         json::decode_messages(&self.0)
             .take(BODY_MESSAGES_MAX + 1)
@@ -130,14 +136,15 @@ fn find_members<'a, const N: usize>(
 ) -> Result<[Option<&'a str>; N], Refusal> {
     let mut members: [Option<&'a str>; N] = [None; N];
     json::for_each_member(text, |key, value| {
-        let index = names.iter().position(|name| *name == key);
-        let Some(member) = index.and_then(|index| members.get_mut(index)) else {
-            return Ok(());
-        };
-        if member.is_some() {
-            return Err(Refusal::DuplicateKey);
+        for (name, member) in names.iter().zip(&mut members) {
+            if *name != key {
+                continue;
+            }
+            if member.is_some() {
+                return Err(Refusal::DuplicateKey);
+            }
+            *member = Some(value);
         }
-        *member = Some(value);
         Ok(())
     })?;
     Ok(members)
@@ -151,30 +158,30 @@ struct NotificationJson<'a, K> {
     publisher_id: String,
     event_type: &'a str,
     priority: &'static str,
-    payload: Vec<Message<'a, K>>,
+    payload: Vec<JsonObject<'a, K>>,
     timestamp: String,
     #[serde(rename = "_unique_id")]
     unique_id: String,
 }
 
 /// Serialises a message's entries as a JSON object.
-struct Message<'a, K>(&'a [(K, Value)]);
+struct JsonObject<'a, K>(&'a [(K, Value)]);
 
-impl<K: AsRef<str>> Serialize for Message<'_, K> {
+impl<K: AsRef<str>> Serialize for JsonObject<'_, K> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let entries = self
             .0
             .iter()
-            .map(|(key, value)| (key.as_ref(), Json(value)));
+            .map(|(key, value)| (key.as_ref(), JsonValue(value)));
         serializer.collect_map(entries)
     }
 }
 
 /// Serialises a value as JSON that parses back to exactly the same value. This is necessary because the signature
 /// covers the value's Python string representation.
-struct Json<'a>(&'a Value);
+struct JsonValue<'a>(&'a Value);
 
-impl Serialize for Json<'_> {
+impl Serialize for JsonValue<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             Value::Null => serializer.serialize_unit(),
@@ -185,8 +192,8 @@ impl Serialize for Json<'_> {
                 "JSON cannot represent NaN or infinity",
             )),
             Value::Text(text) => serializer.serialize_str(text),
-            Value::List(items) => serializer.collect_seq(items.iter().map(Json)),
-            Value::Map(entries) => Message(entries).serialize(serializer),
+            Value::List(items) => serializer.collect_seq(items.iter().map(JsonValue)),
+            Value::Map(entries) => JsonObject(entries).serialize(serializer),
         }
     }
 }

@@ -31,13 +31,13 @@ pub(super) fn for_each_member<'a>(
     mut each: impl FnMut(&str, &'a str) -> Result<(), Refusal>,
 ) -> Result<(), Refusal> {
     let mut reader = Reader::new(text);
-    if !reader.next_is(b'{') {
+    if !reader.next_token_is(b'{') {
         // Check the syntax anyway, to tell invalid JSON from valid JSON of the wrong type.
         reader.skip_value(TOP_LEVEL)?;
         reader.expect_end()?;
         return Err(Refusal::NotAnEnvelope);
     }
-    reader.read_members(|key, reader| each(&key, reader.skip_value(TOP_LEVEL + 1)?))?;
+    reader.visit_members(|key, reader| each(&key, reader.skip_value(TOP_LEVEL + 1)?))?;
     reader.expect_end()
 }
 
@@ -47,20 +47,7 @@ pub(super) fn decode_messages(text: &str) -> impl Iterator<Item = Result<Message
     let mut reader = Reader::new(text);
     reader.skip_whitespace();
     let is_list = reader.consume(b'[');
-    std::iter::from_fn(move || {
-        reader.skip_whitespace();
-        if is_list {
-            reader.consume(b',');
-        }
-        let start = reader.at;
-        let message = reader.read_message();
-        if message.is_err() {
-            // Skip an invalid message. At the end of the input there is no value to skip, which ends the iteration.
-            reader.at = start;
-            reader.skip_value(TOP_LEVEL + 1).ok()?;
-        }
-        Some(message)
-    })
+    std::iter::from_fn(move || reader.next_message(is_list))
 }
 
 /// Decodes `text` as one message.
@@ -71,7 +58,7 @@ pub(super) fn decode_message(text: &str) -> Result<Message<'_>, Refusal> {
 /// Decodes `text` as a JSON string. Returns `None` for any other type.
 pub(super) fn decode_string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
     let mut reader = Reader::new(text);
-    if reader.next_is(b'"') {
+    if reader.next_token_is(b'"') {
         reader.read_string().map(Some)
     } else {
         Ok(None)
@@ -82,27 +69,47 @@ pub(super) fn decode_string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal>
 struct Reader<'a> {
     text: &'a str,
     /// The byte offset of the cursor in `text`.
-    at: usize,
+    offset: usize,
     /// The number of values that the current message may still contain.
-    entries_left: usize,
+    values_left: usize,
 }
 
 impl<'a> Reader<'a> {
     fn new(text: &'a str) -> Self {
         Reader {
             text,
-            at: 0,
-            entries_left: ENTRIES_MAX,
+            offset: 0,
+            values_left: ENTRIES_MAX,
+        }
+    }
+
+    /// Decodes the next message and moves the cursor behind it, even if it is invalid. Returns `None` at the end.
+    fn next_message(&mut self, is_in_list: bool) -> Option<Result<Message<'a>, Refusal>> {
+        self.skip_whitespace();
+        if is_in_list {
+            self.consume(b',');
+        }
+        let start = self.offset;
+        let message = self.read_message();
+        if message.is_ok() {
+            return Some(message);
+        }
+        // Decoding stopped somewhere inside the message, so find its end by skipping it from the start.
+        self.offset = start;
+        match self.skip_value(TOP_LEVEL + 1) {
+            Ok(_) => Some(message),
+            // The syntax has been checked, so this is the closing bracket or the end of the text.
+            Err(_) => None,
         }
     }
 
     /// Reads the object at the cursor as one message, which may contain up to [`ENTRIES_MAX`] values.
     fn read_message(&mut self) -> Result<Message<'a>, Refusal> {
-        if !self.next_is(b'{') {
+        if !self.next_token_is(b'{') {
             return Err(Refusal::NotAMap);
         }
-        self.entries_left = ENTRIES_MAX;
-        self.read_entries(TOP_LEVEL)
+        self.values_left = ENTRIES_MAX;
+        self.read_object(TOP_LEVEL)
     }
 
     /// Reads a value of any type. `depth` is the number of arrays and objects of the message that enclose the value.
@@ -110,30 +117,33 @@ impl<'a> Reader<'a> {
         self.skip_whitespace();
         match self.peek() {
             Some(b'"') => Ok(Value::Text(self.read_string()?.into_owned())),
-            Some(b'[') => {
-                check_depth(depth, DEPTH_MAX)?;
-                let mut items = Vec::new();
-                self.read_elements(b']', |reader| {
-                    reader.charge_entry()?;
-                    items.push(reader.read_value(depth + 1)?);
-                    Ok(())
-                })?;
-                Ok(Value::List(items))
-            }
-            Some(b'{') => Ok(Value::Map(self.read_entries(depth)?)),
+            Some(b'[') => Ok(Value::List(self.read_array(depth)?)),
+            Some(b'{') => Ok(Value::Map(self.read_object(depth)?)),
             _ => self.read_scalar(),
         }
     }
 
+    /// Reads the items of the array at the cursor.
+    fn read_array(&mut self, depth: usize) -> Result<Vec<Value>, Refusal> {
+        check_message_depth(depth)?;
+        let mut items = Vec::new();
+        self.visit_elements(b']', |reader| {
+            reader.count_value()?;
+            items.push(reader.read_value(depth + 1)?);
+            Ok(())
+        })?;
+        Ok(items)
+    }
+
     /// Reads the object at the cursor as a list of keys and values. A duplicate key is an error.
-    fn read_entries<K>(&mut self, depth: usize) -> Result<Vec<(K, Value)>, Refusal>
+    fn read_object<K>(&mut self, depth: usize) -> Result<Vec<(K, Value)>, Refusal>
     where
         K: From<Cow<'a, str>> + Ord,
     {
-        check_depth(depth, DEPTH_MAX)?;
+        check_message_depth(depth)?;
         let mut entries = Vec::new();
-        self.read_members(|key, reader| {
-            reader.charge_entry()?;
+        self.visit_members(|key, reader| {
+            reader.count_value()?;
             entries.push((K::from(key), reader.read_value(depth + 1)?));
             Ok(())
         })?;
@@ -144,9 +154,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Counts one more value against the message's limit.
-    fn charge_entry(&mut self) -> Result<(), Refusal> {
-        self.entries_left = self
-            .entries_left
+    fn count_value(&mut self) -> Result<(), Refusal> {
+        self.values_left = self
+            .values_left
             .checked_sub(1)
             .ok_or(Refusal::TooManyEntries)?;
         Ok(())
@@ -154,26 +164,30 @@ impl<'a> Reader<'a> {
 
     /// Skips the next value, checking its syntax, and returns its raw text.
     fn skip_value(&mut self, depth: usize) -> Result<&'a str, Refusal> {
-        check_depth(depth, BODY_DEPTH_MAX + 1)?;
+        if depth > BODY_DEPTH_MAX {
+            return Err(Refusal::TooDeep);
+        }
         self.skip_whitespace();
-        let start = self.at;
+        let start = self.offset;
         match self.peek() {
             Some(b'"') => self.skip_string()?,
             Some(b'[') => {
-                self.read_elements(b']', |reader| reader.skip_value(depth + 1).map(drop))?;
+                self.visit_elements(b']', |reader| reader.skip_value(depth + 1).map(drop))?;
             }
-            Some(b'{') => self.read_members(|_, reader| reader.skip_value(depth + 1).map(drop))?,
-            _ => drop(self.read_scalar()?),
+            Some(b'{') => self.visit_members(|_, reader| reader.skip_value(depth + 1).map(drop))?,
+            _ => {
+                self.read_scalar()?;
+            }
         }
-        self.text.get(start..self.at).ok_or(Refusal::NotJson)
+        self.text.get(start..self.offset).ok_or(Refusal::NotJson)
     }
 
     /// Parses the object at the cursor. `each` receives a key and must read its value.
-    fn read_members(
+    fn visit_members(
         &mut self,
         mut each: impl FnMut(Cow<'a, str>, &mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        self.read_elements(b'}', |reader| {
+        self.visit_elements(b'}', |reader| {
             reader.skip_whitespace();
             let key = reader.read_string()?;
             reader.skip_whitespace();
@@ -183,12 +197,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses comma-separated elements from the opening bracket at the cursor up to `close`.
-    fn read_elements(
+    fn visit_elements(
         &mut self,
         close: u8,
         mut each: impl FnMut(&mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        self.at += 1;
+        // Step over the opening bracket.
+        self.offset += 1;
         self.skip_whitespace();
         if self.consume(close) {
             return Ok(());
@@ -203,6 +218,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads the string at the cursor. It is copied only if it has escapes.
     fn read_string(&mut self) -> Result<Cow<'a, str>, Refusal> {
         if let Some(text) = self.read_plain_string() {
             return Ok(Cow::Borrowed(text));
@@ -234,7 +250,7 @@ impl<'a> Reader<'a> {
         let (text, rest) = inside.split_at_checked(end)?;
         // Anything but the closing quote is an escape or a control character.
         let after_string = rest.strip_prefix('"')?;
-        self.at = self.text.len() - after_string.len();
+        self.offset = self.text.len() - after_string.len();
         Some(text)
     }
 
@@ -247,17 +263,17 @@ impl<'a> Reader<'a> {
         }
         let mut values = serde_json::Deserializer::from_str(self.rest()).into_iter();
         let string = values.next()?.ok()?;
-        self.at += values.byte_offset();
+        self.offset += values.byte_offset();
         Some(string)
     }
 
     /// Reads `null`, a boolean or a number, including the non-finite numbers that Python writes.
     fn read_scalar(&mut self) -> Result<Value, Refusal> {
         let rest = self.rest();
-        let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
-        let end = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
+        let is_scalar_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.');
+        let end = rest.find(|c| !is_scalar_char(c)).unwrap_or(rest.len());
         let word = rest.get(..end).unwrap_or_default();
-        self.at += end;
+        self.offset += end;
         Ok(match word {
             "null" => Value::Null,
             "true" => Value::Bool(true),
@@ -273,7 +289,7 @@ impl<'a> Reader<'a> {
     fn consume(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         if is_next {
-            self.at += 1;
+            self.offset += 1;
         }
         is_next
     }
@@ -296,28 +312,29 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips whitespace, and returns whether `byte` is next. Does not consume `byte`.
-    fn next_is(&mut self, byte: u8) -> bool {
+    fn next_token_is(&mut self, byte: u8) -> bool {
         self.skip_whitespace();
         self.peek() == Some(byte)
     }
 
     fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
     fn rest(&self) -> &'a str {
-        self.text.get(self.at..).unwrap_or_default()
+        self.text.get(self.offset..).unwrap_or_default()
     }
 
     fn peek(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
+        self.text.as_bytes().get(self.offset).copied()
     }
 }
 
-fn check_depth(depth: usize, limit: usize) -> Result<(), Refusal> {
-    if depth < limit {
+/// Fails if an array or object at this depth would nest a message too deeply.
+fn check_message_depth(depth: usize) -> Result<(), Refusal> {
+    if depth < DEPTH_MAX {
         Ok(())
     } else {
         Err(Refusal::TooDeep)
@@ -327,13 +344,13 @@ fn check_depth(depth: usize, limit: usize) -> Result<(), Refusal> {
 fn parse_number(text: &str) -> Result<Value, Refusal> {
     // Check the syntax first, because Rust also parses forms that JSON forbids, such as `+1` and `inf`.
     serde_json::from_str::<IgnoredAny>(text).map_err(|_| Refusal::NotJson)?;
-    match text.parse() {
-        Ok(number) => Ok(Value::Int(number)),
-        Err(_) if text.contains(['.', 'e', 'E']) => {
-            text.parse().map(Value::Float).map_err(|_| Refusal::NotJson)
-        }
-        // An integer too large for any database is kept as text. The signature is the same for the text as for the
-        // number.
-        Err(_) => Ok(Value::from(text)),
+    if let Ok(integer) = text.parse() {
+        return Ok(Value::Int(integer));
     }
+    let is_float = text.contains(['.', 'e', 'E']);
+    if is_float {
+        return text.parse().map(Value::Float).map_err(|_| Refusal::NotJson);
+    }
+    // An integer too large for any database is kept as text. The signature is the same for the text as for the number.
+    Ok(Value::from(text))
 }

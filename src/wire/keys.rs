@@ -1,8 +1,9 @@
 //! Parses and derives the host keys that authenticate readings.
 //!
 //! Keys are numbered so that several can be valid during a rotation. All keys with number N derive from one master
-//! secret. A node holds only its own key. A collector holds either the master secret or individual host keys. Keys with
-//! number 0 derive from the shared `telemetry_secret` and are not stored in any file.
+//! secret. A node, which sends readings, holds only its own key. A collector, which verifies them, holds either the
+//! master secret or individual host keys. Keys with number 0 derive from the shared `telemetry_secret` and are not
+//! stored in any file. A *retired* key number is no longer accepted.
 //!
 //! A collector's file has the lines `master N HEX`, `key HOST N HEX`, `retired N` and `retired N HOST`.
 //! A node's file has one line: `HOST N HEX`.
@@ -20,7 +21,7 @@ use sha2::Sha256;
 use super::signature::{HmacSha256, from_hex};
 
 /// The key number of keys derived from the fleet's shared secret.
-pub(super) const SHARED: u32 = 0;
+pub(super) const SHARED_KEY_NUMBER: u32 = 0;
 
 /// Maximum size of a collector's keys file in bytes, enough for 40,000 hosts with one line each. A larger file is
 /// rejected.
@@ -65,8 +66,8 @@ impl HostKey {
         if master.is_empty() {
             return None;
         }
-        let secret = derive_secret(master, host, SHARED)?;
-        Some(HostKey::new(host, SHARED, secret))
+        let secret = derive_secret(master, host, SHARED_KEY_NUMBER)?;
+        Some(HostKey::new(host, SHARED_KEY_NUMBER, secret))
     }
 
     /// Parses a node's key file.
@@ -90,9 +91,9 @@ impl HostKey {
         };
 
         let invalid = |message| KeysError { line, message };
-        let host = read_host(host).map_err(invalid)?;
-        let number = read_key_number(number).map_err(invalid)?;
-        let secret = read_secret(secret).map_err(invalid)?;
+        let host = parse_host(host).map_err(invalid)?;
+        let number = parse_key_number(number).map_err(invalid)?;
+        let secret = parse_secret(secret).map_err(invalid)?;
         Ok(HostKey::new(host, number, secret))
     }
 
@@ -150,7 +151,7 @@ pub struct KeyRing {
     /// The master secrets, by key number.
     masters: BTreeMap<u32, [u8; 32]>,
     /// The secrets of the explicit `key` lines, by host and key number.
-    keys: HashMap<String, BTreeMap<u32, [u8; 32]>>,
+    host_secrets: HashMap<String, BTreeMap<u32, [u8; 32]>>,
     /// The key numbers that are retired for all hosts.
     retired: BTreeSet<u32>,
     /// The key numbers that are retired for single hosts.
@@ -170,24 +171,28 @@ impl KeyRing {
 
     /// Adds the entry that one line of the keys file describes. The error is the message for that line.
     fn add_line(&mut self, words: &[&str]) -> Result<(), String> {
+        // Inserting shows whether the entry is new: a map then returns `None`, and a set returns true.
         let is_new = match words {
             ["master", number, secret] => {
-                let number = read_key_number(number)?;
-                let secret = read_secret(secret)?;
+                let number = parse_key_number(number)?;
+                let secret = parse_secret(secret)?;
                 self.masters.insert(number, secret).is_none()
             }
             ["key", host, number, secret] => {
-                let number = read_key_number(number)?;
-                let secret = read_secret(secret)?;
-                let keys = self.keys.entry(read_host(host)?.to_owned()).or_default();
+                let number = parse_key_number(number)?;
+                let secret = parse_secret(secret)?;
+                let keys = self
+                    .host_secrets
+                    .entry(parse_host(host)?.to_owned())
+                    .or_default();
                 keys.insert(number, secret).is_none()
             }
-            ["retired", number] => self.retired.insert(read_key_number(number)?),
+            ["retired", number] => self.retired.insert(parse_key_number(number)?),
             ["retired", number, host] => {
-                let number = read_key_number(number)?;
+                let number = parse_key_number(number)?;
                 let retired = self
                     .retired_by_host
-                    .entry(read_host(host)?.to_owned())
+                    .entry(parse_host(host)?.to_owned())
                     .or_default();
                 retired.insert(number)
             }
@@ -204,13 +209,13 @@ impl KeyRing {
 
     /// Adds the key of one host.
     pub fn add(&mut self, key: &HostKey) {
-        let keys = self.keys.entry(key.host.clone()).or_default();
+        let keys = self.host_secrets.entry(key.host.clone()).or_default();
         keys.insert(key.number, key.secret);
     }
 
     /// Whether the ring has neither master secrets nor host keys.
     pub fn is_empty(&self) -> bool {
-        self.masters.is_empty() && self.keys.is_empty()
+        self.masters.is_empty() && self.host_secrets.is_empty()
     }
 
     /// Whether a key number is retired for this host.
@@ -226,7 +231,11 @@ impl KeyRing {
         if self.is_retired(host, number) {
             return None;
         }
-        let secret = match self.keys.get(host).and_then(|keys| keys.get(&number)) {
+        let secret = match self
+            .host_secrets
+            .get(host)
+            .and_then(|keys| keys.get(&number))
+        {
             Some(secret) => *secret,
             None => derive_secret(self.masters.get(&number)?, host, number)?,
         };
@@ -243,7 +252,7 @@ impl KeyRing {
 
     /// Returns the number for the next master, or `None` if the numbers are exhausted.
     pub fn next_number(&self) -> Option<u32> {
-        let host_key_numbers = self.keys.values().flat_map(BTreeMap::keys);
+        let host_key_numbers = self.host_secrets.values().flat_map(BTreeMap::keys);
         // Retired numbers count too, because a new master with such a number would be retired from the start.
         let used = self
             .masters
@@ -266,7 +275,7 @@ impl KeyRing {
 
     /// Returns the host and number of each explicit host key.
     pub fn keys(&self) -> impl Iterator<Item = (&str, u32)> {
-        self.keys
+        self.host_secrets
             .iter()
             .flat_map(|(host, keys)| keys.keys().map(|number| (host.as_str(), *number)))
     }
@@ -277,7 +286,7 @@ impl fmt::Debug for KeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyRing")
             .field("masters", &self.masters.keys())
-            .field("hosts", &self.keys.len())
+            .field("hosts", &self.host_secrets.len())
             .field("retired", &self.retired)
             .finish_non_exhaustive()
     }
@@ -319,13 +328,13 @@ fn content_lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
     })
 }
 
-/// Like [`read_number`], with an error message for a key file.
-fn read_key_number(word: &str) -> Result<u32, String> {
+/// Like [`parse_issued_number`], with an error message for a key file.
+fn parse_key_number(word: &str) -> Result<u32, String> {
     const WRONG: &str = "found an invalid key number, expected 1 to 4294967295";
-    read_number(word).ok_or_else(|| WRONG.to_owned())
+    parse_issued_number(word).ok_or_else(|| WRONG.to_owned())
 }
 
-fn read_host(word: &str) -> Result<&str, String> {
+fn parse_host(word: &str) -> Result<&str, String> {
     if is_host_name(word) {
         Ok(word)
     } else {
@@ -333,15 +342,15 @@ fn read_host(word: &str) -> Result<&str, String> {
     }
 }
 
-fn read_secret(word: &str) -> Result<[u8; 32], String> {
+fn parse_secret(word: &str) -> Result<[u8; 32], String> {
     from_hex(word).ok_or_else(|| {
         let count = word.chars().count();
         format!("found a key of {count} characters, expected 64 lowercase hexadecimal digits")
     })
 }
 
-/// Parses the number of an issued key: at least 1, digits only, no leading zeros.
-pub(super) fn read_number(text: &str) -> Option<u32> {
+/// Parses the number of an issued key, which is any but [`SHARED_KEY_NUMBER`]: digits only, and no leading zero.
+pub(super) fn parse_issued_number(text: &str) -> Option<u32> {
     let is_plain = text.bytes().all(|digit| digit.is_ascii_digit()) && !text.starts_with('0');
     if is_plain { text.parse().ok() } else { None }
 }

@@ -14,8 +14,8 @@ use parking_lot::RwLock;
 
 use super::signature::HmacSha256;
 
-/// The hosts in a database migrated from release 0.1 that have not authenticated yet. Clones share the set,
-/// which is `None` until it has been loaded.
+/// The hosts in a database migrated from release 0.1 that have not sent a MAC in the current format yet. Clones
+/// share the set, which is `None` until it has been loaded.
 #[derive(Debug, Clone, Default)]
 pub struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
 
@@ -46,6 +46,10 @@ impl LegacyHosts {
 }
 
 /// Feeds a message's entries to a MAC in the encoding of release 0.1.
+///
+/// After a fixed prefix, each value starts with a letter for its type: `n`ull, `f`alse, `t`rue, `i`nteger, `d`ouble,
+/// `s`tring, `l`ist or `m`ap. Integers (as decimal text), strings, lists and maps continue with a 64-bit length. Map
+/// keys are sorted, and have a length but no letter.
 pub(super) fn digest(entries: Vec<(&str, &Value)>, mut mac: HmacSha256) -> HmacSha256 {
     mac.update(b"ceilometer-ha proof 1\0");
     write_map(&mut mac, entries);

@@ -58,9 +58,9 @@ pub struct Signing {
     secret: Secret,
     /// The key issued to this host, if any.
     host_key: Option<HostKey>,
-    /// The cached key, derived from the shared secret, of the first observer that was signed for. An agent has only one
-    /// observer, so one cached key is enough.
-    shared: OnceLock<Option<HostKey>>,
+    /// The cached MAC key that is derived from `secret` for the first observer. An agent has only one observer, so one
+    /// cached key is enough. The inner `None` means that the secret is empty.
+    derived_key: OnceLock<Option<HostKey>>,
 }
 
 impl Signing {
@@ -71,7 +71,7 @@ impl Signing {
             source: source.into(),
             secret,
             host_key: None,
-            shared: OnceLock::new(),
+            derived_key: OnceLock::new(),
         }
     }
 
@@ -82,15 +82,18 @@ impl Signing {
 
     /// Derives the shared key for `observer` in advance, so that clones of this signer do not each derive it again.
     pub fn ready_for(self, observer: &str) -> Self {
-        let shared = HostKey::shared(&self.secret, observer).into();
-        Signing { shared, ..self }
+        let derived_key = HostKey::shared(&self.secret, observer).into();
+        Signing {
+            derived_key,
+            ..self
+        }
     }
 
     /// Adds the MAC and the signature to a message. The MAC is added first, so that the signature covers it. A message
     /// without `ha_observer` gets no MAC.
     pub fn sign<K: AsRef<str> + From<&'static str>>(&self, message: &mut Vec<(K, Value)>) {
         let observer = entry(message, "ha_observer").and_then(Value::as_str);
-        if let Some(key) = observer.and_then(|observer| self.key_of(observer)) {
+        if let Some(key) = observer.and_then(|observer| self.mac_key_for(observer)) {
             let proof = proof::compute_entry(message, &key);
             set_entry(message, proof::KEY, proof);
         }
@@ -103,12 +106,12 @@ impl Signing {
     }
 
     /// Returns the key for an observer's MACs: the host's own key, or else one derived from the shared secret.
-    pub(super) fn key_of(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
+    pub(super) fn mac_key_for(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
         if let Some(key) = &self.host_key {
             return Some(Cow::Borrowed(key));
         }
         let derive = || HostKey::shared(&self.secret, observer);
-        match self.shared.get_or_init(derive) {
+        match self.derived_key.get_or_init(derive) {
             Some(key) if key.host() == observer => Some(Cow::Borrowed(key)),
             // The cache holds no key for this observer.
             _ => derive().map(Cow::Owned),
@@ -178,10 +181,10 @@ pub fn accept<K: AsRef<str>>(
     verifier: &Verifier,
     via: Via<'_>,
 ) -> Result<Received, Refusal> {
-    let proof = verifier.check(&message)?;
+    let proof = verifier.authenticate_message(&message)?;
     let fields = Fields {
         entries: message,
-        next: 0,
+        search_start: 0,
     };
     let mut received = fields.into_received()?;
     received.evidence.proof = proof;
@@ -192,9 +195,10 @@ pub fn accept<K: AsRef<str>>(
 /// The typical size of a message, so that encoding allocates only once.
 const TYPICAL_BYTES: usize = 768;
 
-/// Builds a message's entries, with a null signature. Destructures without `..`, so that a new field must be handled
-/// here. The entries are sorted, which makes the verifier's sort cheap.
+/// Builds a message's entries, sorted by key, which makes the verifier's sort cheap. The MAC and the signature get
+/// placeholders, so that [`Signing::sign`] can fill them in without changing the order.
 fn unsigned_entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'static str, Value)> {
+    // There is no `..`, so that a new field must be handled here.
     let Reading {
         identity,
         message_id,
@@ -268,29 +272,32 @@ pub(super) fn portable_float(number: f64) -> Value {
     if as_count(number).is_some() {
         return Value::Float(number);
     }
-    let millionths = (number * 1e6).round() / 1e6;
-    // The multiplication overflows for huge numbers, which have no decimal places to round anyway.
-    let rounded = if millionths.is_finite() {
-        millionths
-    } else {
-        number
-    };
-    let format_in = |dialect| {
-        let mut text = String::new();
-        pytext::write_str(&mut text, &Value::Float(rounded), dialect);
-        text
-    };
-    if format_in(Dialect::Old) == format_in(Dialect::Current) {
+    let rounded = round_to_six_places(number);
+    if python_text(rounded, Dialect::Old) == python_text(rounded, Dialect::Current) {
         return Value::Float(rounded);
     }
-    // The dialects disagree, so keep only the twelve significant digits that Python 2 prints.
-    let shorter: f64 = format!("{rounded:.11e}").parse().unwrap_or(rounded);
-    // From 1e16, both dialects use scientific notation.
-    let is_scientific_only_in_python_2 = (1e11..1e16).contains(&shorter.abs());
-    if is_scientific_only_in_python_2 && let Ok(whole) = format!("{shorter:.0}").parse() {
+    // The versions disagree, so keep only the twelve significant digits that Python 2 prints: one before the point and
+    // eleven after it.
+    let twelve_digits: f64 = format!("{rounded:.11e}").parse().unwrap_or(rounded);
+    // From 1e16, both versions use scientific notation.
+    let is_scientific_only_in_python_2 = (1e11..1e16).contains(&twelve_digits.abs());
+    if is_scientific_only_in_python_2 && let Ok(whole) = format!("{twelve_digits:.0}").parse() {
         return Value::Int(whole);
     }
-    Value::Float(shorter)
+    Value::Float(twelve_digits)
+}
+
+fn round_to_six_places(number: f64) -> f64 {
+    let rounded = (number * 1e6).round() / 1e6;
+    // The multiplication overflows for huge numbers, which have no decimal places to round anyway.
+    if rounded.is_finite() { rounded } else { number }
+}
+
+/// Returns Python's `str(number)`.
+fn python_text(number: f64, dialect: Dialect) -> String {
+    let mut text = String::new();
+    pytext::write_str(&mut text, &Value::Float(number), dialect);
+    text
 }
 
 /// The entries of a verified message. Unknown entries are ignored, because newer senders may add keys. The signature
@@ -298,7 +305,7 @@ pub(super) fn portable_float(number: f64) -> Value {
 struct Fields<K> {
     entries: Vec<(K, Value)>,
     /// The index where the next search starts. Senders sort their keys, and fields are requested in roughly that order.
-    next: usize,
+    search_start: usize,
 }
 
 impl<K: AsRef<str>> Fields<K> {
@@ -327,14 +334,14 @@ impl<K: AsRef<str>> Fields<K> {
 
     /// Moves a value out of the message. Each name is requested only once.
     fn take(&mut self, name: &str) -> Option<Value> {
-        // Search from `next` to the end, and then wrap around.
-        let mut indexes = (self.next..self.entries.len()).chain(0..self.next);
+        // Search from `search_start` to the end, and then wrap around.
+        let mut indexes = (self.search_start..self.entries.len()).chain(0..self.search_start);
         let index = indexes.find(|&index| {
             let entry = self.entries.get(index);
             entry.is_some_and(|(key, _)| key.as_ref() == name)
         })?;
         let (_, value) = self.entries.get_mut(index)?;
-        self.next = index + 1;
+        self.search_start = index + 1;
         Some(std::mem::replace(value, Value::Null))
     }
 
@@ -359,6 +366,7 @@ impl<K: AsRef<str>> Fields<K> {
         else {
             return Err(Refusal::BadIdentity);
         };
+        // Any version from 1 is accepted, including future ones; see `VERSION`.
         let is_supported = version.as_u64().is_some_and(|version| version > 0);
         if !is_supported {
             return Err(Refusal::UnsupportedVersion);
@@ -368,10 +376,9 @@ impl<K: AsRef<str>> Fields<K> {
         }
         let epoch = epoch.as_u64().ok_or(Refusal::BadIdentity)?;
         // Sequence numbers start at 1.
-        let seq = seq
-            .as_u64()
-            .filter(|seq| *seq > 0)
-            .ok_or(Refusal::BadIdentity)?;
+        let Some(seq @ 1..) = seq.as_u64() else {
+            return Err(Refusal::BadIdentity);
+        };
         Ok(Some(Identity {
             observer,
             epoch,

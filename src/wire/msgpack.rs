@@ -43,6 +43,7 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
     }
     let mut decoder = Decoder::new(datagram);
     let count = match decoder.read_list_header() {
+        // The datagram is a single message.
         Ok(None) => 1,
         Ok(Some(count)) if count <= MESSAGES_MAX => count,
         Ok(Some(_)) => return vec![Err(Refusal::TooManyMessages)],
@@ -56,14 +57,15 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
             // Decoding stopped somewhere inside the message, so find its end by skipping it from the start. If that
             // fails too, the syntax is invalid, and the start of the next message is unknown.
             decoder.rest = start;
-            if let Err(syntax_error) = decoder.skip() {
+            if let Err(syntax_error) = decoder.skip_value() {
                 messages.push(Err(syntax_error));
                 return messages;
             }
         }
         messages.push(message);
     }
-    if !decoder.rest.is_empty() {
+    let has_trailing_bytes = !decoder.rest.is_empty();
+    if has_trailing_bytes {
         messages.push(Err(Refusal::NotMsgpack));
     }
     messages
@@ -176,17 +178,17 @@ impl<'a> Decoder<'a> {
     }
 
     /// Skips one value without allocating or recursing.
-    fn skip(&mut self) -> Result<(), Refusal> {
-        // The number of values that remain to be skipped. A list adds its items, and a map adds a key and a value for
-        // each entry.
-        let mut pending: usize = 1;
-        while pending > 0 {
-            pending -= 1;
-            pending = match self.read_head()? {
-                Head::List(count) => pending.saturating_add(count),
-                Head::Map(count) => pending.saturating_add(count.saturating_mul(2)),
-                _ => pending,
+    fn skip_value(&mut self) -> Result<(), Refusal> {
+        let mut values_left: usize = 1;
+        while values_left > 0 {
+            values_left -= 1;
+            let nested_values = match self.read_head()? {
+                Head::List(items) => items,
+                // Each entry has a key and a value.
+                Head::Map(entries) => entries.saturating_mul(2),
+                Head::Scalar(_) | Head::Bytes(_) | Head::Extension => 0,
             };
+            values_left = values_left.saturating_add(nested_values);
         }
         Ok(())
     }
@@ -206,7 +208,7 @@ impl<'a> Decoder<'a> {
     }
 
     fn read_list(&mut self, count: usize, depth: usize) -> Result<Vec<Value>, Refusal> {
-        self.charge_collection(count, depth)?;
+        self.check_and_count_collection(count, depth)?;
         let mut items = Vec::with_capacity(count);
         for _ in 0..count {
             items.push(self.read_value(depth + 1)?);
@@ -219,7 +221,7 @@ impl<'a> Decoder<'a> {
     where
         K: From<Cow<'a, str>> + Ord,
     {
-        self.charge_collection(count, depth)?;
+        self.check_and_count_collection(count, depth)?;
         let mut entries = Vec::with_capacity(count);
         for _ in 0..count {
             let key = self.read_key()?;
@@ -233,7 +235,7 @@ impl<'a> Decoder<'a> {
 
     /// Checks the depth of a list or map and counts its entries against the message's limit, before memory is reserved
     /// for it.
-    fn charge_collection(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
+    fn check_and_count_collection(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
         if depth >= DEPTH_MAX {
             return Err(Refusal::TooDeep);
         }
@@ -287,12 +289,17 @@ impl<'a> Decoder<'a> {
                 Head::Scalar(Value::Null)
             }
             Marker::True | Marker::False => {
-                Head::Scalar(Value::Bool(or_not_msgpack(decode::read_bool(rest))?))
+                let truth = or_not_msgpack(decode::read_bool(rest))?;
+                Head::Scalar(Value::Bool(truth))
             }
             Marker::F32 => {
-                Head::Scalar(Value::Float(or_not_msgpack(decode::read_f32(rest))?.into()))
+                let number = or_not_msgpack(decode::read_f32(rest))?;
+                Head::Scalar(Value::Float(number.into()))
             }
-            Marker::F64 => Head::Scalar(Value::Float(or_not_msgpack(decode::read_f64(rest))?)),
+            Marker::F64 => {
+                let number = or_not_msgpack(decode::read_f64(rest))?;
+                Head::Scalar(Value::Float(number))
+            }
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 let length = or_not_msgpack(decode::read_str_len(rest))?;
                 Head::Bytes(self.take_bytes(length)?)
@@ -302,10 +309,12 @@ impl<'a> Decoder<'a> {
                 Head::Bytes(self.take_bytes(length)?)
             }
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
-                Head::List(to_usize(or_not_msgpack(decode::read_array_len(rest))?))
+                let count = or_not_msgpack(decode::read_array_len(rest))?;
+                Head::List(to_usize(count))
             }
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
-                Head::Map(to_usize(or_not_msgpack(decode::read_map_len(rest))?))
+                let count = or_not_msgpack(decode::read_map_len(rest))?;
+                Head::Map(to_usize(count))
             }
             Marker::FixExt1
             | Marker::FixExt2
@@ -320,7 +329,10 @@ impl<'a> Decoder<'a> {
                 Head::Extension
             }
             // All remaining valid markers are integers. `read_int` rejects the one marker that msgpack leaves unused.
-            _ => Head::Scalar(Value::Int(or_not_msgpack(decode::read_int(rest))?)),
+            _ => {
+                let number = or_not_msgpack(decode::read_int(rest))?;
+                Head::Scalar(Value::Int(number))
+            }
         })
     }
 

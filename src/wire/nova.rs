@@ -1,6 +1,7 @@
 //! Extracts instance lifecycle events and compute service changes from Nova's notifications.
 //!
-//! Versioned notifications provide both; unversioned ones provide only instance events.
+//! Nova sends notifications in two formats. Versioned ones provide both kinds of change, and the older, unversioned
+//! ones only instance events.
 //!
 //! Pure: no I/O and no clock.
 
@@ -31,28 +32,27 @@ pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
 /// required header.
 fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<NovaChange> {
     let header = |name| non_empty_text(entry(notification, name));
-    let text = |name| non_empty_text(entry(payload, name));
+    let field = |name| non_empty_text(entry(payload, name));
     let event = event_kind(notification, payload)?;
-    // The publisher ID is `nova-compute:HOST`, or `compute.HOST` in the unversioned format.
-    let publisher = header("publisher_id")?
-        .split_once([':', '.'])
-        .map(|(_, host)| host.to_owned());
-    let Hosts { host, destination } = Hosts::of(event, publisher, text("host"));
+    let publisher_id = header("publisher_id")?;
+    let Hosts { host, destination } =
+        Hosts::of(event, publisher_host(&publisher_id), field("host"));
     if destination.is_some() && destination == host {
         // The instance was rebuilt or resized on the same host.
         return None;
     }
-    // A service's payload also has a `uuid`, which is not an instance ID.
-    let is_service = text("binary").is_some();
+    // Only a service's payload names a `binary`, such as `nova-compute`. Its `uuid` is not an instance ID.
+    let is_service = field("binary").is_some();
     let instance_id = if is_service {
         None
     } else {
+        // The field's name depends on the format and the event.
         ["instance_id", "instance_uuid", "uuid"]
             .into_iter()
-            .find_map(text)
+            .find_map(field)
     };
     let reason = if is_true(payload, "disabled") {
-        text("disabled_reason")
+        field("disabled_reason")
     } else {
         None
     };
@@ -63,9 +63,15 @@ fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Opti
         host,
         destination,
         instance_id,
-        display_name: text("display_name"),
+        display_name: field("display_name"),
         reason,
     })
+}
+
+/// Extracts the host from a publisher ID, which is `nova-compute:HOST`, or `compute.HOST` in the unversioned format.
+fn publisher_host(publisher_id: &str) -> Option<String> {
+    let (_service, host) = publisher_id.split_once([':', '.'])?;
+    Some(host.to_owned())
 }
 
 /// The hosts that a change concerns.
@@ -86,18 +92,22 @@ impl Hosts {
                 host: publisher,
                 destination: None,
             },
+            // Only the destination is recorded for these.
             Kind::ResizeReverted | Kind::Unshelved => Hosts {
                 host: None,
                 destination: in_payload.or(publisher),
             },
+            // The destination host publishes these, and the payload names the source.
             Kind::LiveMigrated | Kind::Evacuated => Hosts {
                 host: in_payload,
                 destination: publisher,
             },
+            // The source host publishes these, and the payload names the destination.
             Kind::Migrated | Kind::ResizeConfirmed => Hosts {
                 host: publisher,
                 destination: in_payload,
             },
+            // Nothing moves.
             _ => Hosts {
                 host: in_payload,
                 destination: None,
@@ -109,9 +119,7 @@ impl Hosts {
 /// Classifies a notification by its event type. Returns `None` if it is irrelevant.
 fn event_kind(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<Kind> {
     let event_type = non_empty_text(entry(notification, "event_type"))?;
-    if event_type.starts_with("service.")
-        && non_empty_text(entry(payload, "binary"))? != "nova-compute"
-    {
+    if event_type.starts_with("service.") && !is_compute_service(payload) {
         return None;
     }
     if event_type == "service.update" || event_type == "service.create" {
@@ -123,30 +131,30 @@ fn event_kind(notification: &Message<'_>, payload: &[(String, Value)]) -> Option
         .into_iter()
         .find(|kind| normalize_event_type(kind.as_str()) == event_type)?;
     // A `create.end` notification with priority ERROR means that the build failed.
-    if kind == Kind::Created
-        && non_empty_text(entry(notification, "priority")).as_deref() == Some("ERROR")
-    {
+    let has_error_priority =
+        entry(notification, "priority").and_then(Value::as_str) == Some("ERROR");
+    if kind == Kind::Created && has_error_priority {
         return Some(Kind::CreateFailed);
     }
     Some(kind)
 }
 
+fn is_compute_service(payload: &[(String, Value)]) -> bool {
+    entry(payload, "binary").and_then(Value::as_str) == Some("nova-compute")
+}
+
 /// Classifies a compute service's state by the flags in a `service.update` or `service.create` payload.
 fn service_state(payload: &[(String, Value)]) -> Kind {
     let is_disabled = is_true(payload, "disabled");
-    if !is_true(payload, "forced_down") {
-        return if is_disabled {
-            Kind::Disabled
-        } else {
-            Kind::Enabled
-        };
-    }
-    // A stored reason already shows that the service is also disabled. Without one, the kind has to show it.
-    let has_reason = non_empty_text(entry(payload, "disabled_reason")).is_some();
-    if is_disabled && !has_reason {
-        Kind::ForcedDownAndDisabled
-    } else {
-        Kind::ForcedDown
+    let is_forced_down = is_true(payload, "forced_down");
+    let has_disabled_reason = non_empty_text(entry(payload, "disabled_reason")).is_some();
+    match (is_forced_down, is_disabled) {
+        (false, false) => Kind::Enabled,
+        (false, true) => Kind::Disabled,
+        (true, false) => Kind::ForcedDown,
+        // The reason is stored with the change, and already shows that the service is also disabled.
+        (true, true) if has_disabled_reason => Kind::ForcedDown,
+        (true, true) => Kind::ForcedDownAndDisabled,
     }
 }
 

@@ -1,5 +1,8 @@
 //! Authorises a message: which hosts its sender may report on, and over which transport.
 //!
+//! The *observer* is the host that sent the message. The message's *path* (`ha_path`) is the URL that it was published
+//! to, such as `udp://collector:4953` or `notifier://?topic=metering_ha`.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
@@ -32,15 +35,20 @@ pub(super) fn may_report(observer: &str, received: &Received, probers: &BTreeSet
     let resource = received.resource_id.as_str();
     let metadata = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
     match meter_properties::of(&meter).resource {
+        // For example, `node-1` or `node-1/10.0.0.1`.
         Resource::OwnHost => belongs_to(observer, resource, '/'),
+        // For example, `node-1-fan_1`.
         Resource::OwnSensor => belongs_to(observer, resource, '-'),
+        // The resource ID is the instance's UUID, so the metadata must name the host.
         Resource::OwnInstance => metadata("host").and_then(Value::as_str) == Some(observer),
         Resource::ProbedHost | Resource::ProbedNetwork => {
             belongs_to(observer, resource, '/') || probers.contains(observer)
         }
-        Resource::Other => {
-            metadata(INSTANCE_HOST).is_none_or(|host| host.as_str() == Some(observer))
-        }
+        // Other meters, such as those of plug-ins, are restricted only if they name an instance's host.
+        Resource::Other => match metadata(INSTANCE_HOST) {
+            Some(host) => host.as_str() == Some(observer),
+            None => true,
+        },
     }
 }
 
@@ -50,23 +58,31 @@ fn belongs_to(observer: &str, resource: &str, separator: char) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
 }
 
-/// Whether a message's `ha_path` matches the transport and destination through which it arrived.
-pub(super) fn path_matches(path: Option<&str>, via: Via<'_>, accepted: &BTreeSet<String>) -> bool {
-    let is_accepted = |path: &str| accepted.contains(path);
+/// Whether a message's `ha_path` matches the transport and destination through which it arrived. The paths in
+/// `always_accepted` match any destination, for a collector behind NAT or a virtual IP.
+pub(super) fn path_matches(
+    path: Option<&str>,
+    via: Via<'_>,
+    always_accepted: &BTreeSet<String>,
+) -> bool {
     match (path, via) {
         (_, Via::Anywhere) => true,
         (None, _) => false,
-        (Some(path), Via::Udp(local)) => names_address(path, local) || is_accepted(path),
+        (Some(path), Via::Udp(local)) => {
+            is_udp_path_to(path, local) || always_accepted.contains(path)
+        }
         (Some(path), Via::Topic(topic)) => {
-            path.strip_prefix("notifier://?topic=") == Some(topic) || is_accepted(path)
+            path.strip_prefix("notifier://?topic=") == Some(topic) || always_accepted.contains(path)
         }
     }
 }
 
 /// Whether a path refers to the local address. If the path contains a host name, only the port is compared, because the
 /// name could resolve to any local address.
-fn names_address(path: &str, local: SocketAddr) -> bool {
-    let authority = path.strip_prefix("udp://").unwrap_or_default();
+fn is_udp_path_to(path: &str, local: SocketAddr) -> bool {
+    let Some(authority) = path.strip_prefix("udp://") else {
+        return false;
+    };
     if let Ok(named) = authority.parse::<SocketAddr>() {
         // A dual-stack socket reports an IPv4 address in its IPv6-mapped form.
         return named.ip().to_canonical() == local.ip().to_canonical()
@@ -75,6 +91,7 @@ fn names_address(path: &str, local: SocketAddr) -> bool {
     let Some((host, port)) = authority.rsplit_once(':') else {
         return false;
     };
+    // Brackets or further colons mean a malformed IPv6 address.
     let is_name = !host.is_empty() && !host.contains(['[', ':']);
     is_name && port.parse() == Ok(local.port())
 }

@@ -10,7 +10,7 @@ use ha_model::Value;
 use hmac::Mac;
 use rmp::encode::{self, ByteBuf};
 
-use super::keys::{HostKey, SHARED, read_number};
+use super::keys::{HostKey, SHARED_KEY_NUMBER, parse_issued_number};
 use super::signature::HmacSha256;
 use super::signature::{self, from_hex};
 use super::{legacy, msgpack};
@@ -30,22 +30,22 @@ pub(super) fn compute_entry<K: AsRef<str>>(message: &[(K, Value)], key: &HostKey
 /// A parsed, unverified `ha_proof` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ClaimedMac {
-    /// The key number.
-    pub(super) number: u32,
+    /// Which of the host's keys the sender used.
+    pub(super) key_number: u32,
     /// The HMAC-SHA256 that the sender computed.
     sum: [u8; 32],
 }
 
 impl ClaimedMac {
     /// Parses an `ha_proof` value. Returns `None` unless it has exactly the format that [`compute_entry`] writes.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let (number, sum) = text.split_once(':')?;
-        let number = match number {
-            "0" => SHARED,
-            number => read_number(number)?,
+        let key_number = match number {
+            "0" => SHARED_KEY_NUMBER,
+            number => parse_issued_number(number)?,
         };
         Some(ClaimedMac {
-            number,
+            key_number,
             sum: from_hex(sum)?,
         })
     }
@@ -63,7 +63,7 @@ impl ClaimedMac {
     }
 
     /// Like [`ClaimedMac::is_valid_for`], for the MAC format of release 0.1.
-    pub(super) fn is_valid_legacy_for<K: AsRef<str>>(
+    pub(super) fn is_valid_in_legacy_format<K: AsRef<str>>(
         &self,
         key: &HostKey,
         message: &[(K, Value)],
@@ -92,6 +92,7 @@ fn compute_mac<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> Hm
 /// Appends a map with its keys in sorted order.
 fn write_canonical_map(out: &mut ByteBuf, mut entries: Vec<(&str, &Value)>) {
     entries.sort_unstable_by_key(|(key, _)| *key);
+    // Writing to a `ByteBuf` cannot fail, so `let Ok(..)` always matches.
     let Ok(_) = encode::write_map_len(out, msgpack::to_u32_length(entries.len()));
     for (key, value) in entries {
         let Ok(()) = encode::write_str(out, key);
@@ -150,9 +151,9 @@ mod tests {
             (signature::KEY, "not covered".into()),
         ];
         assert_eq!(proof(&message), CONTRACT);
-        let legacy = ClaimedMac::read(LEGACY_CONTRACT).unwrap();
-        assert!(legacy.is_valid_legacy_for(&key(), &message));
-        assert!(!legacy.is_valid_legacy_for(&key(), &message[1..]));
+        let legacy = ClaimedMac::parse(LEGACY_CONTRACT).unwrap();
+        assert!(legacy.is_valid_in_legacy_format(&key(), &message));
+        assert!(!legacy.is_valid_in_legacy_format(&key(), &message[1..]));
     }
     /// The test vector of release 0.1.
     const LEGACY_CONTRACT: &str =
@@ -206,7 +207,7 @@ mod tests {
         let message = [("a", Value::Int(1))];
         let good = proof(&message);
         assert!(
-            ClaimedMac::read(&good)
+            ClaimedMac::parse(&good)
                 .unwrap()
                 .is_valid_for(&key(), &message)
         );
@@ -224,14 +225,14 @@ mod tests {
             format!("7:{sum}0"),
             format!("7:{}", &sum[..62]),
         ] {
-            assert_eq!(ClaimedMac::read(&wrong), None, "{wrong}");
+            assert_eq!(ClaimedMac::parse(&wrong), None, "{wrong}");
         }
         for (host_key, expected) in [
             (HostKey::new("n", 7, [9; 32]), true),
             (HostKey::new("n", 7, [8; 32]), false),
         ] {
             assert_eq!(
-                ClaimedMac::read(&good)
+                ClaimedMac::parse(&good)
                     .unwrap()
                     .is_valid_for(&host_key, &message),
                 expected

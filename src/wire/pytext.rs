@@ -1,5 +1,8 @@
 //! Formats values like Python's `str()`, which is the text that Ceilometer's signature covers.
 //!
+//! Python formats a top-level value with `str()`, and the values inside a list with `repr()`. The two differ for
+//! strings, and in Python 2 also for floats and large integers.
+//!
 //! The rules follow CPython (`PyOS_double_to_string`, `string_repr`, `bytes_repr`) and are tested
 //! against messages recorded from real senders.
 //!
@@ -32,7 +35,7 @@ pub fn write_str(out: &mut String, value: &Value, dialect: Dialect) {
         Value::Text(text) => out.push_str(text),
         Value::Int(number) => write_int(out, *number),
         Value::Float(number) if dialect != Dialect::Current => {
-            write_float_of_12_digits(out, *number);
+            write_python_2_float(out, *number);
         }
         other => write_repr(out, other, dialect),
     }
@@ -44,7 +47,7 @@ fn write_repr(out: &mut String, value: &Value, dialect: Dialect) {
         Value::Null => out.push_str("None"),
         Value::Bool(true) => out.push_str("True"),
         Value::Bool(false) => out.push_str("False"),
-        Value::Int(number) => write_int_in_a_list(out, *number, dialect),
+        Value::Int(number) => write_int_repr(out, *number, dialect),
         Value::Float(number) => write_shortest_float(out, *number),
         Value::Text(text) => write_byte_literal(out, text, dialect),
         Value::List(items) => write_list(out, items, dialect),
@@ -78,7 +81,7 @@ fn write_map(out: &mut String, entries: &[(String, Value)], dialect: Dialect) {
     out.push('}');
 }
 
-fn write_int_in_a_list(out: &mut String, number: i128, dialect: Dialect) {
+fn write_int_repr(out: &mut String, number: i128, dialect: Dialect) {
     write_int(out, number);
     let is_long = match dialect {
         Dialect::Old => i64::try_from(number).is_err(),
@@ -116,11 +119,11 @@ fn write_byte_literal(out: &mut String, text: &str, dialect: Dialect) {
             b'\n' => out.push_str("\\n"),
             b'\r' => out.push_str("\\r"),
             b'\\' => out.push_str("\\\\"),
-            0x20..=0x7e if char::from(byte) == quote => {
+            b' '..=b'~' if char::from(byte) == quote => {
                 out.push('\\');
                 out.push(quote);
             }
-            0x20..=0x7e => out.push(char::from(byte)),
+            b' '..=b'~' => out.push(char::from(byte)),
             other => append_formatted(out, format_args!("\\x{other:02x}")),
         }
     }
@@ -128,19 +131,20 @@ fn write_byte_literal(out: &mut String, text: &str, dialect: Dialect) {
 }
 
 /// The smallest exponent for which Python 2's `str()` of a float uses scientific notation.
-const SCIENTIFIC_FROM_OLD: i32 = 11;
+const PYTHON_2_SCIENTIFIC_FROM: i32 = 11;
 /// All dialects use scientific notation below this exponent.
 const SCIENTIFIC_BELOW: i32 = -4;
 
 /// Appends Python 2's `str(float)`: `%.12g`, with `.0` after a whole number.
-fn write_float_of_12_digits(out: &mut String, number: f64) {
+fn write_python_2_float(out: &mut String, number: f64) {
     // One digit before the point and eleven after it make twelve significant digits.
     let text = format!("{number:.11e}");
     let (mantissa, exponent) = split_scientific(&text);
-    if !number.is_finite() || (SCIENTIFIC_BELOW..SCIENTIFIC_FROM_OLD).contains(&exponent) {
-        // Python uses no exponent for this number. Parsing the text rounds the number to twelve digits, and the
-        // shortest form of the rounded number has exactly those digits, without trailing zeros.
-        write_shortest_float(out, text.parse().unwrap_or(number));
+    let is_positional = (SCIENTIFIC_BELOW..PYTHON_2_SCIENTIFIC_FROM).contains(&exponent);
+    if !number.is_finite() || is_positional {
+        // The shortest form of a number that is rounded to twelve digits has those digits, without trailing zeros.
+        let rounded: f64 = text.parse().unwrap_or(number);
+        write_shortest_float(out, rounded);
         return;
     }
     let mantissa = if keeps_trailing_zeros(number, exponent) {
@@ -148,7 +152,7 @@ fn write_float_of_12_digits(out: &mut String, number: f64) {
     } else {
         mantissa.trim_end_matches('0').trim_end_matches('.')
     };
-    append_formatted(out, format_args!("{mantissa}e{exponent:+03}"));
+    write_scientific(out, mantissa, exponent);
 }
 
 /// Appends `repr(float)`, which is the same in both Python versions and equals Python 3's `str(float)`. Rust's `{:?}`
@@ -171,9 +175,14 @@ fn write_shortest_float(out: &mut String, number: f64) {
     if is_positional || number.is_infinite() {
         return;
     }
-    // Python writes the exponent with a sign and at least two digits.
-    let text = out.split_off(start);
-    let (mantissa, exponent) = split_scientific(&text);
+    // Take Rust's text back out, and write it again with Python's form of the exponent.
+    let rust_text = out.split_off(start);
+    let (mantissa, exponent) = split_scientific(&rust_text);
+    write_scientific(out, mantissa, exponent);
+}
+
+/// Python writes an exponent with a sign and at least two digits, as in `1e-05`.
+fn write_scientific(out: &mut String, mantissa: &str, exponent: i32) {
     append_formatted(out, format_args!("{mantissa}e{exponent:+03}"));
 }
 
@@ -187,13 +196,17 @@ fn split_scientific(scientific: &str) -> (&str, i32) {
 /// lies exactly halfway between two 12-digit values. The lower of those values ends in zero, and the number is rounded
 /// down to it. For example, 1923030537105.0 prints as `1.92303053710e+12`.
 fn keeps_trailing_zeros(number: f64, exponent: i32) -> bool {
-    if !(12..15).contains(&exponent) || number.fract() != 0.0 {
+    let digit_count = exponent + 1;
+    let is_whole = number.fract() == 0.0;
+    if !is_whole || !(13..=15).contains(&digit_count) {
         return false;
     }
-    let whole = format!("{:.0}", number.abs());
-    whole
-        .split_at_checked(12)
-        .is_some_and(|(kept, rest)| kept.ends_with('0') && rest.trim_end_matches('0') == "5")
+    let digits = format!("{:.0}", number.abs());
+    let Some((first_twelve, rounded_off)) = digits.split_at_checked(12) else {
+        return false;
+    };
+    let is_halfway = rounded_off.trim_end_matches('0') == "5";
+    is_halfway && first_twelve.ends_with('0')
 }
 
 /// Formats into a `String`, which cannot fail.

@@ -1,5 +1,8 @@
 //! Lists the reasons for rejecting a message, with their metric labels and log messages.
 //!
+//! A message's *observer* is the host that sent it. Its *signature* uses the secret that all hosts share, and its *MAC*
+//! (`Proof` in variant names) uses the observer's key.
+//!
 //! Pure: no I/O and no clock.
 
 use std::mem::discriminant;
@@ -14,17 +17,24 @@ use std::mem::discriminant;
 /// }
 /// ```
 macro_rules! refusals {
-    ($($(#[$doc:meta])* $name:ident $(($field:ty: $sample:literal))?, $label:literal, $words:tt;)*) => {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident $(($field:ty: $placeholder:literal))?, $label:literal, $message:tt;
+    )*) => {
         /// The reason for rejecting a message. Each value stands for one lost message, or for one lost datagram if it
         /// could not be split into messages.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
         pub enum Refusal {
-            $($(#[$doc])* #[error($words)] $name $(($field))?,)*
+            $(
+                $(#[$doc])*
+                #[error($message)]
+                $name $(($field))?,
+            )*
         }
 
         impl Refusal {
             /// All variants, with `…` as the field name.
-            pub const ALL: [Refusal; [$($label),*].len()] = [$(Refusal::$name $(($sample))?),*];
+            pub const ALL: [Refusal; [$($label),*].len()] = [$(Refusal::$name $(($placeholder))?),*];
 
             /// Returns the metric label.
             pub fn as_str(self) -> &'static str {
@@ -98,6 +108,7 @@ refusals! {
 impl Refusal {
     /// Returns the variant's index in [`Refusal::ALL`].
     pub fn index(self) -> usize {
+        // Compare only the variants, because the field name in `ALL` is a placeholder.
         let is_same = |other: &Refusal| discriminant(other) == discriminant(&self);
         Refusal::ALL.iter().position(is_same).unwrap_or_default()
     }

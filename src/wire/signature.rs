@@ -1,6 +1,7 @@
 //! Computes and verifies Ceilometer's message signature (`publisher.utils.compute_signature`).
 //!
 //! The signature is an HMAC-SHA256 over each entry's name and text in key order, with nested maps flattened by `:`.
+//! For example, the *signed text* of `{"b": 1, "a": {"x": null}}` is `a:xNoneb1`.
 //!
 //! The format has weaknesses, which the MAC in `proof` compensates for. Entries have no separator, so different
 //! messages can have the same signed text. Null equals the string `None`, and 1 equals the string `1`. Old senders sign
@@ -21,8 +22,8 @@ pub(super) type HmacSha256 = Hmac<Sha256>;
 /// The name of the message entry that holds the signature. It is the only entry that the signature does not cover.
 pub const KEY: &str = "message_signature";
 
-/// Base limit for the size of the signed text, in bytes. The full limit is this value plus [`SIGNED_TIMES_MAX`] times
-/// the size of the message's keys and values. A message above the limit is rejected as too large.
+/// Base limit for the size of the signed text, in bytes. The full limit is this value plus [`SIGNED_EXPANSION_MAX`]
+/// times the size of the message's keys and values. A message above the limit is rejected as too large.
 ///
 /// The limit is needed because the signed text can be much larger than the message. A nested key repeats its parents'
 /// names, and a byte inside a list can expand to four (`\xc5`). A crafted 5 kB datagram could otherwise force a
@@ -30,12 +31,12 @@ pub const KEY: &str = "message_signature";
 /// message is twice the message's size.
 pub const SIGNED_BYTES_MAX: usize = 16 << 10;
 /// Maximum expansion factor of the signed text; see [`SIGNED_BYTES_MAX`].
-const SIGNED_TIMES_MAX: usize = 4;
+const SIGNED_EXPANSION_MAX: usize = 4;
 
 /// The typical size of a signed text.
 const TYPICAL_BYTES: usize = 1024;
 /// The typical size of a key including its parents' names.
-const TYPICAL_PATH_BYTES: usize = 64;
+const TYPICAL_KEY_BYTES: usize = 64;
 
 /// Returns a message's signature in hex, computed as current Ceilometer does. The result is empty if the secret is
 /// empty, as in Ceilometer. It is also empty if the signed text exceeds its limit (see [`SIGNED_BYTES_MAX`]), because
@@ -87,48 +88,52 @@ fn keyed_hmac(secret: &Secret) -> Option<HmacSha256> {
 
 /// Builds the text that the signature covers.
 fn signed_text<K: AsRef<str>>(message: &[(K, Value)], dialect: Dialect) -> Result<String, Refusal> {
-    let limit = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * entries_size(message);
-    let mut text = String::with_capacity(TYPICAL_BYTES);
-    let mut path = String::with_capacity(TYPICAL_PATH_BYTES);
-    write_entries(&mut text, message, &mut path, dialect, limit)?;
-    Ok(text)
+    let mut writer = SignedTextWriter {
+        text: String::with_capacity(TYPICAL_BYTES),
+        full_key: String::with_capacity(TYPICAL_KEY_BYTES),
+        dialect,
+        bytes_max: SIGNED_BYTES_MAX + SIGNED_EXPANSION_MAX * entries_size(message),
+    };
+    writer.write_entries(message)?;
+    Ok(writer.text)
 }
 
-/// Appends entries in signing order, and fails if the text exceeds `limit` bytes. `path` holds the names of the parent
-/// keys, each followed by a colon. Sorting by UTF-8 bytes matches Python's order by code points.
-fn write_entries<K: AsRef<str>>(
-    text: &mut String,
-    entries: &[(K, Value)],
-    path: &mut String,
+/// Flattens a message into its signed text.
+struct SignedTextWriter {
+    text: String,
+    /// The key that is being written, after the keys of its parent maps, as in `resource_metadata:host`.
+    full_key: String,
     dialect: Dialect,
-    limit: usize,
-) -> Result<(), Refusal> {
-    let mut sorted: Vec<(&str, &Value)> = entries
-        .iter()
-        .map(|(key, value)| (key.as_ref(), value))
-        .collect();
-    sorted.sort_unstable_by_key(|(key, _)| *key);
-    let parent_length = path.len();
-    for (key, value) in sorted {
-        path.push_str(key);
-        match value {
-            Value::Map(inner) => {
-                path.push(':');
-                write_entries(text, inner, path, dialect, limit)?;
+    /// Writing fails once `text` is longer than this.
+    bytes_max: usize,
+}
+
+impl SignedTextWriter {
+    /// Appends a map's entries in key order. Sorting by UTF-8 bytes matches Python's order by code points.
+    fn write_entries<K: AsRef<str>>(&mut self, entries: &[(K, Value)]) -> Result<(), Refusal> {
+        let mut sorted: Vec<(&str, &Value)> = entries
+            .iter()
+            .map(|(key, value)| (key.as_ref(), value))
+            .collect();
+        sorted.sort_unstable_by_key(|(key, _)| *key);
+        let parent_length = self.full_key.len();
+        for (key, value) in sorted {
+            self.full_key.push_str(key);
+            if let Value::Map(inner) = value {
+                self.full_key.push(':');
+                self.write_entries(inner)?;
+            } else if self.full_key != KEY {
+                // The signature cannot cover itself. A nested entry of that name has a longer full key, and is covered.
+                self.text.push_str(&self.full_key);
+                pytext::write_str(&mut self.text, value, self.dialect);
             }
-            // Only the top-level signature is left out, because a nested key has a longer path.
-            _ if path == KEY => {}
-            _ => {
-                text.push_str(path);
-                pytext::write_str(text, value, dialect);
+            self.full_key.truncate(parent_length);
+            if self.text.len() > self.bytes_max {
+                return Err(Refusal::TooLarge);
             }
         }
-        path.truncate(parent_length);
-        if text.len() > limit {
-            return Err(Refusal::TooLarge);
-        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Returns the total size of all keys and values in bytes.

@@ -57,9 +57,9 @@ pub struct Verifier {
     primary: SharedSecret,
     /// A second shared secret that is also accepted, with the callback that reports its use.
     secondary: Option<(SharedSecret, OnUse)>,
-    policy: Arc<VerifierRules>,
+    rules: Arc<VerifierRules>,
     /// The hosts that are known to have their own key.
-    owners: KeyOwners,
+    key_owners: KeyOwners,
     legacy_policy: LegacyPolicy,
     /// The hosts that are known to have run an agent of release 0.1, and have not sent a current MAC since.
     legacy_hosts: LegacyHosts,
@@ -96,8 +96,8 @@ impl Verifier {
         Verifier {
             primary: SharedSecret::new(secret),
             secondary: None,
-            policy: Arc::new(policy),
-            owners: owners.clone(),
+            rules: Arc::new(policy),
+            key_owners: owners.clone(),
             legacy_policy: LegacyPolicy::KnownHosts,
             legacy_hosts: LegacyHosts::default(),
         }
@@ -134,18 +134,16 @@ impl Verifier {
         &self,
         message: &[(K, Value)],
     ) -> Result<&SharedSecret, Refusal> {
-        match (
-            signature::verify(message, &self.primary.secret),
-            &self.secondary,
-        ) {
-            (Ok(()), _) => Ok(&self.primary),
-            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
-                signature::verify(message, &secondary.secret)?;
-                on_use(entry(message, "ha_observer").and_then(Value::as_str));
-                Ok(secondary)
-            }
-            (Err(refusal), _) => Err(refusal),
+        let primary_result = signature::verify(message, &self.primary.secret);
+        if primary_result == Err(Refusal::BadSignature)
+            && let Some((secondary, on_use)) = &self.secondary
+        {
+            signature::verify(message, &secondary.secret)?;
+            on_use(entry(message, "ha_observer").and_then(Value::as_str));
+            return Ok(secondary);
         }
+        primary_result?;
+        Ok(&self.primary)
     }
 
     /// Authenticates a message and returns how it was authenticated.
@@ -155,25 +153,43 @@ impl Verifier {
     ///
     /// A message that names an observer must also have a MAC, because a signature remains valid if the boundaries
     /// between a message's entries are moved.
-    pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
-        let signer = self.verify_signature(message)?;
+    pub(super) fn authenticate_message<K: AsRef<str>>(
+        &self,
+        message: &[(K, Value)],
+    ) -> Result<Proof, Refusal> {
+        let shared_secret = self.verify_signature(message)?;
         // A plain Ceilometer message names no observer, and has only the signature.
         let Some(observer) = entry(message, "ha_observer") else {
             return Ok(Proof::SharedSecret);
         };
         let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
-        let mac_entry = entry(message, proof::KEY).and_then(Value::as_str);
-        let Some(mac_text) = mac_entry.filter(|text| !text.is_empty()) else {
-            // An agent of release 0.1 sends no MAC unless it has a host key.
-            if self.must_use_host_key(observer) {
-                return Err(Refusal::NoProof);
-            }
-            return self.admit_legacy(observer);
-        };
-        let claimed = ClaimedMac::read(mac_text).ok_or(Refusal::BadProof)?;
+        match entry(message, proof::KEY).and_then(Value::as_str) {
+            None | Some("") => self.accept_without_mac(observer),
+            Some(mac_text) => self.authenticate_mac(message, shared_secret, observer, mac_text),
+        }
+    }
+
+    /// Accepts a message without a MAC if it may come from an agent of release 0.1 that has no host key.
+    fn accept_without_mac(&self, observer: &str) -> Result<Proof, Refusal> {
+        if self.must_use_host_key(observer) {
+            return Err(Refusal::NoProof);
+        }
+        self.accept_legacy_agent(observer)
+    }
+
+    /// Authenticates a message by its MAC, in the current format or that of release 0.1. `shared_secret` is the secret
+    /// that signed the message.
+    fn authenticate_mac<K: AsRef<str>>(
+        &self,
+        message: &[(K, Value)],
+        shared_secret: &SharedSecret,
+        observer: &str,
+        mac_text: &str,
+    ) -> Result<Proof, Refusal> {
+        let claimed = ClaimedMac::parse(mac_text).ok_or(Refusal::BadProof)?;
         let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
-        match self.verify_mac(signer, observer, claimed.number, is_valid_for) {
-            Ok(()) => self.admit(observer, claimed.number),
+        match self.verify_mac(shared_secret, observer, claimed.key_number, is_valid_for) {
+            Ok(()) => self.accept_current_agent(observer, claimed.key_number),
             // The MAC may still be valid in the format of release 0.1.
             Err(Refusal::BadProof) => self.verify_legacy_mac(observer, &claimed, message),
             Err(refusal) => Err(refusal),
@@ -182,39 +198,51 @@ impl Verifier {
 
     /// Authenticates a compact frame, which has a MAC but no Ceilometer signature. `number` is the key number in the
     /// frame's header, and `is_valid_for` checks the frame's MAC against a key.
-    ///
-    /// If the MAC is wrong for the key that is derived from the shared secret, the sender has the wrong secret. That is
-    /// reported as a bad signature, so that the same mistake gives the same error in both wire formats.
-    pub(super) fn check_frame(
+    pub(super) fn authenticate_frame(
         &self,
         observer: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<Proof, Refusal> {
-        let check = |secret| match self.verify_mac(secret, observer, number, &is_valid_for) {
-            Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
-            result => result,
-        };
-        match (check(&self.primary), &self.secondary) {
-            (Ok(()), _) => {}
-            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
-                check(secondary)?;
-                on_use(Some(observer));
-            }
-            (Err(refusal), _) => return Err(refusal),
+        let primary_result = self.verify_frame_mac(&self.primary, observer, number, &is_valid_for);
+        if primary_result == Err(Refusal::BadSignature)
+            && let Some((secondary, on_use)) = &self.secondary
+        {
+            self.verify_frame_mac(secondary, observer, number, &is_valid_for)?;
+            on_use(Some(observer));
+        } else {
+            primary_result?;
         }
-        self.admit(observer, number)
+        self.accept_current_agent(observer, number)
     }
 
-    /// Accepts a host whose MAC was verified with the key of this number. The shared key is refused if the host must
-    /// use its own key.
-    fn admit(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
+    /// Like [`Verifier::verify_mac`], but reports a wrong MAC under the derived key as a bad signature. The sender then
+    /// has the wrong shared secret, and that mistake should give the same error in both wire formats.
+    fn verify_frame_mac(
+        &self,
+        shared_secret: &SharedSecret,
+        observer: &str,
+        number: u32,
+        is_valid_for: impl Fn(&HostKey) -> bool,
+    ) -> Result<(), Refusal> {
+        match self.verify_mac(shared_secret, observer, number, is_valid_for) {
+            Err(Refusal::BadProof) if number == keys::SHARED_KEY_NUMBER => {
+                Err(Refusal::BadSignature)
+            }
+            result => result,
+        }
+    }
+
+    /// Accepts a host whose MAC in the current format was verified with the key of this number, and removes it from the
+    /// legacy hosts. The derived key is refused if the host must use its own key.
+    fn accept_current_agent(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
         let proof = match number {
-            keys::SHARED if self.must_use_host_key(observer) => return Err(Refusal::SharedProof),
-            keys::SHARED => Proof::SharedSecret,
+            keys::SHARED_KEY_NUMBER if self.must_use_host_key(observer) => {
+                return Err(Refusal::SharedProof);
+            }
+            keys::SHARED_KEY_NUMBER => Proof::SharedSecret,
             number => Proof::HostKey(number),
         };
-        // The host has sent a current MAC, so it no longer needs the exemption for release 0.1.
         self.legacy_hosts.remove(observer);
         Ok(proof)
     }
@@ -226,16 +254,18 @@ impl Verifier {
         claimed: &ClaimedMac,
         message: &[(K, Value)],
     ) -> Result<Proof, Refusal> {
-        let key = self.policy.keys.find(observer, claimed.number);
-        if !key.is_some_and(|key| claimed.is_valid_legacy_for(&key, message)) {
+        let Some(key) = self.rules.keys.find(observer, claimed.key_number) else {
+            return Err(Refusal::BadProof);
+        };
+        if !claimed.is_valid_in_legacy_format(&key, message) {
             return Err(Refusal::BadProof);
         }
-        self.owners.add([observer]);
-        self.admit_legacy(observer)
+        self.key_owners.add([observer]);
+        self.accept_legacy_agent(observer)
     }
 
     /// Accepts a message from an agent of release 0.1, if this host may still run one.
-    fn admit_legacy(&self, observer: &str) -> Result<Proof, Refusal> {
+    fn accept_legacy_agent(&self, observer: &str) -> Result<Proof, Refusal> {
         let is_accepted = match self.legacy_policy {
             LegacyPolicy::AllHosts => true,
             LegacyPolicy::NoHost => false,
@@ -252,33 +282,33 @@ impl Verifier {
     /// remembered as a key owner if the key was issued to it.
     fn verify_mac(
         &self,
-        signer: &SharedSecret,
+        shared_secret: &SharedSecret,
         observer: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<(), Refusal> {
-        if self.policy.keys.is_retired(observer, number) {
+        if self.rules.keys.is_retired(observer, number) {
             return Err(Refusal::ExpiredKey);
         }
-        match signer.check_with_cached_key(observer, number, &is_valid_for) {
+        match shared_secret.check_with_cached_key(observer, number, &is_valid_for) {
             CacheCheck::Valid => return Ok(()),
             CacheCheck::Invalid => return Err(Refusal::BadProof),
             CacheCheck::NotCached => {}
         }
-        let key = if number == keys::SHARED {
-            HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?
+        let key = if number == keys::SHARED_KEY_NUMBER {
+            HostKey::shared(&shared_secret.secret, observer).ok_or(Refusal::BadProof)?
         } else {
-            let issued = self.policy.keys.find(observer, number);
+            let issued = self.rules.keys.find(observer, number);
             issued.ok_or(Refusal::UnknownKey)?
         };
         if !is_valid_for(&key) {
             return Err(Refusal::BadProof);
         }
         // Remember nothing about the sender until its MAC has been verified.
-        if number != keys::SHARED {
-            self.owners.add([observer]);
+        if number != keys::SHARED_KEY_NUMBER {
+            self.key_owners.add([observer]);
         }
-        signer.cache_key(key);
+        shared_secret.cache_key(key);
         Ok(())
     }
 
@@ -287,14 +317,15 @@ impl Verifier {
     /// list of owners has not been loaded from the database, any host might be an owner, so every host is treated as
     /// one.
     fn must_use_host_key(&self, observer: &str) -> bool {
-        let policy = &*self.policy;
-        let are_owners_unknown = !policy.keys.is_empty() && !self.owners.are_loaded();
-        policy.require_proof || are_owners_unknown || self.owners.contains_host(observer)
+        let rules = &*self.rules;
+        let are_owners_unknown = !rules.keys.is_empty() && !self.key_owners.are_loaded();
+        rules.require_proof || are_owners_unknown || self.key_owners.contains_host(observer)
     }
 
     /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
     #[doc(hidden)]
     pub fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
+        // A plain Ceilometer message names neither a sender nor a path.
         let Some(identity) = &received.identity else {
             return Ok(());
         };
@@ -304,12 +335,13 @@ impl Verifier {
         if !name.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Refusal::BadField("counter_name"));
         }
-        let policy = &*self.policy;
-        if !origin::path_matches(received.path.as_deref(), via, &policy.accept_paths) {
+        let rules = &*self.rules;
+        if !origin::path_matches(received.path.as_deref(), via, &rules.accept_paths) {
             return Err(Refusal::OtherPath);
         }
-        let uses_host_keys = policy.require_proof || !policy.keys.is_empty();
-        if uses_host_keys && !origin::may_report(&identity.observer, received, &policy.observers) {
+        // Without host keys, any host can authenticate as any other, so restricting its reports would gain nothing.
+        let uses_host_keys = rules.require_proof || !rules.keys.is_empty();
+        if uses_host_keys && !origin::may_report(&identity.observer, received, &rules.observers) {
             return Err(Refusal::WrongHost);
         }
         Ok(())
@@ -318,7 +350,7 @@ impl Verifier {
     /// Whether [`Verifier::judge`] would classify a reading with this epoch and timestamp as live.
     #[doc(hidden)]
     pub fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
-        self.policy.clock_tolerance.is_none_or(|tolerance| {
+        self.rules.clock_tolerance.is_none_or(|tolerance| {
             !is_epoch_in_future(epoch, now, tolerance)
                 && classify_timestamp(at, now, tolerance) == Standing::Live
         })
@@ -334,7 +366,7 @@ impl Verifier {
     /// timestamp is outside the tolerance, the standing changes from live to future or ancient. Any other standing is
     /// left unchanged by the timestamp check.
     pub fn judge(&self, received: &mut Received, now: UtcTime) -> Result<(), Refusal> {
-        let Some(tolerance) = self.policy.clock_tolerance else {
+        let Some(tolerance) = self.rules.clock_tolerance else {
             return Ok(());
         };
         // A plain Ceilometer message has no epoch, and never updates the current state.
@@ -398,7 +430,8 @@ impl SharedSecret {
 
 /// Whether an epoch, which is the agent's start in Unix milliseconds, is more than `tolerance` in the future.
 fn is_epoch_in_future(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
-    u128::from(epoch.saturating_sub(now.unix_millis())) > tolerance.as_millis()
+    let millis_ahead = epoch.saturating_sub(now.unix_millis());
+    u128::from(millis_ahead) > tolerance.as_millis()
 }
 
 /// Classifies a timestamp as live if it is within `tolerance` of `now`, and otherwise as future or ancient.
@@ -449,6 +482,7 @@ impl KeyOwners {
 
     fn contains_host(&self, host: &str) -> bool {
         let hosts = &self.0.lock().hosts;
+        // The first test avoids allocating the lower-case name in a fleet without host keys.
         !hosts.is_empty() && hosts.contains(&host.to_ascii_lowercase())
     }
 }
@@ -483,8 +517,11 @@ mod tests {
         let verifier = verifier(&format!("master 1 {}", hex(1)));
         for host in ["a", "b", "c"] {
             let message = authenticated(host, 1, [2; 32]);
-            assert_eq!(verifier.check(&message), Err(Refusal::BadProof));
-            assert!(!verifier.owners.contains_host(host));
+            assert_eq!(
+                verifier.authenticate_message(&message),
+                Err(Refusal::BadProof)
+            );
+            assert!(!verifier.key_owners.contains_host(host));
         }
         assert!(verifier.primary.key_cache.read().is_empty());
     }
@@ -516,7 +553,8 @@ mod tests {
             (Some(false), [refused, refused]),
         ] {
             let verifier = Verifier::new(Secret::new("s")).accepting_legacy(option, &hosts);
-            let found = ["listed", "other"].map(|host| verifier.check(&legacy(host, None)));
+            let found =
+                ["listed", "other"].map(|host| verifier.authenticate_message(&legacy(host, None)));
             assert_eq!(found, expected, "{option:?}");
         }
     }
@@ -527,8 +565,8 @@ mod tests {
         let listed = ["a".to_owned()];
         hosts.load(&listed);
         let verifier = verifier(&format!("key a 1 {}", hex(1))).accepting_legacy(None, &hosts);
-        verifier.owners.load(["a"]);
-        let check = |key| verifier.check(&legacy("a", key));
+        verifier.key_owners.load(["a"]);
+        let check = |key| verifier.authenticate_message(&legacy("a", key));
         assert_eq!(check(None), Err(Refusal::NoProof));
         assert_eq!(check(Some([2; 32])), Err(Refusal::BadProof));
         assert_eq!(
@@ -536,7 +574,11 @@ mod tests {
             Ok(Proof::from(Authentication::Legacy))
         );
 
-        assert!(verifier.check(&authenticated("a", 1, [1; 32])).is_ok());
+        assert!(
+            verifier
+                .authenticate_message(&authenticated("a", 1, [1; 32]))
+                .is_ok()
+        );
         // The database has not recorded the authentication yet.
         hosts.load(&listed);
         assert_eq!(check(Some([1; 32])), Err(Refusal::NoProof));
@@ -558,7 +600,11 @@ mod tests {
             message.push((proof::KEY, proof::compute_entry(&message, &key).into()));
             let signature = signature::sign(&message, &Secret::new(signer));
             message.push((signature::KEY, signature.into()));
-            assert_eq!(verifier.check(&message), expected, "{signer} {mac_secret}");
+            assert_eq!(
+                verifier.authenticate_message(&message),
+                expected,
+                "{signer} {mac_secret}"
+            );
         }
     }
 
@@ -572,7 +618,7 @@ mod tests {
             for number in 1..=6 {
                 let message = authenticated("a", u32::from(number), [number; 32]);
                 let proof = Proof::HostKey(number.into());
-                assert_eq!(verifier.check(&message), Ok(proof));
+                assert_eq!(verifier.authenticate_message(&message), Ok(proof));
             }
         }
         assert_eq!(verifier.primary.key_cache.read().len(), 1);

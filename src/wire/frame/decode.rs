@@ -28,7 +28,7 @@ pub struct Frame<'a> {
     layout: &'a [u8],
     measurements: &'a [u8],
     /// The bytes that the MAC covers: the whole frame up to the MAC.
-    covered: &'a [u8],
+    signed_bytes: &'a [u8],
     mac: &'a [u8; MAC_BYTES],
 }
 
@@ -41,16 +41,17 @@ pub struct Measurement {
 }
 
 impl<'a> Frame<'a> {
-    /// Reads the header.
+    /// Reads the header, and splits off the layout, the measurements and the MAC without decoding or checking them.
     pub fn open(datagram: &'a [u8]) -> Result<Self, Refusal> {
         if datagram.len() > DATAGRAM_BYTES_MAX {
             return Err(Refusal::TooLarge);
         }
-        let (covered, mac) = datagram.split_last_chunk().ok_or(MALFORMED)?;
-        let [MARKER, VERSION, rest @ ..] = covered else {
+        let (signed_bytes, mac) = datagram.split_last_chunk().ok_or(MALFORMED)?;
+        let [MARKER, VERSION, rest @ ..] = signed_bytes else {
+            // Releases without frame support report the same reason for any frame.
             return Err(Refusal::NotMsgpack);
         };
-        let mut input = Input(rest);
+        let mut input = Input::new(rest);
         let key_number = input.read_number()?.try_into().map_err(|_| MALFORMED)?;
         let observer = input.read_literal()?;
         let epoch = input.read_number()?;
@@ -64,23 +65,23 @@ impl<'a> Frame<'a> {
             key_number,
             layout,
             // The measurements have no length field, and extend up to the MAC.
-            measurements: input.0,
-            covered,
+            measurements: input.unread,
+            signed_bytes,
             mac,
         })
     }
 
     /// Returns the bytes of the header and the layout.
     pub(super) fn before_measurements(&self) -> &'a [u8] {
-        let length = self.covered.len() - self.measurements.len();
-        self.covered.get(..length).unwrap_or_default()
+        let length = self.signed_bytes.len() - self.measurements.len();
+        self.signed_bytes.get(..length).unwrap_or_default()
     }
 
     /// Checks the MAC.
     pub fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
-        verifier.check_frame(self.observer, self.key_number, |key| {
+        verifier.authenticate_frame(self.observer, self.key_number, |key| {
             // Constant-time comparison.
-            let sum = compute_mac(key, self.covered);
+            let sum = compute_mac(key, self.signed_bytes);
             sum.verify_truncated_left(self.mac).is_ok()
         })
     }
@@ -88,8 +89,7 @@ impl<'a> Frame<'a> {
     /// Authenticates the frame, then decodes it. A reading that the sender is not authorised to report is rejected
     /// individually; any other error rejects the whole frame.
     pub fn receive(&self, verifier: &Verifier, via: Via<'_>) -> (Vec<Received>, Vec<Refusal>) {
-        let proof = self.authenticate(verifier);
-        let mut readings = match proof.and_then(|proof| self.readings(proof)) {
+        let mut readings = match self.authenticate_and_decode(verifier) {
             Ok(readings) => readings,
             Err(refusal) => return (Vec::new(), vec![refusal]),
         };
@@ -104,6 +104,11 @@ impl<'a> Frame<'a> {
         (readings, refusals)
     }
 
+    fn authenticate_and_decode(&self, verifier: &Verifier) -> Result<Vec<Received>, Refusal> {
+        let proof = self.authenticate(verifier)?;
+        self.readings(proof)
+    }
+
     /// A hash that is equal for frames whose readings differ only in their measurements and path.
     pub fn layout_id(&self, hasher: &impl BuildHasher) -> u64 {
         hasher.hash_one((self.observer, self.epoch, self.key_number, self.layout))
@@ -111,13 +116,13 @@ impl<'a> Frame<'a> {
 
     /// Decodes the changing part of each reading.
     pub fn measurements(&self) -> Result<Vec<Measurement>, Refusal> {
-        let mut input = Input(self.measurements);
+        let mut input = Input::new(self.measurements);
         // Each measurement is encoded relative to the previous one. Unless its flags announce otherwise, its sequence
         // number is one higher and its timestamp is the same. These are the starting values for the first measurement.
         let mut seq = 0_u64;
         let mut micros = time_base(self.epoch);
         let mut measurements = Vec::with_capacity(16);
-        while !input.0.is_empty() {
+        while !input.unread.is_empty() {
             let [flags] = input.read_array()?;
             let has_seq = flags & measurement_flag::SEQ != 0;
             let has_timestamp = flags & measurement_flag::TIMESTAMP != 0;
@@ -140,18 +145,17 @@ impl<'a> Frame<'a> {
             if has_timestamp {
                 micros = micros.wrapping_add(from_zigzag(input.read_number()?));
             }
-            let head = input.read_head()?;
-            let volume = input.read_scalar(head)?.and_then(|volume| volume.as_f64());
             measurements.push(Measurement {
                 seq,
                 observed_at: UtcTime::from_unix_micros(micros),
-                volume: volume.ok_or(Refusal::BadField("counter_volume"))?,
+                volume: read_volume(&mut input)?,
             });
         }
         Ok(measurements)
     }
 
-    /// Decodes the readings without checking the MAC.
+    /// Decodes the readings without checking the MAC. `proof` is the result of [`Frame::authenticate`], and is recorded
+    /// in each reading.
     pub fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
         if !is_host_name(self.observer) {
             return Err(Refusal::NotAHost);
@@ -169,6 +173,7 @@ impl<'a> Frame<'a> {
                 seq: measurement.seq,
             };
             readings.push(Received {
+                // A frame leaves out a message ID that can be derived from the identity.
                 message_id: message_id.unwrap_or_else(|| identity.message_id()),
                 identity: Some(identity),
                 path: Some(self.path.to_owned()),
@@ -194,6 +199,13 @@ impl<'a> Frame<'a> {
         }
         Ok(readings)
     }
+}
+
+/// Reads a reading's value, which must be a number.
+fn read_volume(input: &mut Input<'_>) -> Result<f64, Refusal> {
+    let head = input.read_head()?;
+    let volume = input.read_scalar(head)?.and_then(|value| value.as_f64());
+    volume.ok_or(Refusal::BadField("counter_volume"))
 }
 
 /// Decodes a zigzag number, whose lowest bit is the sign: 0, 1, 2, 3 stand for 0, -1, 1, -2.

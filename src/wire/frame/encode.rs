@@ -15,7 +15,7 @@ use hmac::Mac;
 use super::output::{Output, Position};
 use super::tags::{self, WORDS, special};
 use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, compute_mac, field};
-use crate::keys::{HostKey, SHARED};
+use crate::keys::{HostKey, SHARED_KEY_NUMBER};
 use crate::message::{Datagram, Signing};
 
 /// The integers that fit an `i64` or a `u64`.
@@ -41,16 +41,17 @@ pub fn frames<'r>(
     let mut readings = readings.into_iter().peekable();
     let mut frames = Vec::new();
     while let Some(first) = readings.next() {
-        let key = signing.key_of(&first.identity.observer);
+        let key = signing.mac_key_for(&first.identity.observer);
         let key = key.as_deref();
         let mut frame = FrameWriter::new(&first.identity, key, path, signing.source());
+        // The first reading is written even if it exceeds the limit.
         frame.write_reading(first);
         while let Some(&next) = readings.peek()
             && frame.try_add(next, limit)
         {
             readings.next();
         }
-        frames.push(frame.seal(key));
+        frames.push(frame.finish(key));
     }
     frames
 }
@@ -61,42 +62,47 @@ pub fn with_measurements(
     measurements: impl Iterator<Item = (Position, ha_model::Volume)>,
     signing: &Signing,
 ) -> Datagram {
-    let mut out = Output(Vec::with_capacity(512));
+    let mut out = Output::with_capacity(512);
     let mut previous = None;
     let mut messages = 0;
-    out.0.extend(frame.before_measurements());
+    out.bytes.extend(frame.before_measurements());
     for (position, volume) in measurements {
         out.write_measurement(frame.epoch, previous, position, volume);
         previous = Some(position);
         messages += 1;
     }
-    let mut bytes = out.0;
-    append_mac(&mut bytes, signing.key_of(frame.observer).as_deref());
+    let mut bytes = out.bytes;
+    append_mac(&mut bytes, signing.mac_key_for(frame.observer).as_deref());
     Datagram { bytes, messages }
 }
 
 /// Appends the truncated MAC of `bytes`, or zeros if there is no key.
 fn append_mac(bytes: &mut Vec<u8>, key: Option<&HostKey>) {
-    let sum = key.map(|key| compute_mac(key, bytes).finalize().into_bytes());
-    bytes.extend(sum.unwrap_or_default().iter().take(MAC_BYTES));
+    let Some(key) = key else {
+        bytes.extend([0_u8; MAC_BYTES]);
+        return;
+    };
+    let sum = compute_mac(key, bytes).finalize().into_bytes();
+    bytes.extend(sum.iter().take(MAC_BYTES));
 }
 
-/// Builds one frame. Its three parts grow in separate buffers until the frame is sealed.
+/// Builds one frame. Its three parts grow in separate buffers until [`FrameWriter::finish`] joins them.
 struct FrameWriter<'a> {
     header: Output,
     layout: Output,
     measurements: Output,
     /// The identity of the first reading, whose observer and epoch all readings of the frame share.
-    first: &'a Identity,
+    first_identity: &'a Identity,
     /// The reading that was written last. The next reading is encoded relative to it.
     previous: Option<&'a Reading>,
     /// The number of readings in the frame.
-    readings: usize,
+    reading_count: usize,
     /// The actual size of the first measurement; see [`FIRST_MEASUREMENT_BYTES_MAX`].
     first_measurement_bytes: usize,
-    /// The strings and metadata entries written so far, for back-references.
-    texts: Vec<&'a str>,
-    entries: Vec<(&'a str, &'a Value)>,
+    /// The strings written so far, for back-references. Their indexes follow those of the dictionary [`WORDS`].
+    known_texts: Vec<&'a str>,
+    /// The top-level metadata entries written so far, for back-references.
+    known_entries: Vec<(&'a str, &'a Value)>,
 }
 
 /// How floats in metadata are written. Ceilometer's format rounds them, except inside lists.
@@ -108,70 +114,74 @@ enum Floats {
 
 impl<'a> FrameWriter<'a> {
     fn new(first: &'a Identity, key: Option<&HostKey>, path: &str, source: &'a str) -> Self {
-        let mut header = Output(Vec::with_capacity(512));
-        header.0.extend([MARKER, VERSION]);
-        header.write_number(key.map_or(SHARED, HostKey::number).into());
+        let mut header = Output::with_capacity(512);
+        header.bytes.extend([MARKER, VERSION]);
+        header.write_number(key.map_or(SHARED_KEY_NUMBER, HostKey::number).into());
         header.write_literal(&first.observer);
         header.write_number(first.epoch);
         header.write_literal(path);
         let mut frame = FrameWriter {
             header,
-            layout: Output(Vec::with_capacity(512)),
-            measurements: Output(Vec::with_capacity(128)),
-            first,
+            layout: Output::with_capacity(512),
+            measurements: Output::with_capacity(128),
+            first_identity: first,
             previous: None,
-            readings: 0,
+            reading_count: 0,
             first_measurement_bytes: 0,
-            texts: Vec::with_capacity(32),
-            entries: Vec::with_capacity(32),
+            known_texts: Vec::with_capacity(32),
+            known_entries: Vec::with_capacity(32),
         };
         // The string table starts with the fixed dictionary `WORDS`. The format defines the next entry to be the
         // observer, which is the name of the reporting host.
-        frame.texts.push(&first.observer);
+        frame.known_texts.push(&first.observer);
         frame.write_text(source);
         frame
     }
 
-    /// Adds a reading if it fits. Once this has returned false, no more readings may be added and the frame must be
-    /// sealed.
+    /// Adds a reading if it fits. Once this has returned false, the frame must be finished: the bytes of the reading
+    /// are taken back, but `previous` and the tables for back-references are not.
     fn try_add(&mut self, reading: &'a Reading, limit: usize) -> bool {
         let identity = &reading.identity;
-        let is_same_run =
-            identity.epoch == self.first.epoch && identity.observer == self.first.observer;
-        if !is_same_run || self.readings == READINGS_MAX {
+        let is_same_run = identity.epoch == self.first_identity.epoch
+            && identity.observer == self.first_identity.observer;
+        if !is_same_run || self.reading_count == READINGS_MAX {
             return false;
         }
         // The encoded size is known only after writing, so write the reading and take it back if it does not fit.
-        let layout_length = self.layout.0.len();
-        let measurements_length = self.measurements.0.len();
+        let layout_length = self.layout.bytes.len();
+        let measurements_length = self.measurements.bytes.len();
         self.write_reading(reading);
-        let fits = self.reserved_bytes() <= limit;
+        let fits = self.worst_case_bytes() <= limit;
         if !fits {
-            self.layout.0.truncate(layout_length);
-            self.measurements.0.truncate(measurements_length);
-            self.readings -= 1;
+            self.layout.bytes.truncate(layout_length);
+            self.measurements.bytes.truncate(measurements_length);
+            self.reading_count -= 1;
         }
         fits
     }
 
-    /// The size of the sealed frame, with the layout's length field and the first measurement at their maximum sizes.
-    fn reserved_bytes(&self) -> usize {
-        let later_measurements = self.measurements.0.len() - self.first_measurement_bytes;
+    /// The size of the finished frame, with the layout's length field and the first measurement at their maximum sizes.
+    fn worst_case_bytes(&self) -> usize {
+        let later_measurements = self.measurements.bytes.len() - self.first_measurement_bytes;
         let measurements = FIRST_MEASUREMENT_BYTES_MAX + later_measurements;
-        self.header.0.len() + LENGTH_BYTES_MAX + self.layout.0.len() + measurements + MAC_BYTES
+        self.header.bytes.len()
+            + LENGTH_BYTES_MAX
+            + self.layout.bytes.len()
+            + measurements
+            + MAC_BYTES
     }
 
     /// Joins the three parts and appends the MAC.
-    fn seal(self, key: Option<&HostKey>) -> Datagram {
+    fn finish(self, key: Option<&HostKey>) -> Datagram {
         let mut frame = self.header;
-        frame.write_number(self.layout.0.len() as u64);
-        let mut bytes = frame.0;
-        bytes.extend(self.layout.0);
-        bytes.extend(self.measurements.0);
+        frame.write_number(self.layout.bytes.len() as u64);
+        let mut bytes = frame.bytes;
+        bytes.extend(self.layout.bytes);
+        bytes.extend(self.measurements.bytes);
         append_mac(&mut bytes, key);
         Datagram {
             bytes,
-            messages: self.readings,
+            messages: self.reading_count,
         }
     }
 
@@ -179,15 +189,15 @@ impl<'a> FrameWriter<'a> {
         let previous = self.previous.replace(reading);
         self.write_series(reading, previous.map(|previous| &previous.sample));
         self.measurements.write_measurement(
-            self.first.epoch,
+            self.first_identity.epoch,
             previous.map(position_of),
             position_of(reading),
             reading.sample.volume,
         );
         if previous.is_none() {
-            self.first_measurement_bytes = self.measurements.0.len();
+            self.first_measurement_bytes = self.measurements.bytes.len();
         }
-        self.readings += 1;
+        self.reading_count += 1;
     }
 
     /// Writes a reading's *series*, which is its entry in the layout: a byte of flags, and the fields that differ from
@@ -204,8 +214,8 @@ impl<'a> FrameWriter<'a> {
             metadata,
         } = &reading.sample;
 
-        let fields = changed_fields(reading, previous, &self.first.observer);
-        self.layout.0.push(fields);
+        let fields = changed_fields(reading, previous, &self.first_identity.observer);
+        self.layout.bytes.push(fields);
 
         let has = |field: u8| fields & field != 0;
         if has(field::METER) {
@@ -233,12 +243,16 @@ impl<'a> FrameWriter<'a> {
 
     /// Writes a top-level metadata entry, as a back-reference if the frame already has an equal entry.
     fn write_entry(&mut self, key: &'a str, value: &'a Value) {
-        match self.entries.iter().position(|entry| *entry == (key, value)) {
+        match self
+            .known_entries
+            .iter()
+            .position(|entry| *entry == (key, value))
+        {
             Some(index) => self.layout.write_count(tags::KNOWN_ENTRY, index),
             None => {
                 self.write_text(key);
                 self.write_value(value, Floats::Rounded);
-                self.entries.push((key, value));
+                self.known_entries.push((key, value));
             }
         }
     }
@@ -254,10 +268,10 @@ impl<'a> FrameWriter<'a> {
             }
             // An integer that needs more than 64 bits is sent as text, as in msgpack. The receiver adds that text to
             // its string table, so an empty placeholder is added here to keep the indexes aligned. The placeholder
-            // never matches a lookup.
+            // is never referred to, because a lookup finds the empty string in `WORDS` first.
             Value::Int(number) => {
                 self.layout.write_literal(&number.to_string());
-                self.texts.push("");
+                self.known_texts.push("");
             }
             Value::Float(number) => match floats {
                 Floats::Rounded => self.layout.write_rounded_float(*number),
@@ -289,27 +303,27 @@ impl<'a> FrameWriter<'a> {
 
     /// Writes a string in its shortest form. The receiver builds the same string table, so each new string is added.
     fn write_text(&mut self, text: &'a str) {
-        let mut table = WORDS.iter().chain(&self.texts);
+        let mut table = WORDS.iter().chain(&self.known_texts);
         if let Some(index) = table.position(|entry| *entry == text) {
             self.layout.write_count(tags::KNOWN_TEXT, index);
             return;
         }
         // A string such as `node-1/10.0.0.1` that starts with the observer's name is written without that prefix. Both
         // the remainder and the whole string enter the table.
-        if let Some(rest) = text.strip_prefix(self.first.observer.as_str())
+        if let Some(rest) = text.strip_prefix(self.first_identity.observer.as_str())
             && let Some(rest) = rest.strip_prefix('/')
         {
             self.layout
-                .write_head(tags::SPECIAL, special::BELOW_OBSERVER);
+                .write_head(tags::SPECIAL, special::OBSERVER_PREFIX);
             self.layout.write_literal(rest);
-            self.texts.push(rest);
+            self.known_texts.push(rest);
         } else if let Some(bits) = parse_uuid(text) {
             self.layout
                 .write_special(special::UUID, &bits.to_be_bytes());
         } else {
             self.layout.write_literal(text);
         }
-        self.texts.push(text);
+        self.known_texts.push(text);
     }
 }
 
@@ -317,8 +331,8 @@ impl<'a> FrameWriter<'a> {
 fn changed_fields(reading: &Reading, previous: Option<&Sample>, observer: &str) -> u8 {
     let sample = &reading.sample;
     let flag_if = |is_needed: bool, flag: u8| if is_needed { flag } else { 0 };
-    let has_own_id = reading.message_id != reading.identity.message_id();
-    let message_id = flag_if(has_own_id, field::MESSAGE_ID);
+    let has_explicit_id = reading.message_id != reading.identity.message_id();
+    let message_id = flag_if(has_explicit_id, field::MESSAGE_ID);
 
     let Some(previous) = previous else {
         // The first reading is compared with the format's defaults: no meter, the observer as the resource, no owner

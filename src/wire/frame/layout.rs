@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use ha_model::{ReceivedMeter, Value, hyphenated};
 
-use super::input::Input;
+use super::input::{Head, Input};
 use super::tags::{self, WORDS, special};
 use super::{MALFORMED, field};
 use crate::Refusal;
@@ -36,6 +36,27 @@ pub(super) struct Series {
 }
 
 impl Series {
+    /// The defaults that the first reading inherits: no meter, the observer as the resource, no owner and no metadata.
+    fn initial(observer: &str) -> Self {
+        Series {
+            source: String::new(),
+            meter: ReceivedMeter {
+                name: String::new(),
+                kind: None,
+                unit: None,
+            },
+            resource_id: observer.to_owned(),
+            user_id: None,
+            project_id: None,
+            metadata: Arc::new(Value::Map(Vec::new())),
+        }
+    }
+
+    /// Whether a meter has been read. Each meter in a frame has a kind, so only the initial series lacks one.
+    fn has_meter(&self) -> bool {
+        self.meter.kind.is_some()
+    }
+
     /// Returns the size of all strings outside the metadata.
     fn text_bytes(&self) -> usize {
         let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
@@ -59,14 +80,14 @@ pub(super) struct LayoutReader<'a> {
     input: Input<'a>,
     observer: &'a str,
     /// The strings defined so far. Their indexes follow those of [`WORDS`].
-    texts: Vec<Cow<'a, str>>,
+    known_texts: Vec<Cow<'a, str>>,
     /// The metadata entries defined so far.
-    entries: Vec<KnownEntry>,
-    /// The previous reading's fields, which the next reading inherits unless it overrides them.
-    previous: Series,
+    known_entries: Vec<KnownEntry>,
+    /// The fields of the reading that was read last. The next entry overwrites only the fields that differ.
+    current: Series,
     /// The bytes charged to the memory budget so far.
-    charged: usize,
-    /// The memory charged for the metadata in `previous`. It is charged again for each reading that inherits the
+    charged_bytes: usize,
+    /// The memory charged for the metadata in `current`. It is charged again for each reading that inherits the
     /// metadata.
     metadata_bytes: usize,
     /// The combined length of the observer's name and the path, of which each reading gets its own copy.
@@ -75,35 +96,26 @@ pub(super) struct LayoutReader<'a> {
 
 impl<'a> LayoutReader<'a> {
     pub(super) fn new(layout: &'a [u8], observer: &'a str, path: &str) -> Result<Self, Refusal> {
-        let mut texts = Vec::with_capacity(32);
-        texts.push(Cow::Borrowed(observer));
+        let mut known_texts = Vec::with_capacity(32);
+        // The format defines the observer's name as the first string after the dictionary.
+        known_texts.push(Cow::Borrowed(observer));
         let mut reader = LayoutReader {
-            input: Input(layout),
+            input: Input::new(layout),
             observer,
-            texts,
-            entries: Vec::with_capacity(16),
-            previous: Series {
-                source: String::new(),
-                meter: ReceivedMeter {
-                    name: String::new(),
-                    kind: None,
-                    unit: None,
-                },
-                resource_id: observer.to_owned(),
-                user_id: None,
-                project_id: None,
-                metadata: Arc::new(Value::Map(Vec::new())),
-            },
-            charged: 0,
+            known_texts,
+            known_entries: Vec::with_capacity(16),
+            current: Series::initial(observer),
+            charged_bytes: 0,
             metadata_bytes: 0,
             header_bytes: observer.len() + path.len(),
         };
-        reader.previous.source = reader.read_text()?;
+        // A layout starts with Ceilometer's sample source, which all its readings share.
+        reader.current.source = reader.read_text()?;
         Ok(reader)
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.input.0.is_empty()
+        self.input.unread.is_empty()
     }
 
     /// Reads the next reading's layout entry, and its message ID if the frame includes one.
@@ -111,28 +123,28 @@ impl<'a> LayoutReader<'a> {
         let [fields] = self.input.read_array()?;
         let has = |field: u8| fields & field != 0;
         // The first reading has no meter to inherit.
-        let lacks_meter = self.previous.meter.kind.is_none() && !has(field::METER);
+        let lacks_meter = !self.current.has_meter() && !has(field::METER);
         if has(field::RESERVED) || lacks_meter {
             return Err(MALFORMED);
         }
         if has(field::METER) {
-            self.previous.meter = ReceivedMeter {
+            self.current.meter = ReceivedMeter {
                 name: self.read_text()?,
                 kind: Some(self.read_text()?),
                 unit: Some(self.read_text()?),
             };
         }
         if has(field::RESOURCE) {
-            self.previous.resource_id = self.read_text()?;
+            self.current.resource_id = self.read_text()?;
         }
         if has(field::OWNER) {
-            self.previous.user_id = self.read_optional_text()?;
-            self.previous.project_id = self.read_optional_text()?;
+            self.current.user_id = self.read_optional_text()?;
+            self.current.project_id = self.read_optional_text()?;
         }
         if has(field::METADATA) {
-            let before = self.charged;
-            self.previous.metadata = Arc::new(self.read_metadata()?);
-            self.metadata_bytes = self.charged - before;
+            let charged_before = self.charged_bytes;
+            self.current.metadata = Arc::new(self.read_metadata()?);
+            self.metadata_bytes = self.charged_bytes - charged_before;
         }
         let message_id = if has(field::MESSAGE_ID) {
             Some(self.read_text()?)
@@ -141,8 +153,8 @@ impl<'a> LayoutReader<'a> {
         };
         // Charge inherited fields again for each reading, because each reading gets its own copy of the strings and its
         // metadata is processed separately.
-        self.charge(self.previous.text_bytes() + self.metadata_bytes + self.header_bytes)?;
-        Ok((self.previous.clone(), message_id))
+        self.charge(self.current.text_bytes() + self.metadata_bytes + self.header_bytes)?;
+        Ok((self.current.clone(), message_id))
     }
 
     /// Reads a reading's metadata, which must be a map.
@@ -159,14 +171,14 @@ impl<'a> LayoutReader<'a> {
         if let (tags::KNOWN_ENTRY, index) = head {
             return self.copy_known_entry(index);
         }
-        let before = self.charged;
-        let key = self.read_text_after(head)?;
+        let charged_before = self.charged_bytes;
+        let key = self.read_text_with_head(head)?;
         // As in msgpack, the message and its metadata map count as two levels.
         let value = self.read_value(DEPTH_MAX - 2)?;
-        self.entries.push(KnownEntry {
+        self.known_entries.push(KnownEntry {
             key: key.clone(),
             value: value.clone(),
-            bytes: self.charged - before,
+            bytes: self.charged_bytes - charged_before,
         });
         Ok((key, value))
     }
@@ -174,7 +186,7 @@ impl<'a> LayoutReader<'a> {
     /// Resolves a back-reference to a metadata entry.
     fn copy_known_entry(&mut self, index: u64) -> Result<(String, Value), Refusal> {
         let index = usize::try_from(index).map_err(|_| MALFORMED)?;
-        let known = self.entries.get(index).ok_or(MALFORMED)?;
+        let known = self.known_entries.get(index).ok_or(MALFORMED)?;
         let entry = (known.key.clone(), known.value.clone());
         let bytes = known.bytes;
         self.charge(bytes)?;
@@ -187,7 +199,7 @@ impl<'a> LayoutReader<'a> {
         count: u64,
         mut read_entry: impl FnMut(&mut Self) -> Result<(String, Value), Refusal>,
     ) -> Result<Value, Refusal> {
-        let count = self.reserve(count, size_of::<(String, Value)>())?;
+        let count = self.charge_items(count, size_of::<(String, Value)>())?;
         let mut entries: Vec<(String, Value)> = Vec::with_capacity(count);
         for _ in 0..count {
             entries.push(read_entry(self)?);
@@ -207,7 +219,7 @@ impl<'a> LayoutReader<'a> {
         Ok(match head {
             (tags::LIST, count) => {
                 let inner_levels = levels_left.checked_sub(1).ok_or(Refusal::TooDeep)?;
-                let count = self.reserve(count, size_of::<Value>())?;
+                let count = self.charge_items(count, size_of::<Value>())?;
                 let items = (0..count).map(|_| self.read_value(inner_levels));
                 Value::List(items.collect::<Result<_, _>>()?)
             }
@@ -217,30 +229,30 @@ impl<'a> LayoutReader<'a> {
                     Ok((reader.read_text()?, reader.read_value(inner_levels)?))
                 })?
             }
-            head => Value::Text(self.read_text_after(head)?),
+            head => Value::Text(self.read_text_with_head(head)?),
         })
     }
 
     fn read_optional_text(&mut self) -> Result<Option<String>, Refusal> {
         match self.input.read_head()? {
             (tags::SPECIAL, special::NULL) => Ok(None),
-            head => self.read_text_after(head).map(Some),
+            head => self.read_text_with_head(head).map(Some),
         }
     }
 
     fn read_text(&mut self) -> Result<String, Refusal> {
         let head = self.input.read_head()?;
-        self.read_text_after(head)
+        self.read_text_with_head(head)
     }
 
     /// Reads the string that begins with `head`. Unless it is a back-reference, it is added to the table.
-    fn read_text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
+    fn read_text_with_head(&mut self, head: Head) -> Result<String, Refusal> {
         let text = if let (tags::KNOWN_TEXT, index) = head {
             self.known_text(index).ok_or(MALFORMED)?.to_owned()
         } else {
             let new_text = self.read_new_text(head)?;
             let text = new_text.as_ref().to_owned();
-            self.texts.push(new_text);
+            self.known_texts.push(new_text);
             text
         };
         self.charge(text.len())?;
@@ -250,23 +262,24 @@ impl<'a> LayoutReader<'a> {
     /// Resolves a back-reference to a string: a word of the dictionary, or one that the frame has defined.
     fn known_text(&self, index: u64) -> Option<&str> {
         let index = usize::try_from(index).ok()?;
-        match index.checked_sub(WORDS.len()) {
-            Some(index) => self.texts.get(index).map(AsRef::as_ref),
-            None => WORDS.get(index).copied(),
+        if index < WORDS.len() {
+            WORDS.get(index).copied()
+        } else {
+            self.known_texts.get(index - WORDS.len()).map(AsRef::as_ref)
         }
     }
 
     /// Reads a string that is not a back-reference.
-    fn read_new_text(&mut self, head: (u64, u64)) -> Result<Cow<'a, str>, Refusal> {
+    fn read_new_text(&mut self, head: Head) -> Result<Cow<'a, str>, Refusal> {
         let text: Cow<'a, str> = match head {
             (tags::TEXT, length) => self.input.read_utf8(length)?.into(),
             (tags::SPECIAL, special::UUID) => {
                 hyphenated(u128::from_be_bytes(self.input.read_array()?)).into()
             }
-            (tags::SPECIAL, special::BELOW_OBSERVER) => {
+            (tags::SPECIAL, special::OBSERVER_PREFIX) => {
                 let rest = self.input.read_literal()?;
                 // Two strings enter the table: first the part after the slash, and then the whole text.
-                self.texts.push(rest.into());
+                self.known_texts.push(rest.into());
                 [self.observer, rest].join("/").into()
             }
             _ => return Err(MALFORMED),
@@ -275,7 +288,7 @@ impl<'a> LayoutReader<'a> {
     }
 
     /// Charges the memory budget for the items of a list or map, and returns their count.
-    fn reserve(&mut self, count: u64, bytes_each: usize) -> Result<usize, Refusal> {
+    fn charge_items(&mut self, count: u64, bytes_each: usize) -> Result<usize, Refusal> {
         let count = self.input.check_count(count)?;
         if count > ENTRIES_MAX {
             return Err(Refusal::TooManyEntries);
@@ -286,8 +299,8 @@ impl<'a> LayoutReader<'a> {
 
     /// Adds `bytes` to the memory used by this frame, and fails if the total exceeds [`DECODED_BYTES_MAX`].
     fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {
-        self.charged += bytes;
-        if self.charged <= DECODED_BYTES_MAX {
+        self.charged_bytes += bytes;
+        if self.charged_bytes <= DECODED_BYTES_MAX {
             Ok(())
         } else {
             Err(Refusal::TooLarge)

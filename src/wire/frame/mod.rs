@@ -4,6 +4,9 @@
 //! 0xc1 | version | key number | observer | epoch | path | layout | measurements | MAC
 //! ```
 //!
+//! The observer is the host that sends the frame, the epoch is its agent's start time in Unix milliseconds, and the
+//! path is the URL of the publisher. The measurements are each reading's sequence number, timestamp and value.
+//!
 //! A frame is self-contained, so a receiver needs no earlier frame. It is small because each reading lists only the
 //! fields that differ from the previous reading, and repeated strings are back-references. The layout holds the fields
 //! that stay the same from poll to poll, so a receiver can skip decoding a known layout. `docs/reference/wire.md`
@@ -54,7 +57,8 @@ mod field {
     pub(super) const METADATA: u8 = 1 << 3;
     /// The message ID is explicit, not derived from the reading's identity.
     pub(super) const MESSAGE_ID: u8 = 1 << 4;
-    pub(super) const RESERVED: u8 = !0 << 5;
+    /// The unused bits, which must be zero.
+    pub(super) const RESERVED: u8 = 0b1110_0000;
 }
 
 /// The bits of a measurement's first byte.
@@ -78,6 +82,6 @@ fn compute_mac(key: &HostKey, covered: &[u8]) -> HmacSha256 {
 
 /// Returns the time, in microseconds, relative to which the first timestamp is encoded. It is derived from the epoch,
 /// which is close to the agent's start time.
-fn time_base(epoch: u64) -> i64 {
-    epoch.cast_signed().wrapping_mul(1000)
+fn time_base(epoch_millis: u64) -> i64 {
+    epoch_millis.cast_signed().wrapping_mul(1000)
 }

@@ -1,5 +1,8 @@
 //! Writes a frame's numbers and strings.
 //!
+//! Each value starts with a *head*: one variable-length number that combines a tag for the type with an argument, such
+//! as a length or a small integer. A *measurement* is a reading's sequence number, timestamp and value (`volume`).
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::{UtcTime, Value, Volume, as_count, leb128};
@@ -8,14 +11,23 @@ use super::tags::{self, TAG_BITS, special};
 use super::{measurement_flag, time_base};
 use crate::message::portable_float;
 
-/// The bytes written so far.
-pub(super) struct Output(pub(super) Vec<u8>);
+/// A buffer for a frame, or for a part of one.
+pub(super) struct Output {
+    pub(super) bytes: Vec<u8>,
+}
 
 /// A reading's sequence number and timestamp.
 pub(crate) type Position = (u64, UtcTime);
 
 impl Output {
-    /// Writes a measurement, relative to the previous one if there is one.
+    pub(super) fn with_capacity(capacity: usize) -> Self {
+        Output {
+            bytes: Vec::with_capacity(capacity),
+        }
+    }
+
+    /// Writes a measurement, relative to the previous one if there is one. The sequence number is left out if it is the
+    /// next one, and the timestamp if it is unchanged. A leading byte of flags shows which of the two follow.
     pub(super) fn write_measurement(
         &mut self,
         epoch: u64,
@@ -27,6 +39,7 @@ impl Output {
             Some((previous_seq, previous_at)) => {
                 (previous_seq.checked_add(1), previous_at.unix_micros())
             }
+            // Sequence numbers start at 1, and the first timestamp is relative to the agent's start.
             None => (Some(1), time_base(epoch)),
         };
         let is_seq_explicit = implied_seq != Some(seq);
@@ -39,13 +52,12 @@ impl Output {
         if delta_micros != 0 {
             flags |= measurement_flag::TIMESTAMP;
         }
-        self.0.push(flags);
+        self.bytes.push(flags);
         if is_seq_explicit {
             self.write_number(seq);
         }
         if delta_micros != 0 {
-            // Zigzag encoding keeps small negative deltas short.
-            self.write_number(((delta_micros << 1) ^ (delta_micros >> 63)).cast_unsigned());
+            self.write_number(to_zigzag(delta_micros));
         }
         match volume {
             Volume::Int(number) => self.write_integer(number.into()),
@@ -56,6 +68,7 @@ impl Output {
     /// Writes a float, rounded as in Ceilometer's format.
     pub(super) fn write_rounded_float(&mut self, number: f64) {
         match portable_float(number) {
+            // Rounding turns some large floats into integers.
             Value::Int(whole) => self.write_integer(whole),
             other => self.write_float(other.as_f64().unwrap_or(number)),
         }
@@ -73,8 +86,7 @@ impl Output {
     /// Writes an integer that fits 64 bits, signed or unsigned.
     pub(super) fn write_integer(&mut self, number: i128) {
         match u64::try_from(number) {
-            // A number that leaves room for the tag is stored in the head itself.
-            Ok(small) if small.leading_zeros() >= TAG_BITS => self.write_head(tags::INTEGER, small),
+            Ok(small) if fits_in_head(small) => self.write_head(tags::INTEGER, small),
             Ok(large) => self.write_special(special::UNSIGNED, &large.to_be_bytes()),
             Err(_) => {
                 let negative = i64::try_from(number).unwrap_or_default();
@@ -86,13 +98,13 @@ impl Output {
     /// Writes a string in full, as opposed to a back-reference.
     pub(super) fn write_literal(&mut self, text: &str) {
         self.write_count(tags::TEXT, text.len());
-        self.0.extend_from_slice(text.as_bytes());
+        self.bytes.extend_from_slice(text.as_bytes());
     }
 
     /// Writes one of the [`special`] values that are followed by a fixed number of bytes.
     pub(super) fn write_special(&mut self, kind: u64, bytes: &[u8]) {
         self.write_head(tags::SPECIAL, kind);
-        self.0.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(bytes);
     }
 
     /// Writes a tag whose argument is a length or an index.
@@ -107,6 +119,16 @@ impl Output {
 
     /// Writes an unsigned LEB128 number.
     pub(super) fn write_number(&mut self, number: u64) {
-        leb128::write(&mut self.0, number);
+        leb128::write(&mut self.bytes, number);
     }
+}
+
+/// Whether a number leaves enough of its 64 bits free for the tag.
+fn fits_in_head(number: u64) -> bool {
+    number.leading_zeros() >= TAG_BITS
+}
+
+/// Moves the sign to the lowest bit, so that small negative numbers stay short: 0, -1, 1, -2 become 0, 1, 2, 3.
+fn to_zigzag(number: i64) -> u64 {
+    ((number << 1) ^ (number >> 63)).cast_unsigned()
 }

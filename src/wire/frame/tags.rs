@@ -4,6 +4,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+/// The number of bits that hold the tag.
 pub(super) const TAG_BITS: u32 = 3;
 
 /// The argument is one of [`special`].
@@ -37,8 +38,8 @@ pub(super) mod special {
     pub(in super::super) const UNSIGNED: u64 = 5;
     /// Sixteen bytes follow, which encode a lower-case UUID string with hyphens.
     pub(in super::super) const UUID: u64 = 6;
-    /// A string follows, to which the observer's name and a slash are prepended.
-    pub(in super::super) const BELOW_OBSERVER: u64 = 7;
+    /// A string follows, to which the sending host's name and a slash are prepended, as in `node-1/10.0.0.1`.
+    pub(in super::super) const OBSERVER_PREFIX: u64 = 7;
 }
 
 /// The dictionary of frequent strings. The first sixteen encode as one byte. The list is part of the format: never edit
