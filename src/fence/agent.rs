@@ -21,7 +21,8 @@ pub(super) const IPMI_PASSWORD_VARIABLE: &str = "IPMITOOL_PASSWORD";
 ///
 /// The agent is not given the password, because it would pass it to ipmitool as an argument, which every user can read.
 /// `sudo_path` is the only hook for this that needs no script on disk.
-const IPMI_PREFIX: &str = "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" -E'\n";
+const IPMI_PASSWORD_FROM_ENVIRONMENT: &str =
+    "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" -E'\n";
 
 /// The exit codes of the action `status`.
 const EXIT_ON: i32 = 0;
@@ -105,7 +106,9 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         Ok(output) => output,
         Err(error) => return vec![format!("{agent}: {error}")],
     };
-    if effect_of(program_name(agent)) == Effect::Unknown && is_fabric(&output.stdout) {
+    // For an agent in the catalog, the catalog already records whether it cuts the power.
+    let is_in_catalog = effect_of(program_name(agent)) != Effect::Unknown;
+    if !is_in_catalog && is_fabric_agent(&output.stdout) {
         return vec![format!(
             "{agent}: cuts a connection and not the power, by its own metadata; remove its level"
         )];
@@ -153,7 +156,7 @@ fn missing_ipmitools<'a>(devices: &[&'a Device]) -> BTreeSet<&'a str> {
 
 /// Whether the metadata describes a fabric fence agent, which disconnects the host but leaves it running. Such an agent
 /// is recognized by its `on` action, which it asks the cluster to run whenever the host starts.
-fn is_fabric(metadata: &str) -> bool {
+fn is_fabric_agent(metadata: &str) -> bool {
     let mut actions = metadata
         .split('<')
         .filter(|tag| tag.starts_with("action name=\"on\""));
@@ -215,7 +218,7 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
             ("delay", _) if !is_first_outlet => {}
             ("password", password) if device.is_ipmi() => {
                 environment.push((IPMI_PASSWORD_VARIABLE, password));
-                input += IPMI_PREFIX;
+                input += IPMI_PASSWORD_FROM_ENVIRONMENT;
             }
             // Omit a false value. The agents test only whether the option is present, so even `false` would disable
             // certificate verification.
@@ -265,8 +268,10 @@ fn unexpected_output(call: Call<'_>, output: &Output) -> Failure {
 }
 
 fn describe_exit(output: &Output) -> String {
-    let code = output.code.map(|code| format!("exit code {code}"));
-    code.unwrap_or_else(|| "killed by a signal".to_owned())
+    match output.code {
+        Some(code) => format!("exit code {code}"),
+        None => "killed by a signal".to_owned(),
+    }
 }
 
 /// Returns the last informative line of the output. Its timestamp is removed, so that repeated failures have identical

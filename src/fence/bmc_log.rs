@@ -1,4 +1,4 @@
-//! Reads a BMC's event log over IPMI, or its host's boot progress over Redfish.
+//! Reads a BMC's System Event Log (SEL) over IPMI, or its host's boot progress over Redfish.
 
 use ha_decider_core::{BmcLog, LogEntry};
 
@@ -10,58 +10,83 @@ use super::redfish;
 /// Maximum number of entries in one reading. Each takes a request, since an entry names only its successor.
 const ENTRIES_MAX: usize = 32;
 
-/// The network function of the event log's commands, and the commands Get SEL Entry and Get SEL Time.
-const STORAGE: u8 = 0x0a;
-const GET_ENTRY: u8 = 0x43;
-const GET_TIME: u8 = 0x48;
+/// Maximum length of a boot progress state, in characters. A longer one is truncated.
+const STATE_CHARS_MAX: usize = 64;
 
-/// Reads the log of a level that consists of one BMC, from the entry with the record ID `from` on.
-pub(super) async fn read(level: &Level, from: u16, deadline: Deadline) -> Result<BmcLog, String> {
+/// The network function of the event log's commands, and the commands Get SEL Entry and Get SEL Time.
+const NETFN_STORAGE: u8 = 0x0a;
+const GET_SEL_ENTRY: u8 = 0x43;
+const GET_SEL_TIME: u8 = 0x48;
+
+/// Reads the log of a fence level that consists of one BMC. An IPMI log is read from the record ID `first_id` on.
+pub(super) async fn read(
+    level: &Level,
+    first_id: u16,
+    deadline: Deadline,
+) -> Result<BmcLog, String> {
     match &level.devices[..] {
-        [device] if device.is_ipmi() => read_ipmi_events(device, from, deadline)
+        [device] if device.is_ipmi() => read_ipmi_events(device, first_id, deadline)
             .await
             .map_err(|error| error.to_string()),
-        [device] if device.is_redfish() => {
-            let system = redfish::system(device, deadline).await?;
-            let state = system
-                .pointer("/BootProgress/LastState")
-                .and_then(|state| state.as_str());
-            let state = state.ok_or("the system reports no boot progress")?;
-            Ok(BmcLog::BootProgress(format!("{state:.64}")))
-        }
+        [device] if device.is_redfish() => read_boot_progress(device, deadline).await,
         _ => Err("the level is not a single BMC".to_owned()),
     }
 }
 
-/// Reads up to [`ENTRIES_MAX`] entries of the System Event Log (SEL), starting at the record ID `from`, and then the
-/// log's clock.
+async fn read_boot_progress(device: &Device, deadline: Deadline) -> Result<BmcLog, String> {
+    let system = redfish::system(device, deadline).await?;
+    let state = system
+        .pointer("/BootProgress/LastState")
+        .and_then(|state| state.as_str())
+        .ok_or("the system reports no boot progress")?;
+    let truncated = state.chars().take(STATE_CHARS_MAX).collect();
+    Ok(BmcLog::BootProgress(truncated))
+}
+
+/// Reads up to [`ENTRIES_MAX`] entries, starting at the record ID `first_id`, and then the log's clock.
 async fn read_ipmi_events(
     device: &Device,
-    from: u16,
+    first_id: u16,
     deadline: Deadline,
 ) -> Result<BmcLog, IpmiError> {
-    let malformed = || IpmiError::Other("the BMC sent a malformed event log".to_owned());
     let mut entries = Vec::new();
-    let mut id = from;
+    let mut id = first_id;
     while entries.len() < ENTRIES_MAX {
-        // The parameters of Get SEL Entry are a reservation ID (two bytes), the record ID (two bytes), an offset, and a
-        // length, where 0xff means the whole entry. Reading a whole entry needs no reservation, so that ID is 0.
-        let [low, high] = id.to_le_bytes();
-        let request = [STORAGE, GET_ENTRY, 0, 0, low, high, 0, 0xff];
-        let response = match ipmi::raw(device, &request, deadline).await {
+        let (entry, next_id) = match read_entry(device, id, deadline).await {
+            Ok(found) => found,
             Err(IpmiError::NotPresent) => break,
-            response => response?,
+            Err(error) => return Err(error),
         };
-        // The response starts with the two-byte record ID of the next entry.
-        let (next, entry) = response.split_first_chunk().ok_or_else(malformed)?;
-        entries.push(LogEntry(entry.try_into().map_err(|_| malformed())?));
-        id = u16::from_le_bytes(*next);
-        if id == LogEntry::LAST {
+        entries.push(entry);
+        // The last entry gives this reserved ID as its successor.
+        if next_id == LogEntry::LAST {
             break;
         }
+        id = next_id;
     }
     // The clock is read last, so that no entry is newer than it.
-    let clock = ipmi::raw(device, &[STORAGE, GET_TIME], deadline).await?;
-    let clock = u32::from_le_bytes(clock.try_into().map_err(|_| malformed())?);
+    let response = ipmi::raw(device, &[NETFN_STORAGE, GET_SEL_TIME], deadline).await?;
+    let clock = u32::from_le_bytes(response.try_into().map_err(|_| malformed_log())?);
     Ok(BmcLog::Events { clock, entries })
+}
+
+/// Returns the entry with this record ID, and the record ID of the next entry.
+async fn read_entry(
+    device: &Device,
+    id: u16,
+    deadline: Deadline,
+) -> Result<(LogEntry, u16), IpmiError> {
+    // The parameters are a reservation ID (two bytes), the record ID (two bytes), an offset, and a length, where 0xff
+    // means the whole entry. Reading a whole entry needs no reservation, so that ID is 0.
+    let [low, high] = id.to_le_bytes();
+    let request = [NETFN_STORAGE, GET_SEL_ENTRY, 0, 0, low, high, 0, 0xff];
+    let response = ipmi::raw(device, &request, deadline).await?;
+
+    let (next_id, entry) = response.split_first_chunk().ok_or_else(malformed_log)?;
+    let entry = LogEntry(entry.try_into().map_err(|_| malformed_log())?);
+    Ok((entry, u16::from_le_bytes(*next_id)))
+}
+
+fn malformed_log() -> IpmiError {
+    IpmiError::Other("the BMC sent a malformed event log".to_owned())
 }

@@ -1,6 +1,9 @@
 //! Classifies fence agents by whether they cut the power. The catalog covers all agents in Debian 12, and the newer
 //! agents that do not cut the power.
 //!
+//! A fence agent is a program that isolates a failed host. A fence level is a set of agents and their devices that
+//! do so together. The operator lists the levels of each host in the devices file.
+//!
 //! The lists hold agent names without the prefix `fence_`, separated by spaces.
 //!
 //! Pure: no I/O and no clock.
@@ -42,10 +45,10 @@ const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm blad
 
 /// The agents of [`WITH_POWER`] whose device keeps working when the host loses all power: PDUs, blade chassis,
 /// hypervisors and the demo's device. A BMC is not among them, because it shares the host's power supply.
-const EXTERNAL: &str = "aliyun apc apc_snmp aws azure_arm bladecenter cdu cisco_ucs cyberpower_ssh demo docker \
-    eaton_snmp eaton_ssh ecloud emerson eps epsr2 gce hds_cb hpblade ibm_powervs ibm_vpc ibmblade ibmz ilo_moonshot \
-    intelmodular ipdu kubevirt ldom lindypdu lpar netio nutanix_ahv openstack pve raritan raritan_px3 rhevm \
-    tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap vmware_vcloud wti xenapi xvm";
+const INDEPENDENTLY_POWERED: &str = "aliyun apc apc_snmp aws azure_arm bladecenter cdu cisco_ucs cyberpower_ssh demo \
+    docker eaton_snmp eaton_ssh ecloud emerson eps epsr2 gce hds_cb hpblade ibm_powervs ibm_vpc ibmblade ibmz \
+    ilo_moonshot intelmodular ipdu kubevirt ldom lindypdu lpar netio nutanix_ahv openstack pve raritan raritan_px3 \
+    rhevm tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap vmware_vcloud wti xenapi xvm";
 
 /// The effect of an agent's `off` action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +63,16 @@ pub(super) enum Effect {
 }
 
 /// Whether an agent's device is known to keep working when the host loses all power.
-pub(super) fn is_external(agent: &str) -> bool {
-    is_among(agent, EXTERNAL)
+pub(super) fn works_without_host_power(agent: &str) -> bool {
+    is_among(agent, INDEPENDENTLY_POWERED)
 }
 
 /// Whether the agent is one of `names`, which are separated by spaces and lack the prefix `fence_`.
 fn is_among(agent: &str, names: &str) -> bool {
-    let mut names = names.split(' ');
-    names.any(|name| agent.strip_prefix("fence_") == Some(name))
+    let Some(short_name) = agent.strip_prefix("fence_") else {
+        return false;
+    };
+    names.split(' ').any(|name| name == short_name)
 }
 
 pub(super) fn effect_of(agent: &str) -> Effect {

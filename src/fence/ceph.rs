@@ -37,6 +37,9 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 /// Maximum length of a quoted `ceph` error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
 
+/// Maximum number of a command's words in an error message. They cover `osd blocklist add` without its arguments.
+const COMMAND_WORDS_MAX: usize = 3;
+
 /// How long the result of a cluster check is cached, so that the hourly checks of the cluster's hosts can share it.
 pub const CHECK_REUSE: Duration = Duration::from_secs(60);
 
@@ -58,6 +61,13 @@ struct CachedCheck {
     result: Result<CephCluster, Failure>,
 }
 
+/// A change of the blocklist.
+#[derive(Clone, Copy)]
+enum Change {
+    Add,
+    Remove,
+}
+
 /// The parts of the output of `mon dump` that are used.
 struct MonitorMap {
     fsid: Option<String>,
@@ -69,9 +79,9 @@ struct MonitorMap {
 impl MonitorMap {
     fn parse(output: &str) -> Option<MonitorMap> {
         Some(MonitorMap {
-            fsid: maps::fsid(output),
-            monitors: maps::monitors(output)?,
-            quorum: maps::quorum(output)?,
+            fsid: maps::parse_fsid(output),
+            monitors: maps::parse_monitor_addresses(output)?,
+            quorum: maps::parse_quorum(output)?,
         })
     }
 }
@@ -91,8 +101,8 @@ impl Cluster {
     pub(super) async fn inspect(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
         let (monitor_map, (osds, blocklist), metadata_servers) = tokio::try_join!(
             self.query(&["mon", "dump"], MonitorMap::parse, deadline),
-            self.query(&["osd", "dump"], maps::osd_map, deadline),
-            self.query(&["mds", "metadata"], maps::daemons, deadline),
+            self.query(&["osd", "dump"], maps::parse_osd_map, deadline),
+            self.query(&["mds", "metadata"], maps::parse_mds_addresses, deadline),
         )?;
         let in_quorum = monitor_map
             .quorum
@@ -103,20 +113,19 @@ impl Cluster {
             daemons: in_quorum.chain(osds).collect(),
             metadata_servers: metadata_servers.into_iter().collect(),
             clients: None,
-            listed: maps::listed(&blocklist),
+            listed: maps::blocked_ranges(&blocklist),
             monitors: monitor_map.monitors,
-            blocked: maps::lasting(&blocklist, clock::utc()),
+            blocked: maps::long_term_blocked(&blocklist, clock::utc()),
         })
     }
 
     /// Like [`Cluster::inspect`], and also checks that the user may change the blocklist. The result is cached for
     /// [`CHECK_REUSE`].
     ///
-    /// `clients` is a future that lists the addresses of the cluster's clients. It is never run if the cached result is
-    /// returned.
+    /// `list_clients` yields the addresses of the cluster's clients. It is never run if the cached result is returned.
     pub(super) async fn check(
         &self,
-        clients: impl Future<Output = Option<BTreeSet<IpAddr>>>,
+        list_clients: impl Future<Output = Option<BTreeSet<IpAddr>>>,
         deadline: Deadline,
     ) -> Result<CephCluster, Failure> {
         // The lock is held throughout, so that concurrent checks share this result instead of repeating the commands.
@@ -128,9 +137,11 @@ impl Cluster {
         }
 
         let permission_test = self.run(&["osd", "blocklist", "rm", ABSENT_ENTRY], deadline);
-        let clients = async { Ok(clients.await) };
-        let result = tokio::try_join!(self.inspect(deadline), permission_test, clients);
-        let result = result.map(|(cluster, _, clients)| CephCluster { clients, ..cluster });
+        let listing = async { Ok(list_clients.await) };
+        let result = match tokio::try_join!(self.inspect(deadline), permission_test, listing) {
+            Ok((cluster, _, clients)) => Ok(CephCluster { clients, ..cluster }),
+            Err(failure) => Err(failure),
+        };
         *last = Some(CachedCheck {
             at: clock::now(),
             result: result.clone(),
@@ -142,9 +153,9 @@ impl Cluster {
     pub(super) async fn blocked(&self, deadline: Deadline) -> Result<BTreeSet<IpAddr>, Failure> {
         // The output of `osd blocklist ls` differs between releases, and is invalid JSON in some.
         let (_, blocklist) = self
-            .query(&["osd", "dump"], maps::osd_map, deadline)
+            .query(&["osd", "dump"], maps::parse_osd_map, deadline)
             .await?;
-        Ok(maps::lasting(&blocklist, clock::utc()))
+        Ok(maps::long_term_blocked(&blocklist, clock::utc()))
     }
 
     /// Blocklists the addresses. Safe to repeat.
@@ -153,13 +164,14 @@ impl Cluster {
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        let expiry = Some(EXPIRY_SECONDS);
-        self.change_blocklist("add", expiry, addresses, deadline)
+        self.change_blocklist(Change::Add, addresses, deadline)
             .await?;
         // Ceph keeps the expiry time of an existing entry, so a short-lived entry must be removed and added again.
-        let short_lived = addresses - &self.blocked(deadline).await?;
-        self.unblock(&short_lived, deadline).await?;
-        self.change_blocklist("add", expiry, &short_lived, deadline)
+        let long_lived = self.blocked(deadline).await?;
+        let short_lived: BTreeSet<IpAddr> = addresses.difference(&long_lived).copied().collect();
+        self.change_blocklist(Change::Remove, &short_lived, deadline)
+            .await?;
+        self.change_blocklist(Change::Add, &short_lived, deadline)
             .await
     }
 
@@ -169,25 +181,27 @@ impl Cluster {
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        self.change_blocklist("rm", None, addresses, deadline).await
+        self.change_blocklist(Change::Remove, addresses, deadline)
+            .await
     }
 
-    /// Runs `ceph osd blocklist VERB` for all addresses concurrently. `verb` is `add` or `rm`.
+    /// Adds or removes the blocklist entries of all addresses concurrently.
     async fn change_blocklist(
         &self,
-        verb: &str,
-        expiry: Option<&str>,
+        change: Change,
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        let change = async |address: &IpAddr| {
+        let change_entry = async |address: &IpAddr| {
             // An entry has the form `ADDRESS:PORT/NONCE`. Port 0 and nonce 0 match every client at the address.
             let entry = format!("{}/0", SocketAddr::new(*address, 0));
-            let mut command = vec!["osd", "blocklist", verb, &entry];
-            command.extend(expiry);
+            let command: Vec<&str> = match change {
+                Change::Add => vec!["osd", "blocklist", "add", &entry, EXPIRY_SECONDS],
+                Change::Remove => vec!["osd", "blocklist", "rm", &entry],
+            };
             self.run(&command, deadline).await
         };
-        let result = try_join_all(addresses.iter().map(change)).await;
+        let result = try_join_all(addresses.iter().map(change_entry)).await;
         // Discard the cached check, because it shows the old blocklist. If a check is running, it holds the lock. It is
         // then left alone, because waiting for it could delay a fence.
         if let Ok(mut last) = self.last_check.try_lock() {
@@ -253,7 +267,7 @@ impl Cluster {
         let reason = reason.replace(self.key.expose(), "***");
         let reason: String = reason.chars().take(MESSAGE_CHARS_MAX).collect();
         let reason = printable(&reason);
-        let words: Vec<&str> = command.iter().copied().take(3).collect();
+        let words: Vec<&str> = command.iter().copied().take(COMMAND_WORDS_MAX).collect();
         let command = words.join(" ");
         Failure {
             kind,

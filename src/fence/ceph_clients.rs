@@ -74,23 +74,28 @@ impl CephClient {
 
     /// Whether the client's monitor capabilities allow it to blocklist another client. librbd must do that before it
     /// can take over a dead client's exclusive lock on an image.
-    ///
-    /// The capabilities are a list of grants, such as `profile rbd` or `allow r, allow command "osd blocklist"`. Each
-    /// grant is split into words, without `allow`, and compared with the forms that include this permission.
     pub fn may_break_locks(&self) -> bool {
-        self.monitor_caps.split([',', ';']).any(|grant| {
-            let words: Vec<&str> = grant
-                .split([' ', '\t', '=', '"', '\''])
-                .filter(|word| !word.is_empty() && *word != "allow")
-                .collect();
-            match words[..] {
-                ["profile", "rbd" | "rbd-mirror", ..] | ["command", "osd", "blocklist", ..] => true,
-                ["service", "osd", access, ..] | [access] | [access, "network", ..] => {
-                    matches!(access, "*" | "all" | "rw" | "rwx")
-                }
-                _ => false,
-            }
-        })
+        let mut grants = self.monitor_caps.split([',', ';']);
+        grants.any(grant_allows_blocklisting)
+    }
+}
+
+/// Whether one grant of a user's monitor capabilities, such as `profile rbd` or `allow r`, allows blocklisting.
+fn grant_allows_blocklisting(grant: &str) -> bool {
+    let words: Vec<&str> = grant
+        .split([' ', '\t', '=', '"', '\''])
+        .filter(|word| !word.is_empty() && *word != "allow")
+        .collect();
+    let is_read_write = |access: &str| matches!(access, "*" | "all" | "rw" | "rwx");
+    match words[..] {
+        ["profile", "rbd" | "rbd-mirror", ..] => true,
+        // `allow command "osd blocklist"`
+        ["command", "osd", "blocklist", ..] => true,
+        // `allow service osd rw`
+        ["service", "osd", access, ..] => is_read_write(access),
+        // `allow rw`, or `allow rw network 10.0.0.0/8`
+        [access] | [access, "network", ..] => is_read_write(access),
+        _ => false,
     }
 }
 
@@ -99,17 +104,17 @@ pub(super) async fn list(
     cluster: &Cluster,
     deadline: Deadline,
 ) -> Result<Vec<CephClient>, Failure> {
-    let lists = by_monitor(cluster, deadline).await?;
+    let lists = list_by_monitor(cluster, deadline).await?;
     Ok(lists.into_values().flatten().collect())
 }
 
 /// Like [`list`], by the monitor's name.
-pub(super) async fn by_monitor(
+pub(super) async fn list_by_monitor(
     cluster: &Cluster,
     deadline: Deadline,
 ) -> Result<BTreeMap<String, Vec<CephClient>>, Failure> {
     let monitors = cluster
-        .query(&["mon", "dump"], maps::quorum, deadline)
+        .query(&["mon", "dump"], maps::parse_quorum, deadline)
         .await?;
     let lists = join_all(
         monitors
@@ -117,24 +122,25 @@ pub(super) async fn by_monitor(
             .map(|(name, _)| list_monitor_sessions(cluster, name, deadline)),
     )
     .await;
-    monitors
-        .into_iter()
-        .zip(lists)
-        .map(|((name, _), list)| Ok((name, list?)))
-        .collect()
+    let mut clients_by_monitor = BTreeMap::new();
+    for ((name, _), clients) in monitors.into_iter().zip(lists) {
+        clients_by_monitor.insert(name, clients?);
+    }
+    Ok(clients_by_monitor)
 }
 
-/// Blocklists the clients at these addresses for Ceph's default period, as librbd would. Returns the result of each
-/// command: a monitor that hangs delays only its own clients.
+/// Blocklists the clients of a powered-off host for Ceph's default period, as librbd would. `addresses` are the host's.
+///
+/// Each monitor is handled separately and has its own result, so a monitor that hangs delays only its own clients.
 pub(super) async fn evict(
     cluster: &Cluster,
     addresses: &BTreeSet<IpAddr>,
     timeout: Duration,
 ) -> Vec<Result<(), Failure>> {
     let listing_deadline = Deadline::after(LISTING_TIMEOUT.min(timeout));
-    let deadline = Deadline::after(timeout);
+    let blocking_deadline = Deadline::after(timeout);
     let mut monitors = match cluster
-        .query(&["mon", "dump"], maps::quorum, listing_deadline)
+        .query(&["mon", "dump"], maps::parse_quorum, listing_deadline)
         .await
     {
         Ok(monitors) => monitors,
@@ -148,7 +154,7 @@ pub(super) async fn evict(
     let evict_from_monitor = |name: String| async move {
         let mut clients = list_monitor_sessions(cluster, &name, listing_deadline).await?;
         clients.retain(|client| addresses.contains(&client.address.ip()));
-        block_clients(cluster, clients, deadline).await
+        block_clients(cluster, clients, blocking_deadline).await
     };
     let names: Vec<String> = monitors.into_iter().map(|(name, _)| name).collect();
     join_all(names.into_iter().map(evict_from_monitor)).await

@@ -1,5 +1,7 @@
-//! Creates the decider's Ceph user, and the login file that makes its cluster known without an entry in the devices
-//! file.
+//! Creates the Ceph user with which the decider, the failover daemon, blocklists failed hosts.
+//!
+//! The user's key and the monitors' addresses go in a login file. The decider reads that file, so the operator does not
+//! need to list the cluster in the devices file, which configures fencing.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,7 +22,7 @@ pub(super) const CLUSTER_NAME: &str = "main";
 pub const USER: &str = "client.compute-ha";
 
 /// The only commands that the user may run. It has no access to any data.
-const COMMANDS: [&str; 6] = [
+const ALLOWED_COMMANDS: [&str; 6] = [
     "osd blocklist",
     "osd dump",
     "mon dump",
@@ -66,7 +68,7 @@ impl CephAdmin {
     pub async fn connect(config: &Path) -> Result<CephAdmin, LoginError> {
         let output = run_as_admin(config, &["mon", "dump", "--format=json"]).await;
         let output = output.map_err(LoginError::AdminLogin)?;
-        let monitors = maps::monitors(&output).ok_or(LoginError::MonitorMap)?;
+        let monitors = maps::parse_monitor_addresses(&output).ok_or(LoginError::MonitorMap)?;
         let addresses: Vec<String> = monitors.iter().map(ToString::to_string).collect();
         Ok(CephAdmin {
             config: config.to_owned(),
@@ -77,7 +79,7 @@ impl CephAdmin {
     /// Creates the user or resets its capabilities, keeping its key, and tries its login. Returns the text of the login
     /// file.
     pub async fn create_login(&self) -> Result<Secret, LoginError> {
-        let caps = COMMANDS
+        let caps = ALLOWED_COMMANDS
             .map(|command| format!("allow command \"{command}\""))
             .join(", ");
         let key = run_as_admin(&self.config, &["auth", "get-or-create-key", USER]).await?;
@@ -122,6 +124,7 @@ async fn run_as_admin(config: &Path, command: &[&str]) -> Result<String, Command
         Ok(output) => printable(output.stderr.trim().lines().last().unwrap_or("no output")),
         Err(error) => error.to_string(),
     };
+    // Name the command without its arguments, as in `auth caps`.
     let words: Vec<&str> = command.iter().copied().take(2).collect();
     let name = words.join(" ");
     Err(CommandError { name, why })

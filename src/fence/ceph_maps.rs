@@ -34,7 +34,7 @@ struct Daemon {
 }
 
 /// Parses the monitors' addresses from the output of `mon dump`.
-pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
+pub(super) fn parse_monitor_addresses(output: &str) -> Option<BTreeSet<SocketAddr>> {
     #[derive(Deserialize)]
     struct MonitorMap {
         mons: Vec<Daemon>,
@@ -45,7 +45,7 @@ pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
 }
 
 /// Parses the cluster's fsid from the output of `mon dump`.
-pub(super) fn fsid(output: &str) -> Option<String> {
+pub(super) fn parse_fsid(output: &str) -> Option<String> {
     #[derive(Deserialize)]
     struct MonitorMap {
         fsid: String,
@@ -55,7 +55,7 @@ pub(super) fn fsid(output: &str) -> Option<String> {
 }
 
 /// Parses the name and addresses of each monitor in the quorum from the output of `mon dump`.
-pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
+pub(super) fn parse_quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
     #[derive(Deserialize)]
     struct MonitorMap {
         mons: Vec<Monitor>,
@@ -82,7 +82,7 @@ pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
 }
 
 /// Reads the addresses of the OSDs that are up, and the blocklist, from `osd dump`.
-pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
+pub(super) fn parse_osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
     #[derive(Deserialize)]
     struct OsdMap {
         osds: Vec<Osd>,
@@ -97,7 +97,7 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
         #[serde(flatten)]
         daemon: Daemon,
     }
-    let mut map: OsdMap = serde_json::from_str(&with_finite_numbers(output)).ok()?;
+    let mut map: OsdMap = serde_json::from_str(&replace_non_finite_numbers(output)).ok()?;
     map.blocklist.extend(map.range_blocklist);
     let up: Vec<Daemon> = map
         .osds
@@ -110,7 +110,7 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
 }
 
 /// Parses the daemon addresses from the output of `mds metadata`. Standby daemons are included.
-pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
+pub(super) fn parse_mds_addresses(output: &str) -> Option<Vec<IpAddr>> {
     #[derive(Deserialize)]
     struct Metadata {
         #[serde(default)]
@@ -119,60 +119,72 @@ pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
         addrs: String,
     }
     let daemons: Vec<Metadata> = serde_json::from_str(output).ok()?;
-    let lists = daemons
-        .iter()
-        .flat_map(|daemon| [&daemon.addr, &daemon.addrs]);
-    Some(
-        lists
-            .flat_map(|list| list.split(','))
-            .filter_map(parse_ip)
-            .collect(),
-    )
+    let mut addresses = Vec::new();
+    for daemon in &daemons {
+        for list in [&daemon.addr, &daemon.addrs] {
+            addresses.extend(list.split(',').filter_map(parse_ip));
+        }
+    }
+    Some(addresses)
 }
 
 /// Returns the IP addresses whose blocklist entry covers all their clients and lasts for more than a year.
-///
-/// Only the years are compared, because the expiry time is in the monitor's time zone.
-pub(super) fn lasting(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
-    let year = |time: &str| time.split_once('-')?.0.parse::<u32>().ok();
-    let this_year = year(&now.to_second_text()).unwrap_or(u32::MAX);
-    let lasting_address = |(entry, until): (&String, &String)| {
-        let address: SocketAddr = entry.strip_suffix("/0")?.parse().ok()?;
+pub(super) fn long_term_blocked(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
+    let now = now.to_second_text();
+    let mut blocked = BTreeSet::new();
+    for (entry, expiry) in blocklist {
+        if let Some(ip) = fully_blocked_ip(entry)
+            && is_over_a_year_later(expiry, &now)
+        {
+            blocked.insert(ip);
+        }
+    }
+    blocked
+}
+
+/// Returns the IP address of an entry with port 0 and nonce 0, which blocks every client at that address.
+fn fully_blocked_ip(entry: &str) -> Option<IpAddr> {
+    let address: SocketAddr = entry.strip_suffix("/0")?.parse().ok()?;
+    (address.port() == 0).then_some(address.ip())
+}
+
+/// Compares two times that start with `YYYY-`. Only the years are used, because `expiry` is in the monitor's time zone.
+fn is_over_a_year_later(expiry: &str, now: &str) -> bool {
+    match (parse_year(expiry), parse_year(now)) {
         // A difference of one year may be only minutes, around New Year.
-        let is_lasting = year(until)?.saturating_sub(this_year) >= 2;
-        (address.port() == 0 && is_lasting).then_some(address.ip())
-    };
-    blocklist.iter().filter_map(lasting_address).collect()
+        (Some(expiry_year), Some(this_year)) => expiry_year.saturating_sub(this_year) >= 2,
+        _ => false,
+    }
+}
+
+fn parse_year(time: &str) -> Option<u32> {
+    let (year, _) = time.split_once('-')?;
+    year.parse().ok()
 }
 
 /// Returns the addresses and ranges at which all clients are blocklisted, as `ADDRESS/PREFIX`.
-pub(super) fn listed(blocklist: &Blocklist) -> BTreeSet<String> {
+pub(super) fn blocked_ranges(blocklist: &Blocklist) -> BTreeSet<String> {
     blocklist
         .keys()
-        .filter_map(|entry| blocked_range(entry))
+        .filter_map(|entry| entry_to_range(entry))
         .collect()
 }
 
 /// Converts a blocklist entry to `ADDRESS/PREFIX`. Returns None for an entry that blocks only one client.
-fn blocked_range(entry: &str) -> Option<String> {
-    // The number after the slash is a prefix length in a `cidr:` entry, and otherwise a nonce.
-    let (address, number) = entry.trim_start_matches("cidr:").rsplit_once('/')?;
-    let address: SocketAddr = address.parse().ok()?;
-    let ip = address.ip();
+fn entry_to_range(entry: &str) -> Option<String> {
     if entry.starts_with("cidr:") {
-        return Some(format!("{ip}/{number}"));
+        let (address, prefix_length) = entry.trim_start_matches("cidr:").rsplit_once('/')?;
+        let address: SocketAddr = address.parse().ok()?;
+        return Some(format!("{}/{prefix_length}", address.ip()));
     }
-
-    let blocks_all_clients = address.port() == 0 && number == "0";
-    if !blocks_all_clients {
-        return None;
-    }
+    let ip = fully_blocked_ip(entry)?;
     let prefix_length = if ip.is_ipv4() { 32 } else { 128 };
     Some(format!("{ip}/{prefix_length}"))
 }
 
-/// Replaces the bare `inf` and `nan` that some releases of Ceph 18 and 19 print as a large cluster's read balance.
-fn with_finite_numbers(output: &str) -> String {
+/// Replaces bare `inf` and `nan`, which are not valid JSON, with `null`. Some releases of Ceph 18 and 19 print them as
+/// a large cluster's read balance.
+fn replace_non_finite_numbers(output: &str) -> String {
     let mut text = output.to_owned();
     for value in ["\":inf", "\":-inf", "\":nan", "\":-nan"] {
         text = text.replace(value, "\":null");
@@ -216,17 +228,17 @@ mod tests {
             "10.0.0.2:0/0":"2027-01-01T00:30:00.0+0000","10.0.0.3:0/3271":"2058-09-03T04:13:20.1+0000",
             "10.0.0.4:6800/0":"2058-09-03T04:13:20.1+0000","10.0.0.5:0/0":"3600.000000"}}"#;
         let now = UtcTime::parse("2026-12-31T23:30:00").unwrap();
-        let blocked = lasting(&osd_map(output).unwrap().1, now);
+        let blocked = long_term_blocked(&parse_osd_map(output).unwrap().1, now);
         assert_eq!(texts(blocked), ["10.0.0.1", "fd00::1"]);
-        assert_eq!(osd_map(r#"{"osds":[]}"#), None);
+        assert_eq!(parse_osd_map(r#"{"osds":[]}"#), None);
     }
 
     #[test]
     fn ranges_and_short_lived_entries_are_listed_but_single_clients_are_not() {
         let output = r#"{"osds":[],"range_blocklist":{"cidr:10.0.1.0:0/24":"","cidr:[fd00::]:0/64":""},
             "blocklist":{"10.0.0.1:0/0":"","[fd01::1]:0/0":"","10.0.0.3:0/24":"","10.0.0.4:6800/0":""}}"#;
-        let (_, blocklist) = osd_map(output).unwrap();
-        let ranges: Vec<String> = listed(&blocklist).into_iter().collect();
+        let (_, blocklist) = parse_osd_map(output).unwrap();
+        let ranges: Vec<String> = blocked_ranges(&blocklist).into_iter().collect();
         assert_eq!(
             ranges,
             ["10.0.0.1/32", "10.0.1.0/24", "fd00::/64", "fd01::1/128"]
@@ -237,7 +249,7 @@ mod tests {
     fn infinite_read_balance_does_not_hide_the_blocklist() {
         let output = r#"{"pools":[{"pool_name":":inf\":nan","read_balance":{"score_acting":inf,"score_stable":-inf,
             "optimal_score":nan,"raw_score_acting":-nan}}],"osds":[],"blocklist":{"10.0.0.1:0/0":""}}"#;
-        assert_eq!(osd_map(output).unwrap().1.len(), 1);
+        assert_eq!(parse_osd_map(output).unwrap().1.len(), 1);
     }
 
     #[test]
@@ -250,7 +262,7 @@ mod tests {
             osd(0, "10.0.0.1"),
             osd(1, "10.0.0.2")
         );
-        assert_eq!(texts(osd_map(&output).unwrap().0), ["10.0.0.2"]);
+        assert_eq!(texts(parse_osd_map(&output).unwrap().0), ["10.0.0.2"]);
     }
 
     #[test]
@@ -260,6 +272,6 @@ mod tests {
         let expected = [
             "10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::2", "fd00::3",
         ];
-        assert_eq!(texts(daemons(output).unwrap()), expected);
+        assert_eq!(texts(parse_mds_addresses(output).unwrap()), expected);
     }
 }

@@ -43,29 +43,56 @@ fn repeated_addresses(hosts: &[HostEntry]) -> Vec<Problem> {
 
 /// Finds hosts that are listed twice, including once with and once without a domain.
 fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
-    // `by_name` holds the first host with each name. `by_name_prefix` holds the first host whose name starts with the
-    // key and a dot: the host `a.b.c` is stored under `a` and `a.b`.
-    let mut by_name: BTreeMap<String, &HostEntry> = BTreeMap::new();
-    let mut by_name_prefix: BTreeMap<String, &HostEntry> = BTreeMap::new();
+    let mut earlier = HostIndex::default();
     let mut problems = Vec::new();
     for host in hosts {
-        let name = host.name.trim_end_matches('.').to_ascii_lowercase();
-        // For `a.b.c`, these are `a` and `a.b`.
-        let prefixes = || name.match_indices('.').map(|(end, _)| name.split_at(end).0);
-        let mut similar = prefixes()
-            .chain([name.as_str()])
-            .filter_map(|candidate| by_name.get(candidate))
-            .chain(by_name_prefix.get(&name));
-        if let Some(other) = similar.find(|other| is_same_host(&other.name, &host.name)) {
+        if let Some(other) = earlier.find_same(host) {
             let message = format!("already listed as {} on line {}", other.name, other.line);
             problems.push(host_problem(host, host.line, message));
         }
-        for start in prefixes() {
-            by_name_prefix.entry(start.to_owned()).or_insert(host);
-        }
-        by_name.entry(name.clone()).or_insert(host);
+        earlier.insert(host);
     }
     problems
+}
+
+/// Hosts, indexed so that `node1` finds `node1.example.com` and the other way round.
+#[derive(Default)]
+struct HostIndex<'a> {
+    /// The first host with each full name.
+    by_name: BTreeMap<String, &'a HostEntry>,
+    /// The first host with each of the [`short_names`].
+    by_short_name: BTreeMap<String, &'a HostEntry>,
+}
+
+impl<'a> HostIndex<'a> {
+    fn insert(&mut self, host: &'a HostEntry) {
+        let name = normalized_name(host);
+        for short_name in short_names(&name) {
+            self.by_short_name
+                .entry(short_name.to_owned())
+                .or_insert(host);
+        }
+        self.by_name.entry(name).or_insert(host);
+    }
+
+    /// Finds the same host under a shorter, equal or longer name.
+    fn find_same(&self, host: &HostEntry) -> Option<&'a HostEntry> {
+        let name = normalized_name(host);
+        let shorter = short_names(&name).filter_map(|short_name| self.by_name.get(short_name));
+        let equal = self.by_name.get(&name);
+        let longer = self.by_short_name.get(&name);
+        let mut candidates = shorter.chain(equal).chain(longer).copied();
+        candidates.find(|other| is_same_host(&other.name, &host.name))
+    }
+}
+
+fn normalized_name(host: &HostEntry) -> String {
+    host.name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// For `a.b.c`, returns `a` and `a.b`.
+fn short_names(name: &str) -> impl Iterator<Item = &str> {
+    name.match_indices('.').map(|(dot, _)| name.split_at(dot).0)
 }
 
 /// Where a device is reached.
@@ -90,11 +117,12 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in hosts {
         for device in host.levels.iter().flat_map(|level| &level.devices) {
-            let mut selectors = device.address();
+            let mut selectors = device.identifying_options();
             let location = match selectors.remove("ip") {
                 Some(ip) => Location::Address(ip),
                 None => Location::Agent(device.agent_name()),
             };
+            // All standard ports become None, and so compare as equal.
             let port = selectors.remove("ipport");
             let port = port.filter(|port| !STANDARD_PORTS.contains(&port.as_str()));
             let device_use = DeviceUse {
@@ -123,15 +151,15 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
 #[derive(Default)]
 struct Endpoint<'a> {
     uses: Vec<DeviceUse<'a>>,
-    /// The positions in `uses`, by the names of their selectors.
-    indexes: BTreeMap<Vec<&'a str>, Index<'a>>,
+    /// One index for each set of selector names, such as one for the uses with `plug` and one for those without.
+    indexes: BTreeMap<Vec<&'a str>, SelectorIndex<'a>>,
 }
 
-/// The positions of the uses that have the same selector names.
+/// The positions in [`Endpoint::uses`] of the uses that have the same selector names, in ascending order.
 #[derive(Default)]
-struct Index<'a> {
+struct SelectorIndex<'a> {
     all: Vec<usize>,
-    /// The positions by a selector's name and one of its comma-separated values.
+    /// A use with `plug=1,2` is listed under both `("plug", "1")` and `("plug", "2")`.
     by_value: BTreeMap<(&'a str, String), Vec<usize>>,
 }
 
@@ -156,23 +184,24 @@ impl<'a> Endpoint<'a> {
     /// Returns the first use that conflicts with `device_use`. Only the uses that share its rarest selector value are
     /// compared.
     fn first_conflict(&self, device_use: &DeviceUse<'a>) -> Option<&DeviceUse<'a>> {
-        let conflicts = |position: &usize| {
+        let is_conflict = |position: &usize| {
             self.uses
                 .get(*position)
                 .is_some_and(|other| device_use.conflicts_with(other))
         };
-        // Each list is in ascending order, so only its first conflict matters.
-        let first = self
-            .indexes
-            .iter()
-            .flat_map(|(names, index)| index.candidates(names, device_use))
-            .filter_map(|positions| positions.iter().copied().find(conflicts))
-            .min()?;
+        let mut conflicts = Vec::new();
+        for (names, index) in &self.indexes {
+            for positions in index.candidates(names, device_use) {
+                // The positions ascend, so only the first conflict in each list matters.
+                conflicts.extend(positions.iter().copied().find(is_conflict));
+            }
+        }
+        let first = conflicts.into_iter().min()?;
         self.uses.get(first)
     }
 }
 
-impl<'a> Index<'a> {
+impl<'a> SelectorIndex<'a> {
     /// Returns lists of positions that include every use that conflicts with `device_use`. `names` are the selectors of
     /// the indexed uses.
     fn candidates(&self, names: &[&'a str], device_use: &DeviceUse<'a>) -> Vec<&Vec<usize>> {

@@ -13,8 +13,8 @@ use ha_decider_core::StorageLevel;
 use ha_model::Secret;
 use sha2::{Digest, Sha256};
 
-use super::catalog::{Effect, effect_of, is_external};
-use super::options::{boolean, is_address, is_secret};
+use super::catalog::{Effect, effect_of, works_without_host_power};
+use super::options::{boolean, identifies_device, is_secret};
 
 /// The names of `fence_ipmilan` under which it uses IPMI 1.5 by default.
 const LAN_AGENTS: [&str; 3] = ["fence_ipmilan", "fence_idrac", "fence_imm"];
@@ -39,8 +39,14 @@ const UNQUOTED_IPMI_OPTIONS: [&str; 5] = [
 /// Maximum length of the description in a level ID, in characters. The hash also covers the truncated part.
 const DESCRIPTION_CHARS_MAX: usize = 120;
 
+/// How many bytes of the hash a level ID shows.
+const ID_HASH_BYTES: usize = 3;
+
 /// Maximum length of a quoted fence agent message, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
+
+/// Minimum length of a part of a secret that is also redacted on its own.
+const SECRET_PART_BYTES_MIN: usize = 3;
 
 /// A host's entry in the devices file.
 #[derive(Debug)]
@@ -80,37 +86,28 @@ pub(super) struct Device {
 impl HostEntry {
     /// Returns the fence levels that cut the power, which are the only usable ones.
     pub(super) fn power_levels(&self) -> impl Iterator<Item = &Level> {
-        self.levels.iter().filter(|level| level.defect().is_none())
+        self.levels
+            .iter()
+            .filter(|level| level.why_cannot_cut_power().is_none())
     }
 }
 
 impl Level {
     pub(super) fn new(devices: Vec<Device>) -> Self {
-        let mut fingerprints: Vec<_> = devices.iter().map(Device::fingerprint).collect();
-        let mut names: Vec<_> = devices.iter().map(Device::describe).collect();
-        // The ID must not depend on the order of the devices in the file.
-        fingerprints.sort();
-        names.sort();
-        // The ID is a readable description, followed by a short hash of all options that identify the devices. A change
-        // of an address therefore changes the ID, but a change of a password does not.
-        let digest = Sha256::digest(fingerprints.join("\n\n"));
-        let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
-        let names = names.join(" + ");
-        let description: String = names.chars().take(DESCRIPTION_CHARS_MAX).collect();
-        let id = format!("{description} #{hash}");
+        let id = level_id(&devices);
         Level { id, devices }
     }
 
     /// Whether all devices keep working when the host loses all power.
-    pub(super) fn is_external(&self) -> bool {
+    pub(super) fn works_without_host_power(&self) -> bool {
         self.devices
             .iter()
-            .all(|device| is_external(device.agent_name()))
+            .all(|device| works_without_host_power(device.agent_name()))
     }
 
     /// Returns the reason why this level cannot cut the power, or None if no such defect is known.
-    pub(super) fn defect(&self) -> Option<String> {
-        self.devices.iter().find_map(Device::defect)
+    pub(super) fn why_cannot_cut_power(&self) -> Option<String> {
+        self.devices.iter().find_map(Device::why_cannot_cut_power)
     }
 }
 
@@ -129,7 +126,7 @@ impl Device {
     }
 
     /// Returns the reason if the device's agent is known to leave the host running.
-    pub(super) fn defect(&self) -> Option<String> {
+    pub(super) fn why_cannot_cut_power(&self) -> Option<String> {
         let agent = self.agent_name();
         let Effect::LeavesRunning(reason) = effect_of(agent) else {
             return None;
@@ -141,7 +138,7 @@ impl Device {
 
     /// Returns a problem if the agent's option `delay`, its pause before it switches the power off, is at least
     /// `timeout`. The agent would then be killed before it has done anything.
-    pub(super) fn late_start(&self, timeout: Duration) -> Option<String> {
+    pub(super) fn excessive_delay(&self, timeout: Duration) -> Option<String> {
         let delay: f64 = self.option("delay")?.trim().parse().ok()?;
         let timeout = timeout.as_secs_f64();
         if delay >= timeout {
@@ -154,17 +151,18 @@ impl Device {
 
     /// Returns each outlet that the device controls. A device without outlets yields a single None.
     pub(super) fn plugs(&self) -> Vec<Option<&str>> {
-        let plugs = self.option("plug");
-        plugs.map_or(vec![None], |plugs| plugs.split(',').map(Some).collect())
+        match self.option("plug") {
+            Some(plugs) => plugs.split(',').map(Some).collect(),
+            None => vec![None],
+        }
     }
 
     pub(super) fn is_ipmi(&self) -> bool {
-        let agent = self.agent_name();
-        LAN_AGENTS.contains(&agent) || LANPLUS_AGENTS.contains(&agent)
+        is_ipmi_agent(self.agent_name())
     }
 
     pub(super) fn is_redfish(&self) -> bool {
-        self.agent_name() == "fence_redfish"
+        is_redfish_agent(self.agent_name())
     }
 
     pub(super) fn uses_lanplus(&self) -> bool {
@@ -173,8 +171,11 @@ impl Device {
     }
 
     /// Returns the options that identify the device, with normalized values.
-    pub(super) fn address(&self) -> BTreeMap<&str, String> {
-        let options = self.options.iter().filter(|(name, _)| is_address(name));
+    pub(super) fn identifying_options(&self) -> BTreeMap<&str, String> {
+        let options = self
+            .options
+            .iter()
+            .filter(|(name, _)| identifies_device(name));
         options
             .map(|(name, value)| (name.as_str(), normalize(name, value.expose())))
             .collect()
@@ -185,15 +186,15 @@ impl Device {
         self.describe_plug(None)
     }
 
-    /// Describes one of the device's outlets for messages.
+    /// Describes one of the device's outlets for messages, or the whole device if `plug` is None.
     pub(super) fn describe_plug(&self, plug: Option<&str>) -> String {
-        let mut address = self.address();
+        let mut options = self.identifying_options();
         if let Some(plug) = plug {
-            address.insert("plug", normalize("plug", plug));
+            options.insert("plug", normalize("plug", plug));
         }
         let mut text = self.agent_name().to_owned();
         for (name, prefix) in [("ip", " "), ("ipport", " port "), ("plug", " plug ")] {
-            if let Some(value) = address.get(name) {
+            if let Some(value) = options.get(name) {
                 text += prefix;
                 text += value;
             }
@@ -203,15 +204,15 @@ impl Device {
 
     /// Returns the agent's name and the options that identify the device, as the input of a level ID's hash.
     fn fingerprint(&self) -> String {
-        let address = self.address().into_iter();
-        let lines: String = address
-            .map(|(name, value)| format!("\n{name}={value}"))
-            .collect();
-        format!("{}{lines}", self.agent_name())
+        let mut text = self.agent_name().to_owned();
+        for (name, value) in self.identifying_options() {
+            text += &format!("\n{name}={value}");
+        }
+        text
     }
 
     /// Returns the validation errors for this combination of agent and options.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(super) fn validation_errors(&self) -> Vec<String> {
         let agent = self.agent_name();
         let mut problems = Vec::new();
         if let Effect::Refused(reason) = effect_of(agent) {
@@ -257,12 +258,36 @@ impl Device {
             // Also redact the secret's alphanumeric parts. Shell, URL and Python quoting alter its punctuation, but
             // leave those parts unchanged.
             let words = secret.split(|c: char| !c.is_ascii_alphanumeric());
-            hidden.extend(words.filter(|word| word.len() >= 3));
+            hidden.extend(words.filter(|word| word.len() >= SECRET_PART_BYTES_MIN));
         }
         hidden.retain(|text| !text.is_empty());
         hidden.sort_by_key(|text| std::cmp::Reverse(text.len()));
         hidden
     }
+}
+
+/// Builds a level's ID: a readable description, and a short hash of all options that identify the devices. A change of
+/// an address therefore changes the ID, but a change of a password does not.
+fn level_id(devices: &[Device]) -> String {
+    // Sort both lists, because the ID must not depend on the order of the devices in the file.
+    let mut fingerprints: Vec<_> = devices.iter().map(Device::fingerprint).collect();
+    let mut names: Vec<_> = devices.iter().map(Device::describe).collect();
+    fingerprints.sort();
+    names.sort();
+
+    let digest = Sha256::digest(fingerprints.join("\n\n"));
+    let hash = base16ct::lower::encode_string(digest.get(..ID_HASH_BYTES).unwrap_or_default());
+    let names = names.join(" + ");
+    let description: String = names.chars().take(DESCRIPTION_CHARS_MAX).collect();
+    format!("{description} #{hash}")
+}
+
+pub(super) fn is_ipmi_agent(name: &str) -> bool {
+    LAN_AGENTS.contains(&name) || LANPLUS_AGENTS.contains(&name)
+}
+
+pub(super) fn is_redfish_agent(name: &str) -> bool {
+    name == "fence_redfish"
 }
 
 /// Returns the file name of a program's path.
@@ -277,17 +302,24 @@ fn is_shell_word(value: &str) -> bool {
 
 /// Returns the canonical spelling of an option's value, so that two spellings identify the same device.
 fn normalize(name: &str, value: &str) -> String {
-    let number = |text: &str| {
-        text.parse::<u32>()
-            .map_or_else(|_| text.to_owned(), |n| n.to_string())
-    };
     match name {
         "ip" => match value.parse::<IpAddr>() {
             Ok(address) => address.to_canonical().to_string(),
             Err(_) => value.trim_end_matches('.').to_ascii_lowercase(),
         },
-        "ipport" | "plug" => value.split(',').map(number).collect::<Vec<_>>().join(","),
+        "ipport" | "plug" => {
+            let parts: Vec<String> = value.split(',').map(normalize_number).collect();
+            parts.join(",")
+        }
         "systems_uri" => value.trim_end_matches('/').to_owned(),
         _ => value.to_owned(),
+    }
+}
+
+/// Turns a number such as `03` into `3`. Any other text is returned unchanged.
+fn normalize_number(text: &str) -> String {
+    match text.parse::<u32>() {
+        Ok(number) => number.to_string(),
+        Err(_) => text.to_owned(),
     }
 }

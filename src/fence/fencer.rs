@@ -48,13 +48,15 @@ impl Fencer {
         timeout: Duration,
     ) -> Self {
         let names: HostNames<'_> = hosts.into_iter().collect();
+        // Names that differ from the agent's are resolved together, because they can contradict each other: `a.east`
+        // and `a.west` cannot both be the host `a`. The result omits names that match exactly or not at all.
         let inexact = names.resolve_all(file.host_names());
         let mut entries = BTreeMap::new();
         for (index, name) in file.host_names().enumerate() {
-            let resolved = inexact
-                .get(name)
-                .cloned()
-                .unwrap_or_else(|| names.resolve(name));
+            let resolved = match inexact.get(name) {
+                Some(resolved) => resolved.clone(),
+                None => names.resolve(name),
+            };
             if let Resolved::Host(host) = resolved {
                 entries.insert(host.to_owned(), index);
             }
@@ -73,7 +75,9 @@ impl Fencer {
             let Ok(entry) = self.entry(host) else {
                 continue;
             };
-            let external = entry.power_levels().filter(|level| level.is_external());
+            let external = entry
+                .power_levels()
+                .filter(|level| level.works_without_host_power());
             let devices = Devices {
                 external: external.map(|level| level.id.clone()).collect(),
                 levels: entry.power_levels().map(|level| level.id.clone()).collect(),
@@ -99,7 +103,7 @@ impl Fencer {
     /// Reads the power state of a fence level. The state is off only if all devices and outlets of the level report
     /// off.
     pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
-        let level = self.power_level(host, level)?;
+        let level = self.level_for_fencing(host, level)?;
         let outlets = read_outlet_states(level, Deadline::after(self.timeout)).await?;
         let is_off = outlets.iter().all(|(_, state)| *state == Power::Off);
         Ok(if is_off { Power::Off } else { Power::On })
@@ -107,12 +111,13 @@ impl Fencer {
 
     /// Powers off all devices of a fence level concurrently. A failure of one device does not stop the other devices.
     pub async fn power_off(&self, host: &str, level: &str) -> Result<(), Failure> {
-        self.switch(self.power_level(host, level)?, Power::Off)
+        self.switch(self.level_for_fencing(host, level)?, Power::Off)
             .await
     }
 
     /// Powers on all devices of a fence level concurrently.
     pub async fn power_on(&self, host: &str, level: &str) -> Result<(), Failure> {
+        // Accept even a level that cannot cut the power, because an earlier release may have switched it off.
         self.switch(self.level(host, level)?, Power::On).await
     }
 
@@ -121,25 +126,22 @@ impl Fencer {
     pub async fn check(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let deadline = Deadline::after(self.timeout);
         let entry = self.entry(host)?;
-        let power = entry
+        let power_checks = entry
             .power_levels()
             .map(|level| check_power_level(level, deadline, self.timeout));
-        let storage = entry
+        let ceph_checks = entry
             .storage
             .iter()
-            .map(|storage| self.check_storage(&storage.level, deadline));
-        let (power, storage) = tokio::join!(join_all(power), join_all(storage));
-        Ok([power, storage].concat())
+            .map(|storage| self.check_ceph_level(&storage.level, deadline));
+        let (power, ceph) = tokio::join!(join_all(power_checks), join_all(ceph_checks));
+        Ok([power, ceph].concat())
     }
 
     /// Reads the event log of a level's BMC from the entry with the record ID `from` on, or its boot progress.
     pub async fn bmc_log(&self, host: &str, level: &str, from: u16) -> Result<BmcLog, Failure> {
-        let log = bmc_log::read(
-            self.level(host, level)?,
-            from,
-            Deadline::after(self.timeout),
-        );
-        log.await.map_err(|why| not_sent(format!("{level}: {why}")))
+        let bmc_level = self.level(host, level)?;
+        let log = bmc_log::read(bmc_level, from, Deadline::after(self.timeout)).await;
+        log.map_err(|why| not_sent(format!("{level}: {why}")))
     }
 
     /// Blocklists the individual clients that are connected from these addresses, on every Ceph cluster.
@@ -160,7 +162,7 @@ impl Fencer {
     /// Reads the sessions of every monitor in the quorum. The caller fills in [`Sessions::expected`].
     pub async fn sessions(&self, cluster: &str) -> Result<Sessions, Failure> {
         let deadline = Deadline::after(self.timeout.min(SESSIONS_TIMEOUT));
-        let lists = ceph_clients::by_monitor(self.cluster(cluster)?, deadline).await?;
+        let lists = ceph_clients::list_by_monitor(self.cluster(cluster)?, deadline).await?;
         // Each monitor must at least show the session through which it was asked.
         if lists.is_empty() || lists.values().any(Vec::is_empty) {
             return Err(not_sent(format!(
@@ -222,30 +224,32 @@ impl Fencer {
         combine_results(results.into_iter().flatten().collect()).map(drop)
     }
 
-    /// Checks a Ceph level. The result reports the power as on if the cluster's check succeeds.
-    async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
-        let check = async {
-            let cluster = self.cluster(&level.cluster)?;
-            // A failure to list the clients does not fail this check; the list is then None. If the Ceph user lacks
-            // that permission, `compute-ha doctor` reports it.
-            let clients = async {
-                let clients = ceph_clients::list(cluster, deadline).await.ok()?;
-                Some(clients.iter().map(|client| client.address.ip()).collect())
-            };
-            cluster.check(clients, deadline).await
+    /// Checks a Ceph level. It has no power state, so it is reported as on if its cluster passes the check.
+    async fn check_ceph_level(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
+        let result = self.check_cluster(&level.cluster, deadline).await;
+        let power = match &result {
+            Ok(_) => Ok(Power::On),
+            Err(failure) => Err(failure.to_string()),
         };
-        let result = check.await;
         LevelCheck {
             level: level.id.clone(),
-            power: result
-                .as_ref()
-                .map(|_| Power::On)
-                .map_err(ToString::to_string),
+            power,
             system_uuid: None,
             outlets_off: Vec::new(),
             ceph: result.ok(),
             log: None,
         }
+    }
+
+    async fn check_cluster(&self, name: &str, deadline: Deadline) -> Result<CephCluster, Failure> {
+        let cluster = self.cluster(name)?;
+        // A failure to list the clients does not fail this check; the list is then None. If the Ceph user lacks that
+        // permission, `compute-ha doctor` reports it.
+        let list_clients = async {
+            let clients = ceph_clients::list(cluster, deadline).await.ok()?;
+            Some(clients.iter().map(|client| client.address.ip()).collect())
+        };
+        cluster.check(list_clients, deadline).await
     }
 
     fn cluster(&self, name: &str) -> Result<&Cluster, Failure> {
@@ -266,11 +270,10 @@ impl Fencer {
         entry.ok_or_else(|| not_sent(format!("{host} has no fence devices")))
     }
 
-    /// Looks up a fence level, and fails if the level cannot cut the power. Such a level may still be powered on,
-    /// because an earlier release may have powered it off.
-    fn power_level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
+    /// Like [`Fencer::level`], but fails if the level's fence agent is known not to cut the power.
+    fn level_for_fencing(&self, host: &str, id: &str) -> Result<&Level, Failure> {
         let level = self.level(host, id)?;
-        match level.defect() {
+        match level.why_cannot_cut_power() {
             Some(why) => Err(not_sent(why)),
             None => Ok(level),
         }
@@ -288,9 +291,9 @@ async fn read_outlet_states(
     deadline: Deadline,
 ) -> Result<Vec<(String, Power)>, Failure> {
     let devices = level.devices.iter();
-    let states =
-        combine_results(join_all(devices.map(|device| agent::status(device, deadline))).await)?;
-    Ok(states.concat())
+    let results = join_all(devices.map(|device| agent::status(device, deadline))).await;
+    let outlets_by_device = combine_results(results)?;
+    Ok(outlets_by_device.concat())
 }
 
 /// Checks one fence level of a running host.
@@ -338,6 +341,7 @@ async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration)
 async fn read_common_uuid(level: &Level, deadline: Deadline) -> Option<String> {
     let devices = level.devices.iter();
     let mut uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
+    // If all are equal, only one remains.
     uuids.dedup();
     match uuids.as_slice() {
         [common] => common.clone(),
@@ -345,19 +349,20 @@ async fn read_common_uuid(level: &Level, deadline: Deadline) -> Option<String> {
     }
 }
 
-/// Reads the state of a device's outlets. Also fails if the device could not be powered off within `timeout`.
+/// Reads the state of a device's outlets by `deadline`. Also fails if the device's option `delay` would make a later
+/// power-off exceed `timeout`.
 async fn check_device(
     device: &Device,
     deadline: Deadline,
     timeout: Duration,
 ) -> Result<Vec<(String, Power)>, Failure> {
-    if let Some(why) = device.late_start(timeout) {
+    if let Some(why) = device.excessive_delay(timeout) {
         return Err(not_sent(why));
     }
     let result = agent::status(device, deadline).await;
     // `fence_redfish` prints only a traceback for a refused login, so ask the BMC for a better message.
     if result.is_err()
-        && let Some(why) = redfish::refusal(device, deadline).await
+        && let Some(why) = redfish::login_refusal(device, deadline).await
     {
         return Err(not_sent(why));
     }

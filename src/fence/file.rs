@@ -37,6 +37,7 @@ impl DevicesFile {
             source,
         })?;
         let mut problems = Vec::new();
+        // The file may hold passwords, so other users must have no access to it.
         if let Some(exposure) = contents.exposure {
             problems.push(Problem::of_file(exposure));
         }
@@ -75,15 +76,19 @@ impl DevicesFile {
     /// Returns a problem for each device that passes validation but cannot fence. `timeout` is the time limit for one
     /// fence request.
     pub fn defects(&self, timeout: Duration) -> Vec<Problem> {
-        let defects = self.devices().filter_map(|(host, device)| {
-            let message = device.defect().or_else(|| device.late_start(timeout))?;
-            let host = Some(host.name.clone());
-            Some(Problem {
-                host,
-                ..Problem::at(device.line, message)
-            })
-        });
-        defects.collect()
+        let mut defects = Vec::new();
+        for (host, device) in self.devices() {
+            let defect = device
+                .why_cannot_cut_power()
+                .or_else(|| device.excessive_delay(timeout));
+            if let Some(message) = defect {
+                defects.push(Problem {
+                    host: Some(host.name.clone()),
+                    ..Problem::at(device.line, message)
+                });
+            }
+        }
+        defects
     }
 
     /// One warning for each agent that is not known to cut the power.
@@ -144,24 +149,31 @@ fn invalid_file(path: &Path, mut problems: Vec<Problem>) -> LoadError {
 
 /// Parses the devices file at `path`, and reads the secret files that it refers to.
 fn parse_with_secrets(root: &yaml::Node, path: &Path) -> parse::Parsed {
-    let login = path.with_file_name(ceph_login::FILE_NAME);
-    let login = login.exists().then(|| read_secret("the file", &login));
+    // The Ceph login file is optional, and lies beside the devices file.
+    let login_path = path.with_file_name(ceph_login::FILE_NAME);
+    let login = if login_path.exists() {
+        Some(read_secret("the file", &login_path))
+    } else {
+        None
+    };
 
     // Many devices may share a password file, so each file is read only once.
-    let mut secrets = BTreeMap::new();
+    let mut secrets_by_path = BTreeMap::new();
     let directory = path.parent().unwrap_or(path);
-    parse::parse(root, login, &mut |key, name| {
-        secrets
-            .entry(directory.join(name))
-            .or_insert_with_key(|file| read_secret(key, file))
+    let mut read_cached = |option: &str, file_name: &str| {
+        secrets_by_path
+            .entry(directory.join(file_name))
+            .or_insert_with_key(|file| read_secret(option, file))
             .clone()
-    })
+    };
+    parse::parse(root, login, &mut read_cached)
 }
 
-fn read_secret(key: &str, path: &Path) -> Result<Secret, String> {
+/// Reads a password file or a keyring. `label`, such as `password_file`, names it if it cannot be read.
+fn read_secret(label: &str, path: &Path) -> Result<Secret, String> {
     // Do not include the file name in this error, because the user may have written a password in its place.
     let contents =
-        secret_file::read(path).map_err(|error| format!("cannot read {key}: {error}"))?;
+        secret_file::read(path).map_err(|error| format!("cannot read {label}: {error}"))?;
     let shown = printable(&path.to_string_lossy());
     if let Some(exposure) = contents.exposure {
         return Err(format!("{shown}: {exposure}"));

@@ -22,6 +22,43 @@ pub(super) async fn raw(
     request: &[u8],
     deadline: Deadline,
 ) -> Result<Vec<u8>, IpmiError> {
+    let mut arguments = connection_arguments(device);
+    let request: Vec<String> = request.iter().map(|byte| format!("{byte:#04x}")).collect();
+    arguments.push("raw");
+    arguments.extend(request.iter().map(String::as_str));
+    let invocation = Invocation {
+        program: ipmitool(device),
+        arguments,
+        environment: vec![(
+            IPMI_PASSWORD_VARIABLE,
+            device.option("password").unwrap_or_default(),
+        )],
+        ..Invocation::default()
+    };
+    let output = process::run(&invocation, deadline)
+        .await
+        .map_err(|error| IpmiError::Other(format!("ipmitool: {error}")))?;
+
+    // ipmitool prints the response as hexadecimal bytes, such as `01 a4 ff`.
+    let bytes: Result<Vec<u8>, _> = output
+        .stdout
+        .split_whitespace()
+        .map(|hex| u8::from_str_radix(hex, 16))
+        .collect();
+    if output.code == Some(0)
+        && let Ok(bytes) = bytes
+    {
+        return Ok(bytes);
+    }
+    if output.stderr.contains(NOT_PRESENT) {
+        return Err(IpmiError::NotPresent);
+    }
+    let message = format!("ipmitool failed: {}", output.stderr.trim());
+    Err(IpmiError::Other(device.redact(&message)))
+}
+
+/// Translates the device's options to ipmitool's flags. `-E` makes ipmitool read the password from the environment.
+fn connection_arguments(device: &Device) -> Vec<&str> {
     let interface = if device.uses_lanplus() {
         "lanplus"
     } else {
@@ -42,34 +79,5 @@ pub(super) async fn raw(
             arguments.extend([flag, value]);
         }
     }
-    let request: Vec<String> = request.iter().map(|byte| format!("{byte:#04x}")).collect();
-    arguments.push("raw");
-    arguments.extend(request.iter().map(String::as_str));
-    let invocation = Invocation {
-        program: ipmitool(device),
-        arguments,
-        environment: vec![(
-            IPMI_PASSWORD_VARIABLE,
-            device.option("password").unwrap_or_default(),
-        )],
-        ..Invocation::default()
-    };
-    let output = process::run(&invocation, deadline)
-        .await
-        .map_err(|error| IpmiError::Other(format!("ipmitool: {error}")))?;
-    let bytes: Result<Vec<u8>, _> = output
-        .stdout
-        .split_whitespace()
-        .map(|hex| u8::from_str_radix(hex, 16))
-        .collect();
-    if output.code == Some(0)
-        && let Ok(bytes) = bytes
-    {
-        return Ok(bytes);
-    }
-    if output.stderr.contains(NOT_PRESENT) {
-        return Err(IpmiError::NotPresent);
-    }
-    let message = format!("ipmitool failed: {}", output.stderr.trim());
-    Err(IpmiError::Other(device.redact(&message)))
+    arguments
 }

@@ -19,9 +19,9 @@ use tokio::time::timeout_at;
 
 use super::process::Deadline;
 
-/// The magic number of a notice. A notice consists of this number and the version, 1, as 32-bit integers in the
-/// sender's byte order.
+/// A notice consists of these two 32-bit integers, in the sender's byte order.
 const MAGIC: u32 = 0x1b30_2a40;
+const VERSION: u32 = 1;
 
 /// Maximum number of unread notices buffered for a waiting call. Senders repeat their notices every 10 s.
 const BACKLOG_MAX: usize = 1024;
@@ -29,13 +29,14 @@ const BACKLOG_MAX: usize = 1024;
 /// The open listeners. They are process-wide, because calls from before and after a reload need the same port.
 static LISTENERS: Mutex<BTreeMap<SocketAddr, Arc<Listener>>> = Mutex::new(BTreeMap::new());
 
-/// Whether a notice from one of the `senders` arrives within `wait`.
+/// Listens on `listen`, and returns whether a notice from one of the `senders` arrives within `timeout`. The senders
+/// are the IP addresses or DNS names of one host.
 pub(super) async fn wait(
     listen: SocketAddr,
     senders: &[String],
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<bool, String> {
-    let deadline = Deadline::after(wait);
+    let deadline = Deadline::after(timeout);
     let addresses = match timeout_at(deadline.at, resolve(senders)).await {
         Ok(lookup) => lookup?,
         Err(_) => return Err("resolving the host's kdump addresses timed out".to_owned()),
@@ -47,12 +48,11 @@ pub(super) async fn wait(
     }
     let describe = |error| format!("failed to listen for kdump notices on {listen}: {error}");
     let handle = ListenerHandle::open(listen).map_err(describe)?;
-    let Ok(received) = timeout_at(deadline.at, handle.receive_from(&addresses)).await else {
-        // No notice has arrived in time.
-        return Ok(false);
-    };
-    received.map_err(describe)?;
-    Ok(true)
+    match timeout_at(deadline.at, handle.receive_from(&addresses)).await {
+        Ok(Ok(())) => Ok(true),
+        Ok(Err(error)) => Err(describe(error)),
+        Err(_timed_out) => Ok(false),
+    }
 }
 
 async fn resolve(names: &[String]) -> Result<Vec<IpAddr>, String> {
@@ -135,6 +135,6 @@ impl Drop for ListenerHandle {
 }
 
 fn is_notice(datagram: &[u8]) -> bool {
-    datagram == [MAGIC, 1].map(u32::to_le_bytes).as_flattened()
-        || datagram == [MAGIC, 1].map(u32::to_be_bytes).as_flattened()
+    datagram == [MAGIC, VERSION].map(u32::to_le_bytes).as_flattened()
+        || datagram == [MAGIC, VERSION].map(u32::to_be_bytes).as_flattened()
 }

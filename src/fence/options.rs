@@ -4,6 +4,12 @@
 
 use std::net::IpAddr;
 
+/// Maximum length of an option name in bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+/// Maximum length of a DNS name in bytes.
+const DNS_NAME_BYTES_MAX: usize = 253;
+
 /// Maximum length of an option value in bytes.
 const VALUE_BYTES_MAX: usize = 4096;
 
@@ -43,7 +49,7 @@ const SECRET_WORDS: [&str; 7] = [
 ];
 
 /// Options that control how the agent connects to a device. They do not identify the device.
-const TUNING: [&str; 20] = [
+const CONNECTION_OPTIONS: [&str; 20] = [
     "auth",
     "cipher",
     "cmd_prompt",
@@ -67,20 +73,24 @@ const TUNING: [&str; 20] = [
 ];
 
 /// Name prefixes of additional options that do not identify a device.
-const TUNING_PREFIXES: [&str; 4] = ["snmp_", "ssh", "ssl", "verbose"];
+const CONNECTION_OPTION_PREFIXES: [&str; 4] = ["snmp_", "ssh", "ssl", "verbose"];
 
 /// Returns an option's canonical name, or None if the text is not a valid option name.
 pub(super) fn canonical_name(name: &str) -> Option<String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-    if name.is_empty() || name.len() > 64 || !name.bytes().all(is_allowed) {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
         return None;
     }
     let name = name
         .trim_start_matches('-')
         .replace('-', "_")
         .to_ascii_lowercase();
-    let alias = ALIASES.iter().find(|(old, _)| *old == name);
-    Some(alias.map_or(name, |(_, current)| (*current).to_owned()))
+    for (deprecated, current) in ALIASES {
+        if name == deprecated {
+            return Some(current.to_owned());
+        }
+    }
+    Some(name)
 }
 
 pub(super) fn is_secret(name: &str) -> bool {
@@ -88,13 +98,14 @@ pub(super) fn is_secret(name: &str) -> bool {
 }
 
 /// Whether the option may be part of a device's identity. Unknown options are assumed to be part of it.
-pub(super) fn is_address(name: &str) -> bool {
-    let has_tuning_prefix = TUNING_PREFIXES
+pub(super) fn identifies_device(name: &str) -> bool {
+    let has_connection_prefix = CONNECTION_OPTION_PREFIXES
         .iter()
         .any(|prefix| name.starts_with(prefix));
-    let has_tuning_suffix = name.ends_with("_timeout") || name.ends_with("_path");
-    let is_tuning = TUNING.contains(&name) || has_tuning_prefix || has_tuning_suffix;
-    !is_tuning && !is_secret(name)
+    let has_connection_suffix = name.ends_with("_timeout") || name.ends_with("_path");
+    let is_connection_option =
+        CONNECTION_OPTIONS.contains(&name) || has_connection_prefix || has_connection_suffix;
+    !is_connection_option && !is_secret(name)
 }
 
 /// Parses a boolean in the spellings that YAML and the fence agents accept.
@@ -152,6 +163,7 @@ pub(super) fn is_network_address(text: &str) -> bool {
     let is_numeric = text
         .bytes()
         .all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let is_name = text.len() <= 253 && !text.starts_with('-') && text.bytes().all(is_allowed);
+    let is_name =
+        text.len() <= DNS_NAME_BYTES_MAX && !text.starts_with('-') && text.bytes().all(is_allowed);
     text.parse::<IpAddr>().is_ok() || (is_name && !is_numeric)
 }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use ha_model::{Secret, is_host_name};
 
-use self::ceph::is_storage_level;
+use self::ceph::is_ceph_level;
 use super::ceph::Cluster;
 use super::device::{Device, HostEntry, Level};
 use super::options::{boolean, canonical_name, is_network_address, validate};
@@ -60,7 +60,7 @@ pub(super) fn parse(
         read_secret,
         clusters: BTreeMap::new(),
         templates: BTreeMap::new(),
-        host: None,
+        current_host: None,
         problems: Vec::new(),
     };
     let keys = ["templates", "ceph_clusters", "hosts", "kdump_listen"];
@@ -74,19 +74,9 @@ pub(super) fn parse(
         parser.parse_templates(templates);
     }
     let kdump_listen = listen.and_then(|node| parser.parse_kdump_listen(node));
-    // Require the `hosts` key. An empty file is more likely the result of truncation than an attempt to remove all
-    // devices.
-    if hosts.is_none() {
-        parser
-            .problems
-            .push(Problem::of_file("the key hosts is missing"));
-    }
-    let entries = hosts.map_or(&[][..], |hosts| parser.expect_mapping(hosts, "hosts"));
+    let hosts = parser.parse_hosts(hosts);
     Parsed {
-        hosts: entries
-            .iter()
-            .filter_map(|entry| parser.parse_host(entry))
-            .collect(),
+        hosts,
         clusters: parser.clusters.into_values().flatten().collect(),
         kdump_listen: kdump_listen.unwrap_or((Ipv4Addr::UNSPECIFIED, KDUMP_PORT).into()),
         problems: parser.problems,
@@ -103,21 +93,21 @@ struct Parser<'a> {
     /// The templates by name. An invalid template is stored as None, so that its problems are not reported again for
     /// each host.
     templates: BTreeMap<String, Option<Options>>,
-    /// The host that is being read.
-    host: Option<String>,
+    /// The host that is being read, which each reported problem names.
+    current_host: Option<String>,
     problems: Vec<Problem>,
 }
 
 impl Parser<'_> {
     fn report(&mut self, line: usize, message: impl Into<String>) {
         self.problems.push(Problem {
-            host: self.host.clone(),
+            host: self.current_host.clone(),
             ..Problem::at(line, message)
         });
     }
 
     /// Reports a problem, and returns None in place of the invalid value.
-    fn refuse<T>(&mut self, line: usize, message: impl Into<String>) -> Option<T> {
+    fn report_invalid<T>(&mut self, line: usize, message: impl Into<String>) -> Option<T> {
         self.report(line, message);
         None
     }
@@ -132,30 +122,34 @@ impl Parser<'_> {
         &[]
     }
 
-    /// Returns the value of each of `keys` in a mapping, and reports unknown and duplicate keys.
+    /// Returns the value of each of `keys` in a mapping, in the order of `keys`, and reports unknown and duplicate
+    /// keys. `what` names the mapping in those reports.
     fn read_fields<'n, const N: usize>(
         &mut self,
         node: &'n Node,
         what: &str,
         keys: [&str; N],
     ) -> [Option<&'n Node>; N] {
-        let mut values = [None; N];
+        let mut values: [Option<&'n Node>; N] = [None; N];
         for entry in self.expect_mapping(node, what) {
-            let mut slots = keys.iter().zip(&mut values);
-            match slots.find(|(key, _)| **key == &*entry.key) {
-                Some((key, Some(_))) => self.report(entry.line, format!("{key} is given twice")),
-                Some((_, slot)) => *slot = Some(&entry.node),
-                None => self.report(
-                    entry.line,
-                    format!("unknown key; {what} takes {}", keys.join(", ")),
-                ),
+            let key = &*entry.key;
+            let position = keys.iter().position(|known| *known == key);
+            let Some(value) = position.and_then(|position| values.get_mut(position)) else {
+                let message = format!("unknown key; {what} takes {}", keys.join(", "));
+                self.report(entry.line, message);
+                continue;
+            };
+            if value.is_some() {
+                self.report(entry.line, format!("{key} is given twice"));
+            } else {
+                *value = Some(&entry.node);
             }
         }
         values
     }
 
     fn parse_kdump_listen(&mut self, node: &Node) -> Option<SocketAddr> {
-        let address = text(node).and_then(|text| text.parse().ok());
+        let address = as_text(node).and_then(|text| text.parse().ok());
         if address.is_none() {
             let message = "kdump_listen must be an IP address and a port, such as 0.0.0.0:7410";
             self.report(node.line, message);
@@ -166,11 +160,12 @@ impl Parser<'_> {
     fn parse_templates(&mut self, node: &Node) {
         for entry in self.expect_mapping(node, "templates") {
             let mut options = self.parse_options(&entry.node, "a template");
-            if options
+            let uses_template = options
                 .as_ref()
-                .is_some_and(|options| options.contains_key("template"))
-            {
-                options = self.refuse(entry.line, "a template cannot use another template");
+                .is_some_and(|options| options.contains_key("template"));
+            if uses_template {
+                self.report(entry.line, "a template cannot use another template");
+                options = None;
             }
             let earlier = self.templates.insert(entry.key.to_string(), options);
             if earlier.is_some() {
@@ -179,34 +174,46 @@ impl Parser<'_> {
         }
     }
 
+    fn parse_hosts(&mut self, node: Option<&Node>) -> Vec<HostEntry> {
+        // Require the key. An empty file is more likely the result of truncation than an attempt to remove all devices.
+        let Some(node) = node else {
+            self.problems
+                .push(Problem::of_file("the key hosts is missing"));
+            return Vec::new();
+        };
+        let entries = self.expect_mapping(node, "hosts");
+        entries
+            .iter()
+            .filter_map(|entry| self.parse_host(entry))
+            .collect()
+    }
+
     /// Parses one entry of `hosts`. Only the last of its levels may be a Ceph level.
     fn parse_host(&mut self, entry: &Entry) -> Option<HostEntry> {
-        self.host = None;
+        self.current_host = None;
         let Value::Map(_) = entry.node.value else {
-            return self.refuse(entry.line, "a host must be a mapping with the key levels");
+            return self.report_invalid(entry.line, "a host must be a mapping with the key levels");
         };
         if !is_host_name(&entry.key) {
-            return self.refuse(entry.line, "invalid host name");
+            return self.report_invalid(entry.line, "invalid host name");
         }
         let name = entry.key.to_string();
-        self.host = Some(name.clone());
+        self.current_host = Some(name.clone());
         let [levels, kdump] = self.read_fields(&entry.node, "a host", ["levels", "kdump"]);
-        let mut power_levels = self.expect_levels(levels, entry.line);
-        let mut storage = None;
-        if let [rest @ .., last] = power_levels
-            && is_storage_level(last)
-        {
-            storage = self.parse_storage_level(last);
-            power_levels = rest;
-        }
-        let levels = power_levels
+        let level_nodes = self.expect_levels(levels, entry.line);
+        let (power_nodes, ceph_node) = match level_nodes.split_last() {
+            Some((last, others)) if is_ceph_level(last) => (others, Some(last)),
+            _ => (level_nodes, None),
+        };
+
+        let storage = ceph_node.and_then(|node| self.parse_ceph_level(node));
+        let levels = power_nodes
             .iter()
-            .filter_map(|level| self.parse_level(level))
+            .filter_map(|node| self.parse_level(node))
             .collect();
+        let kdump = kdump.and_then(|node| self.parse_kdump_senders(node, &name));
         Some(HostEntry {
-            kdump: kdump
-                .and_then(|node| self.parse_kdump_senders(node, &name))
-                .unwrap_or_default(),
+            kdump: kdump.unwrap_or_default(),
             name,
             line: entry.line,
             levels,
@@ -230,10 +237,10 @@ impl Parser<'_> {
 
     /// Parses a host's `kdump` key into the addresses that send its notices. `true` stands for the host's own name.
     fn parse_kdump_senders(&mut self, node: &Node, host: &str) -> Option<Vec<String>> {
-        let senders: Option<Vec<&str>> = match text(node).and_then(boolean) {
+        let senders: Option<Vec<&str>> = match as_text(node).and_then(boolean) {
             Some(true) => Some(vec![host]),
             Some(false) => Some(Vec::new()),
-            None => one_or_many(node).iter().map(text).collect(),
+            None => one_or_many(node).iter().map(as_text).collect(),
         };
         if let Some(senders) = senders
             && senders.iter().all(|sender| is_network_address(sender))
@@ -241,36 +248,33 @@ impl Parser<'_> {
             return Some(senders.into_iter().map(str::to_owned).collect());
         }
         let message = "kdump must be true, false, or the host's IP addresses or DNS names";
-        self.refuse(node.line, message)
+        self.report_invalid(node.line, message)
     }
 
     fn parse_level(&mut self, node: &Node) -> Option<Level> {
         let nodes = one_or_many(node);
         if !(1..=LIST_MAX).contains(&nodes.len()) {
-            return self.refuse(
+            return self.report_invalid(
                 node.line,
                 format!("a level must have 1 to {LIST_MAX} devices"),
             );
         }
-        Some(Level::new(
-            nodes
-                .iter()
-                .filter_map(|node| self.parse_device(node))
-                .collect(),
-        ))
+        let devices = nodes.iter().filter_map(|node| self.parse_device(node));
+        Some(Level::new(devices.collect()))
     }
 
     /// Parses one device, and applies its template.
     fn parse_device(&mut self, node: &Node) -> Option<Device> {
-        if is_storage_level(node) {
+        if is_ceph_level(node) {
             let message = "ceph must be a level of its own, and the last one";
-            return self.refuse(node.line, message);
+            return self.report_invalid(node.line, message);
         }
         let mut device_options = self.parse_options(node, "a device")?;
         let mut options = Options::new();
         if let Some(name) = device_options.remove("template") {
             let Some(template) = self.templates.get(name.expose()) else {
-                return self.refuse(node.line, "the template is not defined under templates");
+                return self
+                    .report_invalid(node.line, "the template is not defined under templates");
             };
             // An invalid template is None, and has already been reported.
             options = template.clone()?;
@@ -278,14 +282,14 @@ impl Parser<'_> {
         // The device's own options override those of its template.
         options.append(&mut device_options);
         let Some(agent) = options.remove("agent") else {
-            return self.refuse(node.line, "a device needs agent, such as fence_ipmilan");
+            return self.report_invalid(node.line, "a device needs agent, such as fence_ipmilan");
         };
         let device = Device {
             line: node.line,
             agent: agent.expose().to_owned(),
             options,
         };
-        for problem in device.problems() {
+        for problem in device.validation_errors() {
             self.report(node.line, problem);
         }
         Some(device)
@@ -320,7 +324,7 @@ impl Parser<'_> {
             );
         }
         let name = canonical_name(&entry.key).ok_or("invalid option name")?;
-        let value = text(&entry.node).ok_or_else(|| format!("{name} must be a single value"))?;
+        let value = as_text(&entry.node).ok_or_else(|| format!("{name} must be a single value"))?;
         validate(&name, value)?;
         match name.as_str() {
             "agent" if !is_program(value) => {
@@ -336,13 +340,14 @@ impl Parser<'_> {
     }
 }
 
-fn text(node: &Node) -> Option<&str> {
+fn as_text(node: &Node) -> Option<&str> {
     match &node.value {
         Value::Text(text) => Some(text),
         _ => None,
     }
 }
 
+/// Returns the items of a list, and treats any other value as a list of one.
 fn one_or_many(node: &Node) -> &[Node] {
     match &node.value {
         Value::List(nodes) => nodes,
@@ -350,6 +355,7 @@ fn one_or_many(node: &Node) -> &[Node] {
     }
 }
 
+/// Whether the text is a bare program name or an absolute path.
 fn is_program(agent: &str) -> bool {
     let (directory, name) = agent.rsplit_once('/').unwrap_or(("/", agent));
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);

@@ -28,7 +28,7 @@ const STANDARD_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/
 
 /// The environment variables that programs inherit. Other variables are withheld, because they may contain the daemon's
 /// secrets or configure a proxy.
-const INHERITED: [&str; 5] = [
+const INHERITED_VARIABLES: [&str; 5] = [
     "HOME",
     "TMPDIR",
     "REQUESTS_CA_BUNDLE",
@@ -107,7 +107,7 @@ pub(super) async fn run(
 ) -> Result<Output, RunError> {
     let program = locate(invocation.program).ok_or(RunError::NotInstalled)?;
     let mut child = spawn(&program, invocation, deadline).map_err(RunError::NotStarted)?;
-    let group = Group::guard(&child).map_err(RunError::NotStarted)?;
+    let group = Group::watch(&child).map_err(RunError::NotStarted)?;
     let communication = communicate(&mut child, group, invocation);
     let Ok(result) = timeout_at(deadline.at, communication).await else {
         return Err(RunError::TimedOut(deadline.timeout));
@@ -133,7 +133,7 @@ fn search_path() -> String {
 fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io::Result<Child> {
     // Round the timeout up, because `timeout` treats 0 as no limit.
     let seconds = deadline.remaining().as_secs_f64() + 0.001;
-    let inherited = INHERITED
+    let inherited = INHERITED_VARIABLES
         .iter()
         .filter_map(|name| Some((name, env::var_os(name)?)));
     // With a bare name and its own `PATH`, the standard library would fork the whole daemon instead of using
@@ -216,7 +216,7 @@ struct Group {
 
 impl Group {
     /// Adds the watcher shell to the process group of `leader`. If the shell cannot be started, the group is killed.
-    fn guard(leader: &Child) -> io::Result<Self> {
+    fn watch(leader: &Child) -> io::Result<Self> {
         let id = leader.id().and_then(|id| i32::try_from(id).ok());
         let id = id.ok_or_else(|| io::Error::other("the process has no ID"))?;
         // The shell blocks reading a pipe to which the daemon never writes. If the daemon dies, the pipe closes and

@@ -17,9 +17,13 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of redirects to follow. Only redirects to the same BMC are followed.
 const REDIRECTS_MAX: usize = 3;
 
+/// Maximum length of a quoted error message of the BMC, in characters.
+const REASON_CHARS_MAX: usize = 100;
+
 /// Why a Redfish request failed.
 #[derive(Debug, thiserror::Error)]
 enum RedfishError {
+    /// The HTTP status, and the BMC's explanation as [`quote_reason`] formats it.
     #[error("the BMC refused the login with {0}{1}; check username and password")]
     Refused(StatusCode, String),
     #[error("{0}")]
@@ -34,7 +38,7 @@ impl From<String> for RedfishError {
 
 /// Returns a description of the error if the device's Redfish service refuses the login. `fence_redfish` prints only a
 /// traceback in that case.
-pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<String> {
+pub(super) async fn login_refusal(device: &Device, deadline: Deadline) -> Option<String> {
     if !device.is_redfish() {
         return None;
     }
@@ -60,24 +64,30 @@ async fn read_system(device: &Device) -> Result<Value, RedfishError> {
     let client = build_client(device).map_err(|error| Chain(&*error).to_string())?;
     let system = match device.option("systems_uri") {
         Some(path) => path.to_owned(),
-        None => default_system(&client, device).await?,
+        None => default_system_path(&client, device).await?,
     };
     get_json(&client, device, &system).await
 }
 
 /// Returns the path of the last system that the service lists. `fence_redfish` controls that system if `systems_uri` is
 /// not set.
-async fn default_system(client: &Client, device: &Device) -> Result<String, RedfishError> {
-    let link = |value: Option<&Value>| {
-        let path = value.and_then(|value| value.get("@odata.id")?.as_str());
-        path.map(str::to_owned)
-            .ok_or_else(|| "the service lists no system".to_owned())
-    };
+async fn default_system_path(client: &Client, device: &Device) -> Result<String, RedfishError> {
     let root_path = device.option("redfish_uri").unwrap_or("/redfish/v1");
     let root = get_json(client, device, root_path).await?;
-    let systems = get_json(client, device, &link(root.get("Systems"))?).await?;
+    let systems_path = link_path(root.get("Systems"))?;
+    let systems = get_json(client, device, &systems_path).await?;
     let members = systems.get("Members").and_then(Value::as_array);
-    Ok(link(members.and_then(|members| members.last()))?)
+    link_path(members.and_then(|members| members.last()))
+}
+
+/// Returns the path in a link on the way to the system. A link has the form `{"@odata.id": "/redfish/v1/Systems"}`.
+fn link_path(link: Option<&Value>) -> Result<String, RedfishError> {
+    match link.and_then(|link| link.get("@odata.id")) {
+        Some(Value::String(path)) => Ok(path.clone()),
+        _ => Err(RedfishError::Other(
+            "the service lists no system".to_owned(),
+        )),
+    }
 }
 
 /// Builds an HTTP client that trusts the same certificates as `fence_redfish`.
@@ -85,8 +95,9 @@ fn build_client(device: &Device) -> Result<Client, Box<dyn std::error::Error + S
     // This fails only if a crypto provider is already installed.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let redirects = Policy::custom(|attempt| {
-        let origin = attempt.previous().first().map(reqwest::Url::origin);
-        if origin == Some(attempt.url().origin()) && attempt.previous().len() <= REDIRECTS_MAX {
+        let first_origin = attempt.previous().first().map(reqwest::Url::origin);
+        let is_same_bmc = first_origin == Some(attempt.url().origin());
+        if is_same_bmc && attempt.previous().len() <= REDIRECTS_MAX {
             attempt.follow()
         } else {
             attempt.stop()
@@ -152,9 +163,10 @@ fn document_url(device: &Device, path: &str) -> Result<String, RedfishError> {
 
 /// Returns the message of an error response in parentheses, or an empty string if it has none.
 fn quote_reason(document: &Value) -> String {
-    let places = ["/error/@Message.ExtendedInfo/0/Message", "/error/message"];
-    let reason = places
-        .iter()
-        .find_map(|place| document.pointer(place)?.as_str());
-    reason.map_or(String::new(), |text| format!(" ({text:.100})"))
+    for pointer in ["/error/@Message.ExtendedInfo/0/Message", "/error/message"] {
+        if let Some(Value::String(reason)) = document.pointer(pointer) {
+            return format!(" ({reason:.REASON_CHARS_MAX$})");
+        }
+    }
+    String::new()
 }

@@ -1,4 +1,6 @@
 //! Reads a machine's system UUID from its BMC.
+//!
+//! Some firmware reports a placeholder, such as all zeros, which does not identify the machine.
 
 use ha_model::{hyphenated, is_placeholder};
 use serde_json::Value;
@@ -33,21 +35,33 @@ pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> 
 
 /// Like [`read`] for an IPMI or Redfish device, but returns the reason why there is no UUID.
 pub(super) async fn try_read(device: &Device, deadline: Deadline) -> Result<String, String> {
-    match query_bmc(device, deadline).await? {
-        bits if is_placeholder(bits) => Err("its system UUID is a placeholder".to_owned()),
-        bits => Ok(hyphenated(bits)),
+    let bits = query_bmc(device, deadline).await?;
+    if is_placeholder(bits) {
+        return Err("its system UUID is a placeholder".to_owned());
     }
+    Ok(hyphenated(bits))
 }
 
 /// Asks the BMC for the system UUID over IPMI or Redfish.
 async fn query_bmc(device: &Device, deadline: Deadline) -> Result<u128, String> {
     if device.is_ipmi() {
-        let bytes = ipmi::raw(device, &GET_SYSTEM_GUID, deadline).await;
-        let bytes = bytes.map_err(|error| error.to_string())?.try_into();
-        return bytes
-            .map(u128::from_be_bytes)
-            .map_err(|_| "ipmitool returned no GUID".to_owned());
+        query_over_ipmi(device, deadline).await
+    } else {
+        query_over_redfish(device, deadline).await
     }
+}
+
+async fn query_over_ipmi(device: &Device, deadline: Deadline) -> Result<u128, String> {
+    let response = ipmi::raw(device, &GET_SYSTEM_GUID, deadline)
+        .await
+        .map_err(|error| error.to_string())?;
+    match <[u8; 16]>::try_from(response) {
+        Ok(bytes) => Ok(u128::from_be_bytes(bytes)),
+        Err(_) => Err("ipmitool returned no GUID".to_owned()),
+    }
+}
+
+async fn query_over_redfish(device: &Device, deadline: Deadline) -> Result<u128, String> {
     let system = redfish::system(device, deadline).await?;
     let bits = system
         .get("UUID")

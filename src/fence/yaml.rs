@@ -3,7 +3,7 @@
 //! A typed deserializer is not used, because it would turn the password `0123` into a number and would quote values in
 //! its error messages.
 //!
-//! The text is either a devices file, or a foreign file: another program's list of devices that is being imported.
+//! The text is either our own devices file, or another program's list of devices that is being imported.
 //!
 //! Pure: no I/O and no clock.
 
@@ -17,15 +17,15 @@ use super::problem::Problem;
 /// Maximum nesting depth. The format needs six levels.
 const DEPTH_MAX: usize = 16;
 
-/// Maximum document size in bytes after alias expansion; 10,000 hosts need about 10 MB.
-const EXPANDED_BYTES_MAX: usize = 64 << 20;
+/// Maximum size of a devices file after alias expansion; 10,000 hosts need about 10 MB.
+const DEVICES_FILE_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum size of an imported file after alias expansion, which allows about 800,000 keys and values. A larger file is
 /// refused.
-const FOREIGN_BYTES_MAX: usize = 32 << 20;
+const IMPORTED_BYTES_MAX: usize = 32 << 20;
 
 /// Maximum number of items in one list or mapping of an imported file. A file with more is refused.
-pub(super) const FOREIGN_ITEMS_MAX: usize = 50_000;
+pub(super) const IMPORTED_ITEMS_MAX: usize = 50_000;
 
 /// The fixed size that each node counts towards these limits, in addition to the length of its text.
 const NODE_BYTES: usize = 32;
@@ -60,8 +60,7 @@ pub(super) struct Entry {
 
 /// Reads a single document, expanding aliases and merge keys.
 pub(super) fn read(text: &str) -> Result<Node, Problem> {
-    let is_foreign = false;
-    let mut documents = read_documents(text, is_foreign)?.into_iter();
+    let mut documents = read_documents(text, FileKind::Devices)?.into_iter();
     let root = documents.next();
     if let Some(second) = documents.next() {
         return Err(Problem::at(
@@ -76,21 +75,21 @@ pub(super) fn read(text: &str) -> Result<Node, Problem> {
 }
 
 /// Reads the documents of another program's file. It may have tagged values, as Ansible's files do.
-pub(super) fn read_foreign(text: &str) -> Result<Vec<Node>, Problem> {
-    let is_foreign = true;
-    read_documents(text, is_foreign)
+pub(super) fn read_imported(text: &str) -> Result<Vec<Node>, Problem> {
+    read_documents(text, FileKind::Imported)
 }
 
 /// Reads the documents that are not empty.
-fn read_documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
+fn read_documents(text: &str, kind: FileKind) -> Result<Vec<Node>, Problem> {
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
-        is_foreign,
+        kind,
         anchors: BTreeMap::new(),
-        bytes: 0,
+        expanded_bytes: 0,
     };
     let mut documents = Vec::new();
-    while let Some(next) = reader.next_node(0)? {
+    let top_level_depth = 0;
+    while let Some(next) = reader.next_node(top_level_depth)? {
         if !matches!(next.value, Value::Empty) {
             documents.push(next);
         }
@@ -98,14 +97,26 @@ fn read_documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
     Ok(documents)
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FileKind {
+    Devices,
+    /// Another program's file. It may have tagged values, and has stricter size limits.
+    Imported,
+}
+
+struct AnchoredNode {
+    node: Node,
+    /// The size of the node and its descendants, with aliases expanded.
+    expanded_bytes: usize,
+}
+
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    /// Whether the text is another program's file. Such a file may have tagged values, and has stricter size limits.
-    is_foreign: bool,
-    /// Each anchored node with its expanded size.
-    anchors: BTreeMap<usize, (Node, usize)>,
+    kind: FileKind,
+    /// The nodes that an alias (`*name`) can repeat, by the ID of their anchor (`&name`).
+    anchors: BTreeMap<usize, AnchoredNode>,
     /// The size of the nodes that have been read so far, with aliases expanded.
-    bytes: usize,
+    expanded_bytes: usize,
 }
 
 impl Reader<'_> {
@@ -133,7 +144,7 @@ impl Reader<'_> {
         if depth > DEPTH_MAX {
             return Err(Problem::at(line, "nested too deeply"));
         }
-        let bytes_before = self.bytes;
+        let bytes_before = self.expanded_bytes;
         let has_tag = event
             .tag()
             .is_some_and(|tag| !tag.is_yaml_core_schema_tag("str"));
@@ -142,24 +153,26 @@ impl Reader<'_> {
         } else {
             self.read_value(event, line, depth)?
         };
-        self.bytes += NODE_BYTES;
+        self.expanded_bytes += NODE_BYTES;
         self.check_size(line)?;
 
         let node = Node { line, value };
         if let Some(anchor) = event.anchor_id() {
-            self.anchors
-                .insert(anchor, (node.clone(), self.bytes - bytes_before));
+            let anchored = AnchoredNode {
+                node: node.clone(),
+                expanded_bytes: self.expanded_bytes - bytes_before,
+            };
+            self.anchors.insert(anchor, anchored);
         }
         Ok(node)
     }
 
     fn check_size(&self, line: usize) -> Result<(), Problem> {
-        let bytes_max = if self.is_foreign {
-            FOREIGN_BYTES_MAX
-        } else {
-            EXPANDED_BYTES_MAX
+        let bytes_max = match self.kind {
+            FileKind::Devices => DEVICES_FILE_BYTES_MAX,
+            FileKind::Imported => IMPORTED_BYTES_MAX,
         };
-        if self.bytes > bytes_max {
+        if self.expanded_bytes > bytes_max {
             return Err(Problem::at(
                 line,
                 "too many values, or too large once aliases are expanded",
@@ -168,12 +181,11 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Accepts a tag only on text in a foreign file.
-    ///
-    /// An unquoted password that starts with `!` is a tag without text.
+    /// Accepts a tag only in an imported file, and only with text, as in `!vault TEXT`. A tag without text is probably
+    /// an unquoted password that starts with `!`.
     fn read_tagged_value(&self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
         let has_text = matches!(event, Event::Scalar(text, ..) if !is_null(text));
-        if self.is_foreign && has_text {
+        if self.kind == FileKind::Imported && has_text {
             return Ok(Value::Tagged);
         }
         let message = "YAML tags are not supported; quote a value that starts with !";
@@ -190,25 +202,29 @@ impl Reader<'_> {
         Ok(match event {
             Event::Scalar(text, ScalarStyle::Plain, ..) if is_null(text) => Value::Empty,
             Event::Scalar(text, ..) => {
-                self.bytes += text.len();
+                self.expanded_bytes += text.len();
                 Value::Text(Rc::from(&**text))
             }
-            Event::SequenceStart(..) => Value::List(self.read_children(depth, 1)?.into()),
-            // Each item of a mapping is two nodes: a key and a value.
+            Event::SequenceStart(..) => {
+                let items = self.read_children(depth, IMPORTED_ITEMS_MAX)?;
+                Value::List(items.into())
+            }
             Event::MappingStart(..) => {
-                Value::Map(pair_entries(self.read_children(depth, 2)?)?.into())
+                // Each item of a mapping is two nodes: a key and a value.
+                let keys_and_values = self.read_children(depth, 2 * IMPORTED_ITEMS_MAX)?;
+                Value::Map(pair_entries(keys_and_values)?.into())
             }
             _ => self.expand_alias(event, line)?,
         })
     }
 
-    /// Reads the nodes of a list or mapping up to its end. `nodes_per_item` is 1 for a list and 2 for a mapping.
-    fn read_children(&mut self, depth: usize, nodes_per_item: usize) -> Result<Vec<Node>, Problem> {
+    /// Reads the nodes of a list or mapping up to its end. `nodes_max` applies only to an imported file.
+    fn read_children(&mut self, depth: usize, nodes_max: usize) -> Result<Vec<Node>, Problem> {
         let mut nodes = Vec::new();
         while let Some(node) = self.next_node(depth + 1)? {
-            if self.is_foreign && nodes.len() >= FOREIGN_ITEMS_MAX * nodes_per_item {
+            if self.kind == FileKind::Imported && nodes.len() >= nodes_max {
                 let message = format!(
-                    "a list or mapping has more than {FOREIGN_ITEMS_MAX} items; export only the compute hosts"
+                    "a list or mapping has more than {IMPORTED_ITEMS_MAX} items; export only the compute hosts"
                 );
                 return Err(Problem::at(node.line, message));
             }
@@ -220,10 +236,10 @@ impl Reader<'_> {
     fn expand_alias(&mut self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
         let anchor = event.alias_id().and_then(|id| self.anchors.get(&id));
         let message = "unknown alias; quote a value that starts with *";
-        let (node, bytes) = anchor.ok_or_else(|| Problem::at(line, message))?;
+        let anchored = anchor.ok_or_else(|| Problem::at(line, message))?;
         // Count the expanded size, so that nested aliases cannot multiply a small file without limit.
-        self.bytes += bytes;
-        Ok(node.value.clone())
+        self.expanded_bytes += anchored.expanded_bytes;
+        Ok(anchored.node.value.clone())
     }
 }
 

@@ -29,7 +29,8 @@ pub(super) fn split(text: &str) -> Result<Options, Fault> {
     }
     if let Ok(net) = text.parse::<IpNet>() {
         // In the two smallest subnets, such as /31 and /32, the first address belongs to a host.
-        let is_network = net.addr() == net.network() && net.prefix_len() + 1 < net.max_prefix_len();
+        let host_bits = net.max_prefix_len() - net.prefix_len();
+        let is_network = net.addr() == net.network() && host_bits > 1;
         if is_network {
             return Err(Fault::Network);
         }
@@ -47,10 +48,12 @@ fn split_url(text: &str) -> Result<Options, Fault> {
     // Parse it under a made-up scheme. Under `https`, the parser would rewrite the host and drop the port 443.
     let url = Url::parse(&format!("bmc://{rest}")).map_err(|_| Fault::Malformed)?;
     let path = url.path().trim_end_matches('/');
-    let is_system = agent == Some("redfish") && path.contains("/Systems/");
-    let is_root = path.is_empty() || (agent == Some("redfish") && path == "/redfish/v1");
+    let is_redfish = agent == Some("redfish");
+    // Only a Redfish URL may have a path: that of one system, or the service's root.
+    let is_system = is_redfish && path.contains("/Systems/");
+    let is_service_root = is_redfish && path == "/redfish/v1";
+    let is_known_path = path.is_empty() || is_system || is_service_root;
     let has_login = !url.username().is_empty() || url.password().is_some();
-    let is_known_path = is_system || is_root;
     if has_login || !is_known_path {
         return Err(Fault::Malformed);
     }

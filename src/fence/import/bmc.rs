@@ -3,9 +3,6 @@
 //! The source is the imported file, and an entry is one device as that file describes it. [`accept`] collects the
 //! entry's values in a draft, completes and checks the draft, and builds the device from it.
 //!
-//! An option is withheld if the file has only a stand-in for its value, such as a password masked with asterisks. A
-//! default from the command line must then supply the value.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -13,12 +10,12 @@ use std::collections::BTreeMap;
 use ha_model::{Secret, is_host_name};
 
 use super::address::{self, Fault};
-use super::entry::{Entry, Setting, ignored};
-use crate::device::Device;
+use super::entry::{Entry, IMPLIED, Setting, ignored_key_note};
+use crate::device::{Device, is_ipmi_agent, is_redfish_agent};
 use crate::options::{boolean, canonical_name, validate};
 
 /// Options that are dropped. They are Pacemaker's own, or choose an action or a delay, which the decider does.
-const DROPPED: [&str; 7] = [
+const DROPPED_OPTIONS: [&str; 7] = [
     "action",
     "delay",
     "method",
@@ -32,7 +29,7 @@ const DROPPED: [&str; 7] = [
 const IPMI_OPTIONS: [&str; 5] = ["cipher", "hexadecimal_kg", "lanplus", "privlvl", "target"];
 
 /// Keys of the devices file that no fence agent has.
-const RESERVED: [&str; 3] = ["password_file", "template", "ceph"];
+const RESERVED_KEYS: [&str; 3] = ["password_file", "template", "ceph"];
 
 /// The highest cipher suite that ipmitool implements.
 const LAST_CIPHER: u8 = 17;
@@ -40,12 +37,6 @@ const LAST_CIPHER: u8 = 17;
 /// The address that ipmitool uses for itself on the IPMB, the bus between management controllers, unless it is given
 /// another.
 const LOCAL_ADDRESS: u8 = 0x20;
-
-/// The line number of a device that is created only to test its agent, and is then discarded.
-const NO_LINE: usize = 0;
-
-/// The `key` of a value that the source's format implies, and that no column, key or flag gave.
-const IMPLIED: &str = "";
 
 /// A valid IPMI or Redfish device.
 pub(super) struct Bmc {
@@ -55,10 +46,10 @@ pub(super) struct Bmc {
 }
 
 /// A valid device, with the details that tell the operator how it was read from the source.
-pub(super) struct Accepted<'a> {
+pub(super) struct Accepted {
     pub(super) bmc: Bmc,
     /// Each option with the column, key or flag that gave it.
-    pub(super) taken: Vec<(String, &'a str)>,
+    pub(super) origins: Vec<(String, String)>,
     pub(super) notes: Vec<String>,
 }
 
@@ -71,21 +62,21 @@ pub(super) enum Rejection {
 }
 
 /// An option's value, and the column, key or flag that gave it.
-struct SourcedValue<'a> {
-    key: &'a str,
+struct OptionValue<'a> {
+    origin: &'a str,
     value: String,
 }
 
 /// A device whose options are being collected.
 struct Draft<'a> {
-    options: BTreeMap<String, SourcedValue<'a>>,
-    /// The options whose values the source does not reveal, each with the reason.
-    withheld: Vec<(String, String)>,
+    options: BTreeMap<String, OptionValue<'a>>,
+    /// The options whose real values cannot be read, such as a password masked with asterisks, each with the reason.
+    unreadable: Vec<(String, String)>,
     notes: Vec<String>,
 }
 
 /// The host name, if it is safe to quote. In a table with shifted columns it could be a password.
-pub(super) fn valid_host(entry: &Entry<'_>) -> Option<String> {
+pub(super) fn valid_host_name(entry: &Entry<'_>) -> Option<String> {
     let name = entry.get("host").map(str::trim);
     name.filter(|name| is_host_name(name)).map(str::to_owned)
 }
@@ -94,21 +85,23 @@ pub(super) fn valid_host(entry: &Entry<'_>) -> Option<String> {
 pub(super) fn accept<'a>(
     entry: Entry<'a>,
     defaults: &[Setting<'a>],
-) -> Result<Accepted<'a>, Rejection> {
-    let host = valid_host(&entry);
-    if let Some(reason) = entry.skipped {
+) -> Result<Accepted, Rejection> {
+    let host = valid_host_name(&entry);
+    if let Some(reason) = entry.skip_reason {
         return Err(Rejection::Unsupported(reason));
     }
-    // Nothing else is checked in a device that is left out anyway.
+    // Reject an unsupported agent first, so that mistakes in a device that is left out anyway do not fail the import.
     if let Some(agent) = entry.get("agent") {
-        bmc_device(entry.line, agent)?;
+        resolve_agent(agent)?;
     }
 
     // Collect the options from the entry, its address and the command line.
-    let withheld = entry.withheld.into_iter();
+    let unreadable = entry.unreadable.into_iter();
     let mut draft = Draft {
         options: BTreeMap::new(),
-        withheld: withheld.map(|(name, why)| (name.to_owned(), why)).collect(),
+        unreadable: unreadable
+            .map(|(name, why)| (name.to_owned(), why))
+            .collect(),
         notes: entry.notes,
     };
     for setting in &entry.settings {
@@ -118,27 +111,33 @@ pub(super) fn accept<'a>(
     draft.add_defaults(defaults)?;
 
     // Fit them to the device's protocol.
-    let mut device = bmc_device(entry.line, draft.value("agent").unwrap_or_default())?;
-    if draft.value("host").is_some() && host.is_none() {
+    let mut device = Device {
+        line: entry.line,
+        agent: resolve_agent(draft.value("agent").unwrap_or_default())?,
+        options: BTreeMap::new(),
+    };
+    let has_invalid_host_name = draft.value("host").is_some() && host.is_none();
+    if has_invalid_host_name {
         return Err(invalid(
             "invalid host name; write it in ASCII, as the host's agent reports it",
         ));
     }
     draft.drop_other_protocol_options(device.is_ipmi());
     draft.resolve_bridging()?;
-    if entry.is_lanplus && device.is_ipmi() {
+    if entry.defaults_to_lanplus && device.is_ipmi() {
         draft.default_to_lanplus();
     }
 
     // Validate them, and complete the device.
-    draft.check_withheld_options()?;
+    draft.check_unreadable_options()?;
     draft.check_required_options()?;
     let mut notes = draft.notes;
-    let taken = set_options(&mut device, draft.options, &mut notes)?;
+    let origins = list_origins(&draft.options);
+    set_options(&mut device, draft.options, &mut notes)?;
     if host.is_none() {
         notes.push("found no host name, so the BMC is matched by its system UUID".to_owned());
     }
-    if let Some(problem) = device.problems().into_iter().next() {
+    if let Some(problem) = device.validation_errors().into_iter().next() {
         return Err(Rejection::Invalid(problem));
     }
     let bmc = Bmc {
@@ -146,81 +145,88 @@ pub(super) fn accept<'a>(
         level: entry.level,
         device,
     };
-    Ok(Accepted { bmc, taken, notes })
+    Ok(Accepted {
+        bmc,
+        origins,
+        notes,
+    })
 }
 
-/// Validates the options and adds them to the device. Returns [`Accepted::taken`].
-fn set_options<'a>(
+/// Returns each option's name and origin. Implied options have no origin to report.
+fn list_origins(options: &BTreeMap<String, OptionValue<'_>>) -> Vec<(String, String)> {
+    options
+        .iter()
+        .filter(|(_, given)| given.origin != IMPLIED)
+        .map(|(name, given)| (name.clone(), given.origin.to_owned()))
+        .collect()
+}
+
+/// Validates the options and adds them to the device.
+fn set_options(
     device: &mut Device,
-    options: BTreeMap<String, SourcedValue<'a>>,
+    options: BTreeMap<String, OptionValue<'_>>,
     notes: &mut Vec<String>,
-) -> Result<Vec<(String, &'a str)>, Rejection> {
-    let mut taken = Vec::new();
-    for (name, SourcedValue { key, value }) in options {
-        let is_agent_option = name != "host" && name != "agent";
-        if is_agent_option {
-            if let Err(why) = check_option(&name, &value) {
-                // Name the source's key only if it tells more than the option's name.
-                if key == IMPLIED || key == name {
-                    return Err(invalid(why));
-                }
-                return Err(invalid(format!("{why} (taken from {key})")));
-            }
-            if !value.is_ascii() {
-                notes.push(format!("the {name} is not ASCII, which many BMCs require"));
-            }
-            device.options.insert(name.clone(), Secret::new(value));
+) -> Result<(), Rejection> {
+    for (name, OptionValue { origin, value }) in options {
+        // These two are not passed to the fence agent.
+        if name == "host" || name == "agent" {
+            continue;
         }
-        if key != IMPLIED {
-            taken.push((name, key));
+        if let Err(why) = check_option(&name, &value) {
+            // Name the origin only if it tells more than the option's name.
+            if origin == IMPLIED || origin == name {
+                return Err(invalid(why));
+            }
+            return Err(invalid(format!("{why} (taken from {origin})")));
         }
+        if !value.is_ascii() {
+            notes.push(format!("the {name} is not ASCII, which many BMCs require"));
+        }
+        device.options.insert(name, Secret::new(value));
     }
-    Ok(taken)
+    Ok(())
 }
 
 fn invalid(text: impl Into<String>) -> Rejection {
     Rejection::Invalid(text.into())
 }
 
-/// A device without options, if the agent is one for IPMI or Redfish.
-fn bmc_device(line: usize, agent: &str) -> Result<Device, Rejection> {
-    let agent = match agent.trim().to_ascii_lowercase().as_str() {
+/// Turns a name such as `ipmi` into that of a fence agent. Fails unless the agent uses IPMI or Redfish.
+fn resolve_agent(name: &str) -> Result<String, Rejection> {
+    let agent = match name.trim().to_ascii_lowercase().as_str() {
         "" | "ipmi" | "ipmitool" | "ipmilan" => "fence_ipmilan".to_owned(),
         "redfish" => "fence_redfish".to_owned(),
         other => other.to_owned(),
     };
-    let options = BTreeMap::new();
-    let device = Device {
-        line,
-        agent,
-        options,
-    };
-    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"_-/".contains(&byte);
-    if !device.agent.bytes().all(is_word) {
+    if is_ipmi_agent(&agent) || is_redfish_agent(&agent) {
+        return Ok(agent);
+    }
+
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-/".contains(&byte);
+    if !agent.bytes().all(is_allowed) {
         return Err(invalid(
             "the agent must be ipmi, redfish or the name of a fence agent",
         ));
     }
-    let is_supported = device.is_ipmi() || device.is_redfish();
-    if device.agent.contains('/') || !is_supported {
-        // Quote only what looks like a fence agent. In a table with shifted columns, other text could be a password.
-        let is_agent =
-            device.agent.starts_with("fence_") && canonical_name(&device.agent).is_some();
-        let name = if is_agent {
-            format!(" ({})", device.agent)
-        } else {
-            String::new()
-        };
-        return Err(Rejection::Unsupported(format!(
-            "not an IPMI or Redfish device{name}; add it by hand if it cuts the power"
-        )));
-    }
-    Ok(device)
+    // Quote only what looks like a fence agent. In a table with shifted columns, other text could be a password.
+    let is_safe_to_quote = agent.starts_with("fence_") && canonical_name(&agent).is_some();
+    let quoted = if is_safe_to_quote {
+        format!(" ({agent})")
+    } else {
+        String::new()
+    };
+    Err(Rejection::Unsupported(format!(
+        "not an IPMI or Redfish device{quoted}; add it by hand if it cuts the power"
+    )))
 }
 
 /// Whether this fence agent uses IPMI or Redfish, so that its devices are imported.
 pub(super) fn is_bmc(agent: &str) -> bool {
-    bmc_device(NO_LINE, agent).is_ok()
+    resolve_agent(agent).is_ok()
+}
+
+fn uses_ipmi(agent: &str) -> bool {
+    resolve_agent(agent).is_ok_and(|agent| is_ipmi_agent(&agent))
 }
 
 impl<'a> Draft<'a> {
@@ -230,22 +236,26 @@ impl<'a> Draft<'a> {
 
     /// Adds one setting of the entry, unless the option is dropped or its value is only a placeholder.
     fn add(&mut self, setting: &Setting<'a>) -> Result<(), Rejection> {
-        let Setting { name, key, value } = setting;
+        let Setting {
+            name,
+            origin,
+            value,
+        } = setting;
         let name = option_name(name)?;
         if is_dropped(&name) {
-            self.notes.push(ignored(key));
+            self.notes.push(ignored_key_note(origin));
         } else if let Some(why) = placeholder_reason(&name, value) {
-            // `password_script` withholds the option `password`.
-            self.withheld
-                .push((name.replace("_script", ""), format!("{key} {why}")));
+            // With `password_script`, the option that lacks a value is `password`.
+            let option = name.replace("_script", "");
+            self.unreadable.push((option, format!("{origin} {why}")));
         } else {
-            self.insert(name, key, value)?;
+            self.insert(name, origin, value)?;
         }
         Ok(())
     }
 
     /// Stores an option's normalized value. Fails if the option already has a different value.
-    fn insert(&mut self, name: String, key: &'a str, value: &str) -> Result<(), Rejection> {
+    fn insert(&mut self, name: String, origin: &'a str, value: &str) -> Result<(), Rejection> {
         let value = match &*name {
             "password" => value.to_owned(),
             "privlvl" | "bridging" => value.trim().to_ascii_lowercase(),
@@ -253,12 +263,12 @@ impl<'a> Draft<'a> {
         };
         match self.options.get(&name) {
             Some(first) if first.value != value => Err(invalid(format!(
-                "{} and {key} give different values for {name}; remove one",
-                first.key
+                "{} and {origin} give different values for {name}; remove one",
+                first.origin
             ))),
             Some(_) => Ok(()),
             None => {
-                self.options.insert(name, SourcedValue { key, value });
+                self.options.insert(name, OptionValue { origin, value });
                 Ok(())
             }
         }
@@ -266,7 +276,7 @@ impl<'a> Draft<'a> {
 
     /// Replaces an `ip` such as `10.0.0.1:623` or a URL with the separate options that it implies.
     fn split_address(&mut self) -> Result<(), Rejection> {
-        let Some(SourcedValue { key, value }) = self.options.remove("ip") else {
+        let Some(OptionValue { origin, value }) = self.options.remove("ip") else {
             return Ok(());
         };
         let parts = address::split(&value).map_err(|fault| match fault {
@@ -278,19 +288,18 @@ impl<'a> Draft<'a> {
             }
             Fault::PlainHttp => Rejection::Unsupported("fence_redfish needs HTTPS".to_owned()),
         })?;
-        let is_ipmi = |agent: &str| bmc_device(NO_LINE, agent).is_ok_and(|device| device.is_ipmi());
         for (name, value) in parts {
             // The entry's own agent is kept, but must use the protocol of the URL's scheme.
             if name == "agent"
                 && let Some(agent) = self.value("agent")
             {
-                if is_ipmi(agent) != is_ipmi(&value) {
+                if uses_ipmi(agent) != uses_ipmi(&value) {
                     return Err(invalid(format!(
-                        "the URL in {key} is for the other of IPMI and Redfish; write the address without a scheme"
+                        "the URL in {origin} is for the other of IPMI and Redfish; write the address without a scheme"
                     )));
                 }
             } else {
-                self.insert(name.to_owned(), key, &value)?;
+                self.insert(name.to_owned(), origin, &value)?;
             }
         }
         Ok(())
@@ -298,13 +307,18 @@ impl<'a> Draft<'a> {
 
     /// Adds the command line's defaults for the options that the entry lacks.
     fn add_defaults(&mut self, defaults: &[Setting<'a>]) -> Result<(), Rejection> {
-        // Of two flags for one option, the last one counts.
-        for Setting { name, key, value } in defaults.iter().rev() {
+        // Go backwards, so that of two flags for one option, the last one is used.
+        for Setting {
+            name,
+            origin,
+            value,
+        } in defaults.iter().rev()
+        {
             let name = option_name(name)?;
             if is_dropped(&name) || name == "host" {
-                self.notes.push(format!("ignored {key} {name}"));
+                self.notes.push(format!("ignored {origin} {name}"));
             } else if !value.is_empty() && !self.options.contains_key(&name) {
-                self.insert(name, key, value)?;
+                self.insert(name, origin, value)?;
             }
         }
         Ok(())
@@ -312,8 +326,8 @@ impl<'a> Draft<'a> {
 
     /// Selects IPMI 2.0, unless the version is already set.
     fn default_to_lanplus(&mut self) {
-        let implied = SourcedValue {
-            key: IMPLIED,
+        let implied = OptionValue {
+            origin: IMPLIED,
             value: "true".to_owned(),
         };
         self.options.entry("lanplus".to_owned()).or_insert(implied);
@@ -322,7 +336,7 @@ impl<'a> Draft<'a> {
     /// Removes the options of the other protocol.
     fn drop_other_protocol_options(&mut self, is_ipmi: bool) {
         let protocol = if is_ipmi { "IPMI" } else { "Redfish" };
-        let is_foreign = |name: &str| {
+        let is_of_other_protocol = |name: &str| {
             if is_ipmi {
                 name.starts_with("ssl") || name.ends_with("_uri")
             } else {
@@ -331,15 +345,15 @@ impl<'a> Draft<'a> {
         };
         for (name, given) in &self.options {
             // A flag is a default for all devices, so it is expected not to fit some of them.
-            let is_from_flag = given.key.starts_with("--");
-            if is_foreign(name) && !is_from_flag {
+            let is_from_flag = given.origin.starts_with("--");
+            if is_of_other_protocol(name) && !is_from_flag {
                 self.notes.push(format!(
                     "ignored {}, which {protocol} does not use",
-                    given.key
+                    given.origin
                 ));
             }
         }
-        self.options.retain(|name, _| !is_foreign(name));
+        self.options.retain(|name, _| !is_of_other_protocol(name));
     }
 
     /// Turns Ironic's bridging parameters into the fence agent's option `target`.
@@ -354,28 +368,34 @@ impl<'a> Draft<'a> {
         let local = self.options.remove("local_address");
 
         let Some(mode) = mode else {
-            return match target {
-                Some(target) => Err(invalid(format!(
+            if let Some(target) = target {
+                return Err(invalid(format!(
                     "{} is set without ipmi_bridging; set that to single or no",
-                    target.key
-                ))),
-                None => Ok(()),
-            };
+                    target.origin
+                )));
+            }
+            return Ok(());
         };
         if boolean(&mode.value) == Some(false) {
             if let Some(target) = target {
                 self.notes.push(format!(
                     "ignored {}, because {} is off",
-                    target.key, mode.key
+                    target.origin, mode.origin
                 ));
             }
             return Ok(());
         }
         if mode.value != "single" && mode.value != "dual" {
-            return Err(invalid(format!("{} must be single, dual or no", mode.key)));
+            return Err(invalid(format!(
+                "{} must be single, dual or no",
+                mode.origin
+            )));
         }
         let Some(target) = target else {
-            return Err(invalid(format!("{} needs ipmi_target_address", mode.key)));
+            return Err(invalid(format!(
+                "{} needs ipmi_target_address",
+                mode.origin
+            )));
         };
 
         let is_default_channel =
@@ -387,15 +407,15 @@ impl<'a> Draft<'a> {
             return Err(Rejection::Unsupported(format!(
                 "fence_ipmilan supports only single {} on channel 0 from the default local address, and would \
                  otherwise switch another device",
-                mode.key
+                mode.origin
             )));
         }
-        self.insert("target".to_owned(), target.key, &target.value)
+        self.insert("target".to_owned(), target.origin, &target.value)
     }
 
-    /// Checks that a default replaces each value that the source withholds, and notes each replacement.
-    fn check_withheld_options(&mut self) -> Result<(), Rejection> {
-        for (name, why) in &self.withheld {
+    /// Checks that the command line supplies each unreadable value, and adds a note for each that it does.
+    fn check_unreadable_options(&mut self) -> Result<(), Rejection> {
+        for (name, why) in &self.unreadable {
             // One default cannot stand for the address of every host.
             let may_have_default =
                 ["username", "password", "cipher", "privlvl", "lanplus"].contains(&name.as_str());
@@ -403,7 +423,9 @@ impl<'a> Draft<'a> {
                 return Err(invalid(format!("{why}; write its value in the file")));
             }
             match self.options.get(name) {
-                Some(given) => self.notes.push(format!("{why}, so {} is used", given.key)),
+                Some(given) => self
+                    .notes
+                    .push(format!("{why}, so {} is used", given.origin)),
                 None => {
                     return Err(invalid(format!(
                         "{why}; write its value in the file or use {}",
@@ -463,24 +485,25 @@ fn placeholder_reason(name: &str, value: &str) -> Option<&'static str> {
 }
 
 fn is_dropped(name: &str) -> bool {
-    name.starts_with("pcmk_") || name == "stonith_timeout" || DROPPED.contains(&name)
+    name.starts_with("pcmk_") || name == "stonith_timeout" || DROPPED_OPTIONS.contains(&name)
 }
 
-/// A byte in decimal or hexadecimal. ipmitool would read one with a leading zero as octal.
+/// Parses a byte in decimal or hexadecimal. A leading zero is refused, because ipmitool would read the number as octal.
 fn parse_byte(text: &str) -> Option<u8> {
     match text.to_ascii_lowercase().strip_prefix("0x") {
         Some(digits) => u8::from_str_radix(digits, 16).ok(),
-        None => text
-            .parse()
-            .ok()
-            .filter(|byte: &u8| byte.to_string() == text),
+        None => {
+            let byte: u8 = text.parse().ok()?;
+            let is_plain_decimal = byte.to_string() == text;
+            is_plain_decimal.then_some(byte)
+        }
     }
 }
 
 /// Checks an option more strictly than the devices file does, which must accept all that earlier releases did.
 fn check_option(name: &str, value: &str) -> Result<(), String> {
     validate(name, value)?;
-    if RESERVED.contains(&name) {
+    if RESERVED_KEYS.contains(&name) {
         return Err(format!("{name} is not an option of a fence agent"));
     }
     // The replacement character stands for bytes that could not be decoded.

@@ -12,8 +12,8 @@ use std::rc::Rc;
 
 use roxmltree::{Node, NodeId};
 
+use super::builder::{DEVICES_MAX, ImportBuilder, OPTIONS_MAX, too_many_devices};
 use super::entry::Entry;
-use super::ledger::{IMPORTED_MAX, Ledger, OPTIONS_MAX, too_many_devices};
 use super::topology::Topology;
 use super::{bmc, pacemaker, xml};
 use crate::problem::Problem;
@@ -40,6 +40,15 @@ struct Values<'a> {
     has_rule: bool,
 }
 
+/// A STONITH resource, with its references resolved.
+struct Stonith<'a> {
+    id: &'a str,
+    line: usize,
+    agent: &'a str,
+    parameters: Values<'a>,
+    is_disabled: bool,
+}
+
 struct Cib<'a, 'input> {
     /// The elements that others may refer to.
     by_id: HashMap<&'a str, Node<'a, 'input>>,
@@ -47,14 +56,14 @@ struct Cib<'a, 'input> {
     values_cache: HashMap<(NodeId, &'static str), Rc<Values<'a>>>,
 }
 
-/// Adds the fence devices of a CIB to the ledger, which validates and collects them.
-pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
-    ledger.record_format("a Pacemaker CIB");
+/// Adds the fence devices of a CIB to the import builder, which validates and collects them.
+pub(super) fn read(text: &str, builder: &mut ImportBuilder) -> Result<(), Problem> {
+    builder.record_format("a Pacemaker CIB");
     let document = xml::parse(text.trim_start())?;
     // Counting the devices takes a fraction of the time to read them.
     let is_device =
         |node: &Node| node.has_tag_name("primitive") && node.attribute("class") == Some("stonith");
-    if document.descendants().filter(is_device).count() > IMPORTED_MAX {
+    if document.descendants().filter(is_device).count() > DEVICES_MAX {
         return Err(Problem::of_file(too_many_devices()));
     }
     let topology = Topology::read(document.root())?;
@@ -72,79 +81,114 @@ pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     // Count the lines incrementally, so that the text is scanned only once.
     let mut line = 1;
     let mut counted_until = 0;
-    let indent = text.len() - text.trim_start().len();
+    // The document was parsed without the leading white space, so its offsets lack that many bytes.
+    let trimmed_bytes = text.len() - text.trim_start().len();
     let resources = document
         .descendants()
         .filter(|node| node.has_tag_name("primitive"));
     for resource in resources {
-        let start = indent + resource.range().start;
+        let start = trimmed_bytes + resource.range().start;
         let skipped = text.get(counted_until..start).unwrap_or_default();
         line += skipped.matches('\n').count();
         counted_until = start;
-        cib.import_resource(resource, line, &topology, ledger)?;
+        let stonith = cib
+            .read_stonith(resource, line)
+            .map_err(|message| Problem::at(line, message))?;
+        if let Some(stonith) = stonith {
+            stonith.import(&topology, builder)?;
+        }
     }
     Ok(())
 }
 
-impl<'a, 'input> Cib<'a, 'input> {
-    /// Adds the devices of one resource to the ledger. Any resource other than a STONITH resource is ignored.
-    fn import_resource(
-        &mut self,
-        resource: Node<'a, 'input>,
-        line: usize,
-        topology: &Topology<'a>,
-        ledger: &mut Ledger,
-    ) -> Result<(), Problem> {
-        let problem = |message| Problem::at(line, message);
-        // A resource without a template defines its class and type itself, so it serves as its own template.
-        let template = self
-            .resolve_reference(resource, "template")
-            .map_err(problem)?;
-        if template.attribute("class") != Some("stonith") {
-            return Ok(());
-        }
-        let agent = template.attribute("type").unwrap_or("unknown");
-        let values = self
-            .merge_values([resource, template], PARAMETERS)
-            .map_err(problem)?;
-        let is_disabled = self.is_disabled(resource, template).map_err(problem)?;
-
-        let mut add_entry = |mut entry: Entry<'a>| {
-            pacemaker::name_host(&mut entry)?;
-            if bmc::is_bmc(entry.get("agent").unwrap_or_default()) {
-                if values.has_rule {
-                    entry.skip("rules choose its parameters; add it by hand");
-                } else if is_disabled {
-                    entry.skip("the resource is disabled; remove its target-role to import it");
-                }
-                topology.place(resource.attribute("id").unwrap_or_default(), &mut entry);
-            }
-            ledger.add(entry)
-        };
-
-        let has_address = values.pairs.contains_key("ip") || values.pairs.contains_key("ipaddr");
+impl<'a> Stonith<'a> {
+    /// Adds the resource's devices to the builder.
+    fn import(&self, topology: &Topology<'a>, builder: &mut ImportBuilder) -> Result<(), Problem> {
+        let parameters = &self.parameters.pairs;
+        let has_address = parameters.contains_key("ip") || parameters.contains_key("ipaddr");
         if has_address {
-            return add_entry(build_entry(line, agent, &values));
+            return self.add_entry(self.build_entry(), topology, builder);
         }
-        if let Some(map) = values.pairs.get("pcmk_host_map")
-            && bmc::is_bmc(agent)
+
+        // Without an address, the agent uses its port as the BMC's address. A `pcmk_host_map` such as
+        // `n1:10.0.0.1;n2:10.0.0.2` gives each host its own port, so the resource then stands for several BMCs.
+        if let Some(&map) = parameters.get("pcmk_host_map")
+            && bmc::is_bmc(self.agent)
         {
-            // This resource serves several BMCs. Its `pcmk_host_map`, such as `n1:10.0.0.1;n2:10.0.0.2`, gives each
-            // host a port, which the agent uses as the BMC's address. Create one entry per host.
             for (host, port) in pacemaker::host_map(map) {
-                let mut entry = build_entry(line, agent, &values);
+                let mut entry = self.build_entry();
                 entry
                     .settings
                     .retain(|setting| !setting.name.starts_with("pcmk_host_"));
                 entry.set("host", "pcmk_host_map", host);
                 entry.set("ip", "pcmk_host_map", port.replace('\\', ""));
-                add_entry(entry)?;
+                self.add_entry(entry, topology, builder)?;
             }
             return Ok(());
         }
-        let mut entry = build_entry(line, agent, &values);
+        let mut entry = self.build_entry();
         use_port_as_address(&mut entry);
-        add_entry(entry)
+        self.add_entry(entry, topology, builder)
+    }
+
+    /// Gives one of the resource's devices its host and fence level, and adds it to the builder.
+    fn add_entry(
+        &self,
+        mut entry: Entry<'a>,
+        topology: &Topology<'a>,
+        builder: &mut ImportBuilder,
+    ) -> Result<(), Problem> {
+        pacemaker::set_host(&mut entry)?;
+        if bmc::is_bmc(entry.get("agent").unwrap_or_default()) {
+            if self.parameters.has_rule {
+                entry.skip("rules choose its parameters; add it by hand");
+            } else if self.is_disabled {
+                entry.skip("the resource is disabled; remove its target-role to import it");
+            }
+            topology.assign_level(self.id, &mut entry);
+        }
+        builder.add(entry)
+    }
+
+    /// Describes the resource as one device.
+    fn build_entry(&self) -> Entry<'a> {
+        let mut entry = Entry {
+            defaults_to_lanplus: false,
+            ..Entry::new(self.line)
+        };
+        if self.agent == "external/ipmi" {
+            entry.set("agent", "type", "ipmi");
+            add_plugin_parameters(&mut entry, &self.parameters);
+            return entry;
+        }
+        entry.set("agent", "type", self.agent);
+        for (&key, &value) in &self.parameters.pairs {
+            let name = if key == "hostname" { "host" } else { key };
+            entry.set(name, key, value);
+        }
+        entry
+    }
+}
+
+impl<'a, 'input> Cib<'a, 'input> {
+    /// Reads a resource with all that it inherits. Returns None if it is not a STONITH resource.
+    fn read_stonith(
+        &mut self,
+        resource: Node<'a, 'input>,
+        line: usize,
+    ) -> Result<Option<Stonith<'a>>, &'static str> {
+        // A resource without a template defines its class and type itself, so it serves as its own template.
+        let template = self.resolve_reference(resource, "template")?;
+        if template.attribute("class") != Some("stonith") {
+            return Ok(None);
+        }
+        Ok(Some(Stonith {
+            id: resource.attribute("id").unwrap_or_default(),
+            line,
+            agent: template.attribute("type").unwrap_or("unknown"),
+            parameters: self.merge_values([resource, template], PARAMETERS)?,
+            is_disabled: self.is_disabled(resource, template)?,
+        }))
     }
 
     /// Whether the resource's `target-role` is `stopped`.
@@ -176,15 +220,16 @@ impl<'a, 'input> Cib<'a, 'input> {
         }
     }
 
-    /// The values of several elements. As in Pacemaker, the first value of a name counts.
+    /// Merges the values of several elements. As in Pacemaker, the first value of a name counts. `set_tag` is
+    /// [`PARAMETERS`] or [`META`].
     fn merge_values(
         &mut self,
         nodes: impl IntoIterator<Item = Node<'a, 'input>>,
-        kind: &'static str,
+        set_tag: &'static str,
     ) -> Result<Values<'a>, &'static str> {
         let mut all = Values::default();
         for node in nodes {
-            let values = self.values(node, kind)?;
+            let values = self.cached_values(node, set_tag)?;
             all.has_rule |= values.has_rule;
             for (name, value) in &values.pairs {
                 all.add(name, value)?;
@@ -193,27 +238,28 @@ impl<'a, 'input> Cib<'a, 'input> {
         Ok(all)
     }
 
-    /// The values of a set, or of an element's sets in the order of their scores.
-    fn values(
+    /// The values of one element. A set has its own values, and any other element has those of the sets within it.
+    fn cached_values(
         &mut self,
         node: Node<'a, 'input>,
-        kind: &'static str,
+        set_tag: &'static str,
     ) -> Result<Rc<Values<'a>>, &'static str> {
-        if let Some(values) = self.values_cache.get(&(node.id(), kind)) {
+        if let Some(values) = self.values_cache.get(&(node.id(), set_tag)) {
             return Ok(values.clone());
         }
-        let values = if node.has_tag_name(kind) {
-            self.values_of_set(node)?
+        let values = if node.has_tag_name(set_tag) {
+            self.read_set(node)?
         } else {
-            let sets = self.sets_of(node, kind)?;
-            self.merge_values(sets, kind)?
+            let sets = self.sets_of(node, set_tag)?;
+            self.merge_values(sets, set_tag)?
         };
         let values = Rc::new(values);
-        self.values_cache.insert((node.id(), kind), values.clone());
+        self.values_cache
+            .insert((node.id(), set_tag), values.clone());
         Ok(values)
     }
 
-    fn values_of_set(&self, set: Node<'a, 'input>) -> Result<Values<'a>, &'static str> {
+    fn read_set(&self, set: Node<'a, 'input>) -> Result<Values<'a>, &'static str> {
         let mut values = Values::default();
         for child in set.children() {
             values.has_rule |= child.has_tag_name("rule");
@@ -230,17 +276,17 @@ impl<'a, 'input> Cib<'a, 'input> {
         Ok(values)
     }
 
-    /// An element's sets of one kind, the highest score first.
+    /// An element's sets with this tag, the highest score first.
     fn sets_of(
         &self,
         owner: Node<'a, 'input>,
-        kind: &'static str,
+        set_tag: &'static str,
     ) -> Result<Vec<Node<'a, 'input>>, &'static str> {
         let mut sets = Vec::new();
-        for child in owner.children().filter(|child| child.has_tag_name(kind)) {
+        for child in owner.children().filter(|child| child.has_tag_name(set_tag)) {
             let set = self.resolve_reference(child, "id-ref")?;
             // A reference to anything but a set could lead back to the owner, and recurse without end.
-            if set.has_tag_name(kind) {
+            if set.has_tag_name(set_tag) {
                 sets.push(set);
             }
         }
@@ -280,36 +326,27 @@ fn parse_score(set: Node<'_, '_>) -> i64 {
     }
 }
 
-/// Builds the entry of a resource from its parameters. The parameters of the plug-in `external/ipmi` are translated to
-/// those of `fence_ipmilan`.
-fn build_entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a> {
-    let mut entry = Entry {
-        is_lanplus: false,
-        ..Entry::new(line)
-    };
-    let is_plugin = agent == "external/ipmi";
-    entry.set("agent", "type", if is_plugin { "ipmi" } else { agent });
+/// Translates the parameters of the plug-in `external/ipmi` to the options of `fence_ipmilan`.
+fn add_plugin_parameters<'a>(entry: &mut Entry<'a>, parameters: &Values<'a>) {
     // With `passwd_method=file`, `passwd` is a path.
-    let is_password_in_file = values.pairs.get("passwd_method") == Some(&"file");
-    for (&key, &value) in &values.pairs {
+    let is_password_in_file = parameters.pairs.get("passwd_method") == Some(&"file");
+    for (&key, &value) in &parameters.pairs {
         let translation = PLUGIN_PARAMETERS
             .iter()
             .find(|(parameter, _)| *parameter == key);
-        if key == "hostname" {
-            entry.set("host", key, value);
-        } else if !is_plugin || key.starts_with("pcmk_") {
+        if key.starts_with("pcmk_") {
+            // Pacemaker's own parameters are the same for every agent.
             entry.set(key, key, value);
         } else if key == "passwd" && is_password_in_file {
             entry
-                .withheld
+                .unreadable
                 .push(("password", "passwd names a file".to_owned()));
         } else if let Some((_, option)) = translation {
             entry.set(option, key, value);
         } else if key == "interface" && value == "lanplus" {
             entry.set("lanplus", key, "true");
         } else {
-            entry.ignore(key);
+            entry.note_ignored_key(key);
         }
     }
-    entry
 }

@@ -2,7 +2,7 @@
 //!
 //! The source is a file from which fence devices are imported. It holds an inventory of hosts, or a `FencingConfig`,
 //! which is how TripleO and InstanceHA list fence devices. A `FencingConfig` may also be embedded in a Secret or a
-//! ConfigMap. The devices that are found go to the ledger, which validates and collects them.
+//! ConfigMap. The devices that are found go to the import builder, which validates and collects them.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ha_support::text::find_line;
 
-use super::ledger::Ledger;
-use super::tree::{child, children, items, scalar, text};
+use super::builder::ImportBuilder;
+use super::tree::{as_scalar, list_items, mapping_entries, text_of, value_of};
 use super::{fencing_config, inventory};
 use crate::problem::Problem;
 use crate::yaml::{self, Node};
 
-/// Keys that only a YAML or JSON source has.
-const MARKERS: [&str; 6] = [
+/// Keys, or ends of keys, that only a YAML or JSON source has.
+const TYPICAL_KEYS: [&str; 6] = [
     "FencingConfig",
     "_address",
     "pm_addr",
@@ -27,7 +27,7 @@ const MARKERS: [&str; 6] = [
     "driver_info",
 ];
 
-/// Whether the text starts like JSON or YAML, or has a marker as a key outside a comment.
+/// Whether the text starts like JSON or YAML, or has one of [`TYPICAL_KEYS`] outside a comment.
 pub(super) fn is_document(source: &str) -> bool {
     let start = source.trim_start().trim_start_matches(['[', ' ', '\n']);
     if start.starts_with('{') || start.starts_with("---\n") {
@@ -36,7 +36,7 @@ pub(super) fn is_document(source: &str) -> bool {
     source
         .lines()
         .filter(|line| line.contains(':') && !line.starts_with('#'))
-        .any(|line| MARKERS.iter().any(|marker| has_key(line, marker)))
+        .any(|line| TYPICAL_KEYS.iter().any(|key| has_key(line, key)))
 }
 
 /// Whether the line has `key` followed by a colon, with at most quotes and spaces between them.
@@ -45,26 +45,17 @@ fn has_key(line: &str, key: &str) -> bool {
     texts_after_key.any(|rest| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':'))
 }
 
-pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
+pub(super) fn read(source: &str, builder: &mut ImportBuilder) -> Result<(), Problem> {
     let documents = parse(source)?;
-    let mut manifests = Vec::new();
-    for document in &documents {
-        if child(document, "apiVersion")?.is_some() {
-            manifests.push(document);
-            // `kubectl` wraps several objects in a list.
-            if let Some(list) = child(document, "items")? {
-                manifests.extend(items(list));
-            }
-        }
-    }
+    let manifests = find_manifests(&documents)?;
     if !manifests.is_empty() {
-        return read_manifests(&manifests, ledger);
+        return read_manifests(&manifests, builder);
     }
     match &documents[..] {
         [] => Ok(()),
         [root] => match fencing_config::find(root)? {
-            Some(config) => fencing_config::read(config, ledger),
-            None => inventory::read(root, ledger),
+            Some(config) => fencing_config::read(config, builder),
+            None => inventory::read(root, builder),
         },
         [_, second, ..] => Err(Problem::at(
             second.line,
@@ -73,6 +64,22 @@ pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     }
 }
 
+/// Returns the Kubernetes objects among the documents.
+fn find_manifests(documents: &[Node]) -> Result<Vec<&Node>, Problem> {
+    let mut manifests = Vec::new();
+    for document in documents {
+        if value_of(document, "apiVersion")?.is_some() {
+            manifests.push(document);
+            // `kubectl` wraps several objects in a list.
+            if let Some(list) = value_of(document, "items")? {
+                manifests.extend(list_items(list));
+            }
+        }
+    }
+    Ok(manifests)
+}
+
+/// Parses the YAML documents, with clearer errors for two common mistakes.
 fn parse(source: &str) -> Result<Vec<Node>, Problem> {
     // With a no-break space after the colon, YAML would read the key and its value as one text, and the setting would
     // be lost.
@@ -83,7 +90,7 @@ fn parse(source: &str) -> Result<Vec<Node>, Problem> {
 
     // If parsing fails, a `//` comment is the likely cause, and makes for a clearer message.
     let is_slash_comment = |line: &str| line.trim_start().starts_with("//");
-    yaml::read_foreign(source).map_err(|problem| match find_line(source, "//", is_slash_comment) {
+    yaml::read_imported(source).map_err(|problem| match find_line(source, "//", is_slash_comment) {
         Some(line) => Problem::at(line, "JSON has no comments; remove the line"),
         None => problem,
     })
@@ -91,20 +98,22 @@ fn parse(source: &str) -> Result<Vec<Node>, Problem> {
 
 /// A file in a Secret or a ConfigMap.
 struct EmbeddedFile<'a> {
+    /// `Secret` or `ConfigMap`.
     kind: &'a str,
+    /// The file's name.
     key: &'a str,
     line: usize,
     text: String,
 }
 
 /// Reads the only `FencingConfig` in the manifests.
-fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Problem> {
+fn read_manifests(manifests: &[&Node], builder: &mut ImportBuilder) -> Result<(), Problem> {
     let mut config_files = Vec::new();
     for manifest in manifests {
-        config_files
-            .extend(embedded_files(manifest)?.filter(|file| file.text.contains("FencingConfig")));
+        let files = embedded_files(manifest)?;
+        config_files.extend(files.filter(|file| file.text.contains("FencingConfig")));
     }
-    let packed = match &config_files[..] {
+    let config_file = match &config_files[..] {
         [only] => only,
         [] => {
             let message = "this Kubernetes manifest has no Secret with InstanceHA's FencingConfig; check its kind and data";
@@ -120,27 +129,27 @@ fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Proble
         key,
         line,
         text,
-    } = packed;
-    ledger.record_format(format!("the key {key} of a Kubernetes {kind}"));
-    ledger.embedded_at_line = Some(*line);
-    read_embedded_config(text, ledger)
+    } = config_file;
+    builder.record_format(format!("the key {key} of a Kubernetes {kind}"));
+    builder.embedded_at_line = Some(*line);
+    read_embedded_config(text, builder)
         .map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
 }
 
-fn read_embedded_config(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
+fn read_embedded_config(source: &str, builder: &mut ImportBuilder) -> Result<(), Problem> {
     let documents = parse(source)?;
     let [root] = &documents[..] else {
         return Err(Problem::of_file("expected one YAML document"));
     };
     match fencing_config::find(root)? {
-        Some(config) => fencing_config::read(config, ledger),
+        Some(config) => fencing_config::read(config, builder),
         None => Err(Problem::of_file("the key FencingConfig is missing")),
     }
 }
 
 /// The text files of a Secret or a ConfigMap. As in Kubernetes, `stringData` overrides `data`.
 fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'_>>, Problem> {
-    let kind = text(manifest, "kind")?;
+    let kind = text_of(manifest, "kind")?;
     let mut files = BTreeMap::new();
     let sections: &[&str] = match kind {
         "Secret" => &["data", "stringData"],
@@ -149,17 +158,17 @@ fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'
     };
     for &section in sections {
         let is_base64 = kind == "Secret" && section == "data";
-        let Some(section) = child(manifest, section)? else {
+        let Some(section) = value_of(manifest, section)? else {
             continue;
         };
-        for file in children(section) {
+        for file in mapping_entries(section) {
             let key = &*file.key;
             let line = file.line;
-            let mut text = scalar(&file.node).unwrap_or_default().to_owned();
+            let mut text = as_scalar(&file.node).unwrap_or_default().to_owned();
             if is_base64 {
                 text = decode_base64(text, line)?;
             }
-            // The YAML parser would take a NUL for the end of the text.
+            // Remove a byte order mark. Replace each NUL, which the YAML parser would take for the end of the text.
             let text = text
                 .trim_start_matches('\u{feff}')
                 .replace('\0', "\u{fffd}");

@@ -1,16 +1,17 @@
 //! Turns Ironic's `driver_info` keys, which Bifrost and Kayobe also use as variables, into an entry.
 //!
-//! Ironic is OpenStack's bare-metal service, and calls a machine a node. [`collect`] gathers a node's variables from
-//! the imported file, and [`entry`] translates them into an entry: one fence device, which is validated later.
+//! Ironic is OpenStack's bare-metal service, and calls a machine a node. [`collect_variables`] gathers a node's
+//! variables from the imported file. [`build_entry`] translates them into an entry: one fence device, which is
+//! validated later. The type [`Node`] is unrelated: it is any value of the YAML or JSON tree.
 //!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
-use super::entry::{Entry, ignored};
-use super::ledger::Ledger;
+use super::builder::ImportBuilder;
+use super::entry::{Entry, ignored_key_note};
 use super::titles::Title;
-use super::tree::{children, repeated, scalar};
+use super::tree::{as_scalar, mapping_entries, repeated_key};
 use crate::options::boolean;
 use crate::problem::Problem;
 use crate::yaml::{self, Node, Value};
@@ -72,16 +73,22 @@ const DRIVER_KEYS: [&str; 5] = [
     "ironic_driver",
 ];
 
-/// The keys that hold a mapping of further variables, besides words such as `bmc`.
-const WRAPPERS: [&str; 4] = ["driver_info", "Driver Info", "ironic_driver_info", "power"];
+/// The keys under which a node may nest its BMC variables. A key such as `bmc` or `ipmi` also counts.
+const SECTION_KEYS: [&str; 4] = ["driver_info", "Driver Info", "ironic_driver_info", "power"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Ipmi,
+    Redfish,
+}
 
 /// The variables that are read, by name.
 pub(super) type Variables<'a> = BTreeMap<&'a str, &'a Node>;
 
 /// Whether the entry is a mapping that holds further BMC variables, such as `driver_info` or `bmc`.
-pub(super) fn is_wrapper(entry: &yaml::Entry) -> bool {
-    let is_mapping = !children(&entry.node).is_empty();
-    is_mapping && (WRAPPERS.contains(&&*entry.key) || Title::new(&entry.key).is_bmc_word())
+pub(super) fn is_bmc_section(entry: &yaml::Entry) -> bool {
+    let is_mapping = !mapping_entries(&entry.node).is_empty();
+    is_mapping && (SECTION_KEYS.contains(&&*entry.key) || Title::new(&entry.key).is_bmc_word())
 }
 
 fn is_known(key: &str) -> bool {
@@ -92,24 +99,24 @@ fn is_known(key: &str) -> bool {
 }
 
 /// Adds a mapping's variables to `variables`, and records those that concern a BMC but are not read.
-pub(super) fn collect<'a>(
+pub(super) fn collect_variables<'a>(
     node: &'a Node,
     variables: &mut Variables<'a>,
-    ledger: &mut Ledger,
+    builder: &mut ImportBuilder,
 ) -> Result<(), Problem> {
-    for entry in children(node) {
+    for entry in mapping_entries(node) {
         let key = &*entry.key;
         if is_known(key) {
             // A key may be repeated with the same value.
             if let Some(earlier) = variables.insert(key, &entry.node)
-                && scalar(earlier) != scalar(&entry.node)
+                && as_scalar(earlier) != as_scalar(&entry.node)
             {
-                return Err(repeated(earlier.line, entry.line));
+                return Err(repeated_key(earlier.line, entry.line));
             }
-        } else if is_wrapper(entry) {
-            collect(&entry.node, variables, ledger)?;
-        } else if concerns_bmc(key) && scalar(&entry.node).is_some_and(|text| !text.is_empty()) {
-            ledger.note(ignored(key));
+        } else if is_bmc_section(entry) {
+            collect_variables(&entry.node, variables, builder)?;
+        } else if concerns_bmc(key) && as_scalar(&entry.node).is_some_and(|text| !text.is_empty()) {
+            builder.note(ignored_key_note(key));
         }
     }
     Ok(())
@@ -128,7 +135,7 @@ fn concerns_bmc(key: &str) -> bool {
 
 /// A variable's text, or why the source does not reveal it.
 fn variable_text(node: &Node) -> Result<&str, &'static str> {
-    if let Some(text) = scalar(node) {
+    if let Some(text) = as_scalar(node) {
         let has_expression = text.contains("{{");
         let has_statement = text.contains("{%") && text.contains("%}");
         if has_expression || has_statement {
@@ -139,7 +146,7 @@ fn variable_text(node: &Node) -> Result<&str, &'static str> {
     if matches!(node.value, Value::Tagged) {
         return Err("has a YAML tag such as !vault");
     }
-    match children(node) {
+    match mapping_entries(node) {
         // `ansible-inventory` writes tagged values as mappings.
         [only] if &*only.key == "__ansible_vault" => Err("is encrypted with Ansible Vault"),
         _ => Err("is not a single value"),
@@ -148,55 +155,72 @@ fn variable_text(node: &Node) -> Result<&str, &'static str> {
 
 /// Builds the entry of a bare-metal node from its variables. Returns None if the node has no address of a power device.
 ///
-/// `agent` is the operator's default fence agent. It chooses between IPMI and Redfish if the node's own variables name
-/// a driver for neither.
-pub(super) fn entry<'a>(
+/// `default_agent` is the fence agent that the operator gave on the command line.
+pub(super) fn build_entry<'a>(
     variables: &Variables<'a>,
     line: usize,
-    agent: Option<&str>,
+    default_agent: Option<&str>,
 ) -> Option<Entry<'a>> {
-    let has = |key: &str| is_set(variables, key);
-    let driver = DRIVER_KEYS
-        .iter()
-        .filter_map(|key| scalar(variables.get(key)?))
-        .chain(agent)
-        .map(str::to_ascii_lowercase)
-        .find(|driver| driver.contains("ipmi") || driver.contains("redfish"));
-    let prefers_redfish = driver
-        .as_ref()
-        .is_some_and(|driver| driver.contains("redfish"));
-    // Without a driver for either protocol, `pm_type` names some other kind of power device.
-    let has_other_pm_type = driver.is_none() && has("pm_type");
-
-    let has_ipmi = has("ipmi_address");
-    let has_redfish = has("redfish_address");
-
+    let preferred = preferred_protocol(variables, default_agent);
     let mut entry = Entry::new(line);
-    if has_ipmi && has_redfish {
-        entry
-            .notes
-            .push(ignored_address_note(prefers_redfish, driver.is_some()));
-    }
-    let (keys, agent) = if has_redfish && prefers_redfish {
-        (REDFISH, "redfish")
-    } else if has_ipmi {
-        (IPMI, "ipmi")
-    } else if has_redfish {
-        (REDFISH, "redfish")
-    } else if has("pm_addr") && prefers_redfish {
-        (INSTACKENV, "redfish")
-    } else if has("pm_addr") && !has_other_pm_type {
-        (INSTACKENV, "ipmi")
-    } else {
-        let key = other_device_key(variables)?;
+    if let Some((keys, agent)) = choose_keys_and_agent(variables, preferred) {
+        if is_set(variables, "ipmi_address") && is_set(variables, "redfish_address") {
+            entry.notes.push(ignored_address_note(preferred));
+        }
+        entry.set_implied("agent", agent);
+        add_settings(&mut entry, keys, variables);
+        Some(entry)
+    } else if let Some(key) = other_device_key(variables) {
         entry.skip(format!(
             "{key} is for neither IPMI nor Redfish; add the device by hand if it cuts the power"
         ));
-        return Some(entry);
-    };
-    entry.imply("agent", agent);
-    add_settings(&mut entry, keys, variables);
-    Some(entry)
+        Some(entry)
+    } else {
+        None
+    }
+}
+
+/// The protocol of the node's power driver, or else of `default_agent`. None if neither is IPMI or Redfish.
+fn preferred_protocol(variables: &Variables<'_>, default_agent: Option<&str>) -> Option<Protocol> {
+    let drivers = DRIVER_KEYS
+        .iter()
+        .filter_map(|key| as_scalar(variables.get(key)?));
+    for driver in drivers.chain(default_agent) {
+        let driver = driver.to_ascii_lowercase();
+        if driver.contains("redfish") {
+            return Some(Protocol::Redfish);
+        }
+        if driver.contains("ipmi") {
+            return Some(Protocol::Ipmi);
+        }
+    }
+    None
+}
+
+/// Chooses which variables describe the node's BMC, and the agent for them. None if there is no IPMI or Redfish device.
+fn choose_keys_and_agent(
+    variables: &Variables<'_>,
+    preferred: Option<Protocol>,
+) -> Option<(Keys, &'static str)> {
+    let has_redfish = is_set(variables, "redfish_address");
+    if has_redfish && preferred == Some(Protocol::Redfish) {
+        return Some((REDFISH, "redfish"));
+    }
+    if is_set(variables, "ipmi_address") {
+        return Some((IPMI, "ipmi"));
+    }
+    if has_redfish {
+        return Some((REDFISH, "redfish"));
+    }
+    if !is_set(variables, "pm_addr") {
+        return None;
+    }
+    match preferred {
+        Some(Protocol::Redfish) => Some((INSTACKENV, "redfish")),
+        // `pm_type` names some other kind of power device.
+        None if is_set(variables, "pm_type") => None,
+        Some(Protocol::Ipmi) | None => Some((INSTACKENV, "ipmi")),
+    }
 }
 
 /// Whether a variable exists and is not empty. A value that the source does not reveal counts as set.
@@ -207,13 +231,11 @@ fn is_set(variables: &Variables<'_>, key: &str) -> bool {
 }
 
 /// The note for a node that has both an IPMI and a Redfish address, of which only one is used.
-fn ignored_address_note(prefers_redfish: bool, has_driver: bool) -> String {
-    let note = if prefers_redfish {
-        "ignored ipmi_address in favour of redfish_address"
-    } else if has_driver {
-        "ignored redfish_address"
-    } else {
-        "ignored redfish_address; --option agent=redfish prefers it"
+fn ignored_address_note(preferred: Option<Protocol>) -> String {
+    let note = match preferred {
+        Some(Protocol::Redfish) => "ignored ipmi_address in favour of redfish_address",
+        Some(Protocol::Ipmi) => "ignored redfish_address",
+        None => "ignored redfish_address; --option agent=redfish prefers it",
     };
     note.to_owned()
 }
@@ -225,6 +247,7 @@ fn other_device_key(variables: &Variables<'_>) -> Option<&'static str> {
             return Some(key);
         }
     }
+    // `pm_addr` is used for every kind of device, so the key to report is the one that names the kind.
     is_set(variables, "pm_addr").then_some("pm_type")
 }
 
@@ -238,14 +261,14 @@ fn add_settings<'a>(entry: &mut Entry<'a>, keys: Keys, variables: &Variables<'a>
             Ok("") => continue,
             Ok(text) => text,
             Err(why) => {
-                entry.withheld.push((name, format!("{key} {why}")));
+                entry.unreadable.push((name, format!("{key} {why}")));
                 continue;
             }
         };
         match name {
             // The variable holds the IPMI version, and `lanplus` means 2.0.
             "lanplus" => entry.set(name, key, (text.trim() != "1.5").to_string()),
-            // The variable says whether to verify the certificate, or names a CA file.
+            // `redfish_verify_ca` is the opposite of `ssl_insecure`. Any value other than a boolean names a CA file.
             "ssl_insecure" => match boolean(text) {
                 Some(true) => {}
                 Some(false) => entry.set(name, key, "true"),

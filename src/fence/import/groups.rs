@@ -31,8 +31,24 @@ struct Precedence<'a> {
     name: &'a str,
 }
 
-/// Variables, each from the group with the highest precedence.
+/// Variables by name. Each has the precedence of the group that gave it, and its value.
 type Inherited<'a> = BTreeMap<&'a str, (Precedence<'a>, &'a Node)>;
+
+/// What a group that is not yet visited has received from its parents so far.
+#[derive(Default)]
+struct PendingGroup<'a> {
+    variables: Inherited<'a>,
+    depth: usize,
+    unvisited_parents: usize,
+}
+
+impl<'a> PendingGroup<'a> {
+    fn inherit_from_parent(&mut self, parent_variables: &Inherited<'a>, parent_depth: usize) {
+        merge(&mut self.variables, parent_variables);
+        self.depth = self.depth.max(parent_depth + 1);
+        self.unvisited_parents = self.unvisited_parents.saturating_sub(1);
+    }
+}
 
 /// The variables of each group, including those of its ancestors.
 pub(super) struct Groups<'a>(BTreeMap<&'a str, Inherited<'a>>);
@@ -44,44 +60,40 @@ impl<'a> Groups<'a> {
         let others: Vec<&str> = groups.keys().copied().filter(|name| *name != ALL).collect();
         groups.entry(ALL).or_default().children.extend(others);
 
-        let mut unvisited_parents: BTreeMap<&str, usize> = BTreeMap::new();
-        for child in groups.values().flat_map(|group| &group.children) {
-            *unvisited_parents.entry(child).or_default() += 1;
+        let mut pending: BTreeMap<&'a str, PendingGroup<'a>> = BTreeMap::new();
+        for &child in groups.values().flat_map(|group| &group.children) {
+            pending.entry(child).or_default().unvisited_parents += 1;
         }
-        let mut resolved: BTreeMap<&str, Inherited<'a>> = BTreeMap::new();
-        let mut depths: BTreeMap<&str, usize> = BTreeMap::new();
-        // The groups whose parents have all been visited.
+        // The groups whose parents have all been visited. `all` has a parent only if it is part of a cycle.
         let mut ready = Vec::new();
-        if !unvisited_parents.contains_key(ALL) {
+        if !pending.contains_key(ALL) {
             ready.push(ALL);
         }
+
+        let mut resolved = BTreeMap::new();
         while let Some(name) = ready.pop() {
             let group = groups.remove(name).unwrap_or_default();
-            let depth = depths.get(name).copied().unwrap_or_default();
+            let from_parents = pending.remove(name).unwrap_or_default();
             let precedence = Precedence {
-                depth,
+                depth: from_parents.depth,
                 priority: group.priority.unwrap_or(DEFAULT_PRIORITY),
                 name,
             };
 
             // The group's own variables override those that it has inherited.
-            let mut inherited = resolved.remove(name).unwrap_or_default();
+            let mut variables = from_parents.variables;
             for (key, node) in group.variables {
-                inherited.insert(key, (precedence, node));
+                variables.insert(key, (precedence, node));
             }
 
-            // Pass the result on to the children.
-            for child in group.children {
-                merge(resolved.entry(child).or_default(), &inherited);
-                let deepest = depths.entry(child).or_default();
-                *deepest = (depth + 1).max(*deepest);
-                let waiting = unvisited_parents.entry(child).or_default();
-                *waiting = waiting.saturating_sub(1);
-                if *waiting == 0 {
-                    ready.push(child);
+            for child_name in group.children {
+                let child = pending.entry(child_name).or_default();
+                child.inherit_from_parent(&variables, precedence.depth);
+                if child.unvisited_parents == 0 {
+                    ready.push(child_name);
                 }
             }
-            resolved.insert(name, inherited);
+            resolved.insert(name, variables);
         }
         // A group in a cycle never becomes ready, and so remains.
         if groups.is_empty() {
@@ -96,12 +108,11 @@ impl<'a> Groups<'a> {
     /// The variables that a member of these groups inherits.
     pub(super) fn variables(&self, names: &[&str]) -> Variables<'a> {
         let mut inherited = Inherited::new();
-        for group in names
-            .iter()
-            .chain(&[ALL])
-            .filter_map(|name| self.0.get(*name))
-        {
-            merge(&mut inherited, group);
+        // Every host is also a member of `all`.
+        for name in names.iter().copied().chain([ALL]) {
+            if let Some(group_variables) = self.0.get(name) {
+                merge(&mut inherited, group_variables);
+            }
         }
         inherited
             .into_iter()

@@ -5,13 +5,14 @@
 //!
 //! The source is the file that is imported. An import has three steps:
 //!
-//! 1. [`Import::parse`] recognizes the source's format. Each format's reader adds its devices to a ledger, which
-//!    validates them and collects an account of what was taken and what was ignored.
+//! 1. [`Import::parse`] recognizes the source's format. Each format's reader adds its devices to an
+//!    [`ImportBuilder`], which validates them and summarizes what was used and what was ignored.
 //! 2. [`Import::match_hosts`] finds the host of each BMC that the source does not name.
 //! 3. [`Import::finish`] renders the devices file.
 
 mod address;
 mod bmc;
+mod builder;
 mod cib;
 mod columns;
 mod document;
@@ -20,7 +21,7 @@ mod entry;
 mod fencing_config;
 mod groups;
 mod inventory;
-mod ledger;
+mod layout;
 mod pacemaker;
 mod records;
 mod render;
@@ -39,8 +40,8 @@ use ha_support::files::decode_text;
 use ha_support::text::paste_hint;
 
 use self::bmc::Bmc;
-use self::columns::{Choices, Header, found_columns};
-use self::ledger::Ledger;
+use self::builder::ImportBuilder;
+use self::columns::{Choices, Header, describe_found_columns};
 use super::problem::Problem;
 use super::process::Deadline;
 use super::{options, system_uuid};
@@ -55,7 +56,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 pub struct Import {
     bmcs: Vec<Bmc>,
     skipped: Vec<Problem>,
-    account: Vec<String>,
+    /// How the source was read, for the operator.
+    summary: Vec<String>,
     has_ceph_level: bool,
 }
 
@@ -78,28 +80,28 @@ impl Import {
         columns: &[(String, String)],
     ) -> Result<Import, Vec<Problem>> {
         let text = decode_text(bytes);
-        let mut ledger = Ledger::new(defaults);
-        read_source(&text, columns, &mut ledger).map_err(|problem| vec![problem])?;
-        let account = ledger.account();
-        if ledger.count() == 0 {
-            let message = format!("found 0 devices; {}", account.join("; "));
+        let mut builder = ImportBuilder::new(defaults);
+        read_source(&text, columns, &mut builder).map_err(|problem| vec![problem])?;
+        let summary = builder.summary();
+        if builder.entry_count() == 0 {
+            let message = format!("found 0 devices; {}", summary.join("; "));
             return Err(vec![Problem::of_file(message)]);
         }
-        if ledger.problems.is_empty() {
+        if builder.problems.is_empty() {
             Ok(Import {
-                bmcs: ledger.bmcs,
-                skipped: ledger.skipped,
-                account,
+                bmcs: builder.bmcs,
+                skipped: builder.skipped,
+                summary,
                 has_ceph_level: false,
             })
         } else {
-            Err(ledger.problems)
+            Err(builder.problems)
         }
     }
 
     /// The lines that report the source's format, what gave each option, and what was ignored.
     pub fn account(&self) -> &[String] {
-        &self.account
+        &self.summary
     }
 
     /// Whether every entry was left out.
@@ -134,22 +136,23 @@ impl Import {
             stream::iter(queries).buffered(QUERIES_MAX).collect().await;
 
         // A host may have one BMC address for each protocol. With more, it is unknown which of them is right.
-        let claim = |host: &str, bmc: &Bmc| (host.to_owned(), bmc.device.is_ipmi());
-        let mut claim_counts: BTreeMap<(String, bool), usize> = BTreeMap::new();
+        let mut address_counts: BTreeMap<HostProtocol, usize> = BTreeMap::new();
         for (bmc, host) in &answers {
             if let Ok(host) = host {
-                *claim_counts.entry(claim(host, bmc)).or_default() += 1;
+                *address_counts
+                    .entry(HostProtocol::new(host, bmc))
+                    .or_default() += 1;
             }
         }
-        let is_contested = |host: &str, bmc: &Bmc| {
-            claim_counts
-                .get(&claim(host, bmc))
+        let has_several_addresses = |host: &str, bmc: &Bmc| {
+            address_counts
+                .get(&HostProtocol::new(host, bmc))
                 .is_some_and(|count| *count > 1)
         };
 
         for (mut bmc, host) in answers {
             match host {
-                Ok(host) if is_contested(&host, &bmc) => {
+                Ok(host) if has_several_addresses(&host, &bmc) => {
                     let reason = format!("another address also reports the system UUID of {host}");
                     self.skip(&bmc, &reason);
                 }
@@ -170,13 +173,29 @@ impl Import {
 
     /// Renders the BMCs that have a host. Fails if a host or device is listed twice.
     pub fn finish(mut self) -> Result<Imported, Vec<Problem>> {
-        let (text, devices) = render::file(self.bmcs, self.has_ceph_level)?;
+        let (text, devices) = render::devices_file(self.bmcs, self.has_ceph_level)?;
         self.skipped.sort();
         Ok(Imported {
             text,
             devices,
             skipped: self.skipped,
         })
+    }
+}
+
+/// A host, and whether its BMC is reached over IPMI or over Redfish.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct HostProtocol {
+    host: String,
+    is_ipmi: bool,
+}
+
+impl HostProtocol {
+    fn new(host: &str, bmc: &Bmc) -> Self {
+        HostProtocol {
+            host: host.to_owned(),
+            is_ipmi: bmc.device.is_ipmi(),
+        }
     }
 }
 
@@ -192,25 +211,28 @@ enum Format<'a> {
     AddressList,
 }
 
-/// Recognizes the format, and adds the source's entries to the ledger.
+/// Recognizes the format, and adds the source's entries to the builder.
 fn read_source(
     text: &str,
     columns: &[(String, String)],
-    ledger: &mut Ledger,
+    builder: &mut ImportBuilder,
 ) -> Result<(), Problem> {
     check_is_plain_text(text)?;
     let choices = Choices::new(columns)?;
-    let result = match detect_format(text, &choices) {
-        Format::Table(header) => return table::read(&header, &choices, ledger),
-        _ if !columns.is_empty() => {
-            let message = "--column needs a table whose header has the column of the addresses";
-            let column_list = found_columns(text);
-            return Err(Problem::of_file(format!("{message}{column_list}")));
-        }
-        Format::Xml => cib::read(text, ledger),
-        Format::Document => document::read(text, ledger),
-        Format::AddressList => table::read_addresses(text, ledger),
+    let format = detect_format(text, &choices);
+    let is_table = matches!(format, Format::Table(_));
+    if !columns.is_empty() && !is_table {
+        let message = "--column needs a table whose header has the column of the addresses";
+        let column_list = describe_found_columns(text);
+        return Err(Problem::of_file(format!("{message}{column_list}")));
+    }
+    let result = match format {
+        Format::Table(header) => return table::read(&header, &choices, builder),
+        Format::Xml => cib::read(text, builder),
+        Format::Document => document::read(text, builder),
+        Format::AddressList => table::read_addresses(text, builder),
     };
+    // Point out any traces of copying from a web page, such as a Markdown code fence.
     result.map_err(|mut problem| {
         problem.message += &paste_hint(text);
         problem
@@ -239,10 +261,13 @@ fn detect_format<'a>(text: &'a str, choices: &Choices<'_>) -> Format<'a> {
     if text.trim_start().starts_with('<') || text.contains("<primitive ") {
         return Format::Xml;
     }
-    match Header::find(text, choices) {
-        Some(header) if header.is_certain() => Format::Table(header),
-        // A line of YAML can look like a header, so a doubtful header yields to YAML.
-        _ if document::is_document(text) => Format::Document,
+    let header = Header::find(text, choices);
+    // A line of YAML can look like a header, so only a certain header rules out YAML.
+    let is_certainly_table = header.as_ref().is_some_and(Header::is_certain);
+    if !is_certainly_table && document::is_document(text) {
+        return Format::Document;
+    }
+    match header {
         Some(header) => Format::Table(header),
         None => Format::AddressList,
     }

@@ -15,7 +15,7 @@ pub(super) fn host_map(map: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Replaces the entry's host list and host map with its host.
-pub(super) fn name_host(entry: &mut Entry<'_>) -> Result<(), Problem> {
+pub(super) fn set_host(entry: &mut Entry<'_>) -> Result<(), Problem> {
     let list = entry.get("pcmk_host_list").unwrap_or_default();
     let map = entry.get("pcmk_host_map").unwrap_or_default();
     let listed = list

@@ -28,10 +28,15 @@ pub(super) struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Moves to the next line that has more than spaces, delimiters and empty quotes. Returns false at the end.
-    pub(super) fn skip_empty(&mut self) -> bool {
+    pub(super) fn is_at_end(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// Skips the lines that have only spaces, delimiters and empty quotes, such as `,"",`.
+    pub(super) fn skip_empty_lines(&mut self) {
         let mut line_start = 0;
         let mut is_quoted = false;
+        let mut has_content = false;
         for (index, byte) in self.rest.bytes().enumerate() {
             let is_filler = byte == b' ' || byte == b'\t' || char::from(byte) == self.delimiter;
             if byte == b'"' {
@@ -40,17 +45,16 @@ impl<'a> Records<'a> {
                 line_start = index + 1;
                 self.line += 1;
             } else if is_quoted || !is_filler {
-                self.rest = self.rest.get(line_start..).unwrap_or_default();
-                return true;
+                has_content = true;
+                break;
             }
         }
-        if is_quoted {
-            // Keep a line that ends in an open quote, so that `read` reports it.
-            self.rest = self.rest.get(line_start..).unwrap_or_default();
-            return true;
-        }
-        self.rest = "";
-        false
+        // A last line that ends in an open quote is kept too, so that `read` reports it.
+        self.rest = if has_content || is_quoted {
+            self.rest.get(line_start..).unwrap_or_default()
+        } else {
+            ""
+        };
     }
 
     pub(super) fn skip_line(&mut self) {
@@ -58,7 +62,7 @@ impl<'a> Records<'a> {
         self.line += 1;
     }
 
-    /// Reads one record. Any cells after the first `width` must be empty.
+    /// Reads one record of a table with `width` columns. Any further cells must be empty, and are dropped.
     pub(super) fn read(&mut self, width: usize) -> Result<Record<'a>, Problem> {
         let line = self.line;
         let mut cells = Vec::new();

@@ -17,8 +17,8 @@ use crate::parse::LIST_MAX;
 use crate::problem::Problem;
 use crate::{conflicts, secret_file};
 
-/// The devices file, and one line for each device. Fails if the decider would not load the file.
-pub(super) fn file(
+/// Returns the text of the devices file, and a one-line description of each device. Fails if the file would be invalid.
+pub(super) fn devices_file(
     bmcs: Vec<Bmc>,
     has_ceph_level: bool,
 ) -> Result<(String, Vec<String>), Vec<Problem>> {
@@ -109,13 +109,15 @@ fn group_by_host(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Ve
 
     let mut entries = Vec::new();
     for (name, levels) in hosts {
+        // A host is reported at the line of its first device.
         let line = levels
             .values()
             .flatten()
             .map(|device| device.line)
             .min()
             .unwrap_or_default();
-        if levels.len() > levels_max || levels.values().any(|devices| devices.len() > LIST_MAX) {
+        let has_oversized_level = levels.values().any(|devices| devices.len() > LIST_MAX);
+        if levels.len() > levels_max || has_oversized_level {
             let problem = Problem::at(line, format!("more than {levels_max} BMCs have this host"));
             return Err(vec![Problem {
                 host: Some(name),

@@ -1,15 +1,17 @@
 //! Reads the rows of a CSV file with a header, or a list with one address per line.
 //!
-//! Each row describes one BMC, and becomes an entry in the ledger, which validates and collects the devices. A setting
-//! is one value of a device, such as `ip` or `password`. `choices` are the columns that the operator has selected.
+//! Each row describes one BMC, and becomes an entry in the [`ImportBuilder`], which validates and collects the devices.
+//! A setting is one value of a device, such as `ip` or `password`. `choices` are the columns that the operator has
+//! selected.
 //!
 //! Pure: no I/O and no clock.
 
 use ha_support::text::counted;
 
-use super::columns::{Choices, Column, Header, found_columns, without_decimals};
+use super::builder::ImportBuilder;
+use super::columns::{Choices, Column, Header, describe_found_columns, without_decimals};
 use super::entry::Entry;
-use super::ledger::Ledger;
+use super::layout::{self, Layout};
 use super::records::Record;
 use crate::problem::Problem;
 
@@ -18,42 +20,41 @@ const NO_VALUE: [&str; 8] = [
     "-", "\u{2013}", "\u{2014}", "n/a", "#n/a", "none", "null", "tbd",
 ];
 
+/// The settings that are whole numbers, which a spreadsheet may export with decimals.
+const NUMERIC_SETTINGS: [&str; 5] = [
+    "ipport",
+    "cipher",
+    "target",
+    "target_address",
+    "target_channel",
+];
+
 /// What a spreadsheet writes for a cell that it took for a formula.
 const FORMULA_ERRORS: [&str; 5] = ["#NAME?", "#REF!", "#VALUE!", "#N/A", "#ERROR!"];
-
-/// A column that holds a setting.
-struct UsedColumn<'a> {
-    setting: &'static str,
-    index: usize,
-    column: &'a Column,
-}
 
 pub(super) fn read(
     header: &Header<'_>,
     choices: &Choices<'_>,
-    ledger: &mut Ledger,
+    builder: &mut ImportBuilder,
 ) -> Result<(), Problem> {
-    ledger.record_format(format!("a table with its header on line {}", header.line));
-    let layout = header.layout(choices, ledger)?;
-    let mut used = Vec::new();
-    for (&setting, &index) in &layout {
-        if let Some(column) = header.columns.get(index) {
-            used.push(UsedColumn {
-                setting,
-                index,
-                column,
-            });
-        }
-    }
-    // A password in the first column may start with `#`.
-    let is_password_first = layout.get("password") == Some(&0);
-    let is_redfish = used
-        .iter()
-        .any(|used| used.setting == "ip" && used.column.title.mentions("redfish"));
+    builder.record_format(format!("a table with its header on line {}", header.line));
+    let layout = layout::choose(header, choices, builder)?;
+    // A password may start with `#`, so a table whose first column holds passwords has no comments.
+    let is_password_first = layout
+        .get("password")
+        .is_some_and(|column| column.index == 0);
+    // An address column such as `redfish_address` also determines the protocol.
+    let is_redfish = layout
+        .get("ip")
+        .is_some_and(|column| column.title.contains_any("redfish"));
 
     let mut rows = header.rows.clone();
     let mut comments = 0_usize;
-    while rows.skip_empty() {
+    loop {
+        rows.skip_empty_lines();
+        if rows.is_at_end() {
+            break;
+        }
         // A table that was copied from Markdown may still have its code fences.
         if rows.rest.starts_with("```") {
             rows.skip_line();
@@ -69,14 +70,14 @@ pub(super) fn read(
         if repeats_header(&record, header) || is_blank(&record) {
             continue;
         }
-        let mut entry = entry_from_row(&record, &used)?;
+        let mut entry = entry_from_row(&record, &layout)?;
         if is_redfish {
-            entry.imply("agent", "redfish");
+            entry.set_implied("agent", "redfish");
         }
-        ledger.add(entry)?;
+        builder.add(entry)?;
     }
     if comments > 0 {
-        ledger.note(format!("ignored {} after a #", counted(comments, "line")));
+        builder.note(format!("ignored {} after a #", counted(comments, "line")));
     }
     Ok(())
 }
@@ -91,25 +92,14 @@ fn is_blank(record: &Record<'_>) -> bool {
 }
 
 /// Converts one row to an entry. Placeholders such as `n/a` count as empty, except in the user name and password.
-fn entry_from_row<'a>(
-    record: &'a Record<'_>,
-    used: &[UsedColumn<'a>],
-) -> Result<Entry<'a>, Problem> {
+fn entry_from_row<'a>(record: &'a Record<'_>, layout: &Layout<'a>) -> Result<Entry<'a>, Problem> {
     let mut entry = Entry::new(record.line);
-    for &UsedColumn {
-        setting,
-        index,
-        column,
-    } in used
-    {
-        let cell = record.cells.get(index).map_or("", |cell| &**cell);
+    for (&setting, &column) in layout {
+        let cell = record.cells.get(column.index).map_or("", |cell| &**cell);
         check_cell(setting, column, cell).map_err(|fault| Problem::at(record.line, fault))?;
 
         let mut value = cell.trim();
-        if matches!(
-            setting,
-            "ipport" | "cipher" | "target" | "target_address" | "target_channel"
-        ) {
+        if NUMERIC_SETTINGS.contains(&setting) {
             value = without_decimals(value);
         }
         // A login may really be a word such as `none`.
@@ -119,11 +109,10 @@ fn entry_from_row<'a>(
             entry.set(setting, &column.name, value);
         }
     }
-    // An inventory also lists equipment that has no BMC. A row with a login but no address is a mistake.
-    if ["ip", "username", "password"]
-        .iter()
-        .all(|setting| entry.get(setting).is_none())
-    {
+    // A table may also list equipment that has no BMC, which is skipped. A row with a login but no address is a
+    // mistake instead, so it is kept and fails validation later.
+    let has_login = entry.get("username").is_some() || entry.get("password").is_some();
+    if entry.get("ip").is_none() && !has_login {
         entry.skip("no BMC address");
     }
     Ok(entry)
@@ -152,8 +141,9 @@ fn is_mangled_by_spreadsheet(text: &str) -> bool {
     is_rounded || FORMULA_ERRORS.contains(&text)
 }
 
-pub(super) fn read_addresses(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
-    ledger.record_format("a list of addresses");
+/// Reads a list with one address per line, in which `#` starts a comment.
+pub(super) fn read_addresses(text: &str, builder: &mut ImportBuilder) -> Result<(), Problem> {
+    builder.record_format("a list of addresses");
     for (line, row) in (1..).zip(text.lines()) {
         let address = row.split_once('#').map_or(row, |(before, _)| before).trim();
         if address.is_empty() || address.starts_with("```") {
@@ -164,12 +154,12 @@ pub(super) fn read_addresses(text: &str, ledger: &mut Ledger) -> Result<(), Prob
         if is_section || address.contains([' ', '\t', ',', ';', '=', '|']) {
             let message = "expected one BMC address; a table needs a header with the column address, or \
                            --column address=TITLE, and an INI inventory must go through ansible-inventory --list";
-            let column_list = found_columns(text);
+            let column_list = describe_found_columns(text);
             return Err(Problem::at(line, format!("{message}{column_list}")));
         }
         let mut entry = Entry::new(line);
         entry.set("ip", "each line", address);
-        ledger.add(entry)?;
+        builder.add(entry)?;
     }
     Ok(())
 }

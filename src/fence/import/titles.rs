@@ -10,7 +10,7 @@
 const BMC_WORDS: &str = "bmc ipmi redfish idrac drac ilom ilo imm xcc cimc irmc ibmc oob outofband";
 
 /// The names of each setting, in lower case and without separators.
-const NAMES: [(&str, &str); 13] = [
+const SETTING_NAMES: [(&str, &str); 13] = [
     ("host", "host hostname name node"),
     (
         "ip",
@@ -30,14 +30,15 @@ const NAMES: [(&str, &str); 13] = [
 ];
 
 /// Further names that need a BMC word, because they mean something else without one.
-const BMC_NAMES: [(&str, &str); 3] = [
+const NAMES_NEEDING_BMC_WORD: [(&str, &str); 3] = [
     ("systems_uri", "systemid"),
     ("target", "target"),
     ("lanplus", "lanplus"),
 ];
 
-/// The names that Beaker, MAAS, Cobbler and TripleO give to the settings of a host's power device. That device may be a
-/// PDU instead of a BMC. These columns are therefore used only together, so that the type column can show which it is.
+/// The names that Beaker, MAAS, Cobbler and TripleO give to the settings of a host's power device, such as
+/// `power_address` and `power_user`. That device may be a PDU instead of a BMC, so these columns are never mixed with
+/// the address from another column.
 const POWER_NAMES: [(&str, &str); 4] = [
     ("ip", "poweraddress poweraddr powerip pmaddr"),
     ("username", "poweruser powerusername pmuser"),
@@ -62,9 +63,9 @@ const FENCING_WORDS: &str = "fenc stonith pdu outlet plug power user login pass 
 pub(super) enum Rank {
     Fallback,
     /// A name such as `ip` or `user`, or one such as `iLO` that does not say what it holds.
-    Plain,
+    Generic,
     /// A name such as `iLO IP` or `BMC user`.
-    OfBmc,
+    NamesBmc,
     /// The operator chose the column.
     Chosen,
 }
@@ -81,7 +82,7 @@ impl Title {
     }
 
     /// Whether both titles are equal. An empty title matches nothing.
-    pub(super) fn is(&self, other: &Title) -> bool {
+    pub(super) fn matches(&self, other: &Title) -> bool {
         !self.0.is_empty() && self.0 == other.0
     }
 
@@ -95,38 +96,48 @@ impl Title {
 
     /// The setting that a column of this name holds, if the table's addresses are in one such as `power_address`.
     pub(super) fn power_setting(&self) -> Option<&'static str> {
-        setting_in(&POWER_NAMES, &self.0)
+        find_setting(&POWER_NAMES, &self.0)
     }
 
     /// If the name starts or ends with one of [`BMC_WORDS`], returns the rest of it. A version number after a leading
     /// word is removed too. For example, both `ilo5user` and `userbmc` yield `user`.
     fn without_bmc_word(&self) -> Option<&str> {
-        BMC_WORDS.split(' ').find_map(|word| {
-            let after = self.0.strip_prefix(word);
-            let after = after.map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()));
-            after.or_else(|| self.0.strip_suffix(word))
-        })
+        for word in BMC_WORDS.split(' ') {
+            if let Some(rest) = self.0.strip_prefix(word) {
+                return Some(rest.trim_start_matches(|c: char| c.is_ascii_digit()));
+            }
+            if let Some(rest) = self.0.strip_suffix(word) {
+                return Some(rest);
+            }
+        }
+        None
     }
 
     /// Whether the name is only a word such as `bmc` or `ipmi`.
     pub(super) fn is_bmc_word(&self) -> bool {
-        has_word(BMC_WORDS, &self.0)
+        list_contains(BMC_WORDS, &self.0)
     }
 
+    /// Whether the name has a BMC word at either end, or one of four distinctive ones anywhere. A word such as `ilo`
+    /// also occurs within unrelated names, such as `failover`.
     pub(super) fn mentions_bmc(&self) -> bool {
-        self.without_bmc_word().is_some() || self.mentions("bmc ipmi redfish drac")
+        self.without_bmc_word().is_some() || self.contains_any("bmc ipmi redfish drac")
     }
 
     /// Whether the title contains any of these space-separated words.
-    pub(super) fn mentions(&self, words: &str) -> bool {
+    pub(super) fn contains_any(&self, words: &str) -> bool {
         words.split_whitespace().any(|word| self.0.contains(word))
     }
 
+    /// Whether the name suggests a network address, whether of a BMC or of anything else.
     pub(super) fn is_address(&self) -> bool {
-        let has_address_word = self.0.ends_with("ip") || self.mentions("addr ipv4 ipv6");
+        if matches!(self.setting(), Some(("ip", _))) {
+            return true;
+        }
+        let has_address_word = self.0.ends_with("ip") || self.contains_any("addr ipv4 ipv6");
         // For example, `MAC address`, `mail address` and `ownership`.
-        let is_false_match = self.mentions("mac mail ship");
-        (has_address_word && !is_false_match) || matches!(self.setting(), Some(("ip", _)))
+        let is_false_match = self.contains_any("mac mail ship");
+        has_address_word && !is_false_match
     }
 
     /// Whether the name says that an address belongs to something other than a BMC.
@@ -134,47 +145,48 @@ impl Title {
         let mut words = OTHER_ADDRESS_WORDS.split(' ');
         let names_other_device =
             words.any(|word| self.0.starts_with(word) || self.0.ends_with(word));
-        let may_be_bmc = self.mentions_bmc() || self.mentions("mgmt management");
+        let may_be_bmc = self.mentions_bmc() || self.contains_any("mgmt management");
         names_other_device && !may_be_bmc
     }
 
     /// Whether the column may matter for fencing, so that the operator should be told if it is ignored.
-    pub(super) fn bears_on_fencing(&self) -> bool {
+    pub(super) fn may_matter_for_fencing(&self) -> bool {
         let may_be_setting = self.setting().is_some() || self.is_address();
-        let may_be_host = has_word("server device computer hypervisor", &self.0);
-        let mentions_fencing = self.mentions_bmc() || self.mentions(FENCING_WORDS);
+        let may_be_host = list_contains("server device computer hypervisor", &self.0);
+        let mentions_fencing = self.mentions_bmc() || self.contains_any(FENCING_WORDS);
         may_be_setting || may_be_host || mentions_fencing
     }
 }
 
 /// Interprets a name without a BMC word, such as `ip` or `fqdn`.
 fn setting_of_plain_name(name: &str) -> Option<(&'static str, Rank)> {
-    let setting = setting_in(&NAMES, name);
-    if has_word(FALLBACK_NAMES, name) {
-        // The fallback names that are not in `NAMES` all denote the host.
+    let setting = find_setting(&SETTING_NAMES, name);
+    if list_contains(FALLBACK_NAMES, name) {
+        // The fallback names that are not in `SETTING_NAMES` all denote the host.
         return Some((setting.unwrap_or("host"), Rank::Fallback));
     }
-    Some((setting?, Rank::Plain))
+    setting.map(|setting| (setting, Rank::Generic))
 }
 
 /// Interprets what remains of a name once its BMC word is removed, such as `user` from `ilouser`.
 fn setting_beside_bmc_word(rest: &str) -> Option<(&'static str, Rank)> {
-    match setting_in(&NAMES, rest).or_else(|| setting_in(&BMC_NAMES, rest)) {
+    match find_setting(&SETTING_NAMES, rest).or_else(|| find_setting(&NAMES_NEEDING_BMC_WORD, rest))
+    {
         // `bmc_host` names the BMC, not the compute host.
-        Some("host") => Some(("ip", Rank::Plain)),
-        Some(setting) => Some((setting, Rank::OfBmc)),
+        Some("host") => Some(("ip", Rank::Generic)),
+        Some(setting) => Some((setting, Rank::NamesBmc)),
         // A column that is only called `BMC` or `BMC FQDN` holds its address.
-        None if rest.is_empty() || rest == "fqdn" => Some(("ip", Rank::Plain)),
+        None if rest.is_empty() || rest == "fqdn" => Some(("ip", Rank::Generic)),
         None => None,
     }
 }
 
 /// The setting that has this name in the table.
-fn setting_in(table: &[(&'static str, &str)], name: &str) -> Option<&'static str> {
-    let (setting, _) = table.iter().find(|(_, names)| has_word(names, name))?;
+fn find_setting(table: &[(&'static str, &str)], name: &str) -> Option<&'static str> {
+    let (setting, _) = table.iter().find(|(_, names)| list_contains(names, name))?;
     Some(setting)
 }
 
-fn has_word(words: &str, word: &str) -> bool {
+fn list_contains(words: &str, word: &str) -> bool {
     words.split(' ').any(|candidate| candidate == word)
 }

@@ -1,4 +1,4 @@
-//! Reads the `fencing-topology` of a Pacemaker CIB.
+//! Reads the `fencing-topology` of a CIB, which is Pacemaker's XML configuration.
 //!
 //! The topology lists the levels that Pacemaker tries in order to fence a host. Each `fencing-level` has a number
 //! (`index`), a list of devices, and a target, which is the host that it fences. Instead of naming a target, a level
@@ -16,23 +16,30 @@ use crate::problem::Problem;
 /// Maximum number of devices in one level. A CIB with more is refused.
 const LEVEL_DEVICES_MAX: usize = 16;
 
-/// One mention of a device in a level.
-struct Member<'a> {
-    /// The number of the level.
-    index: usize,
-    /// None if the level selects hosts by a pattern or an attribute.
-    target: Option<&'a str>,
-    /// Whether the level also lists other devices.
-    has_others: bool,
+/// The hosts that a level fences.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target<'a> {
+    Host(&'a str),
+    /// The hosts that match a pattern or an attribute. These are not evaluated, but assumed to match.
+    Pattern,
 }
+
+struct Level<'a> {
+    index: usize,
+    target: Target<'a>,
+    has_several_devices: bool,
+}
+
+/// For each target, the lowest-numbered level that uses one device.
+type DeviceLevels<'a> = BTreeMap<Target<'a>, Level<'a>>;
 
 /// The levels of all hosts.
 #[derive(Default)]
 pub(super) struct Topology<'a> {
-    /// The lowest-numbered level that uses a device, by the device's resource ID and then by the level's target.
-    members: BTreeMap<&'a str, BTreeMap<Option<&'a str>, Member<'a>>>,
+    /// The levels of each device, by its resource ID.
+    levels_by_device: BTreeMap<&'a str, DeviceLevels<'a>>,
     /// The hosts that some level names explicitly.
-    targets: BTreeSet<&'a str>,
+    named_hosts: BTreeSet<&'a str>,
 }
 
 impl<'a> Topology<'a> {
@@ -60,67 +67,76 @@ impl<'a> Topology<'a> {
             return Err(invalid_level(level));
         }
 
-        let target = level.attribute("target");
-        if let Some(host) = target {
-            self.targets.insert(host);
-        }
-        let has_others = devices.contains(',');
+        let target = match level.attribute("target") {
+            Some(host) => {
+                self.named_hosts.insert(host);
+                Target::Host(host)
+            }
+            None => Target::Pattern,
+        };
+        let has_several_devices = devices.contains(',');
         for device in devices.split(',') {
-            let levels = self.members.entry(device.trim()).or_default();
+            let levels = self.levels_by_device.entry(device.trim()).or_default();
             let is_lowest = levels.get(&target).is_none_or(|known| index < known.index);
             if is_lowest {
-                let member = Member {
+                let lowest = Level {
                     index,
                     target,
-                    has_others,
+                    has_several_devices,
                 };
-                levels.insert(target, member);
+                levels.insert(target, lowest);
             }
         }
         Ok(())
     }
 
-    /// Gives the entry of the resource `id` its level, and its host if it names none. The entry is skipped if its host
-    /// has levels, but none of them uses the device.
-    pub(super) fn place(&self, id: &str, entry: &mut Entry<'a>) {
-        let levels = self.members.get(id);
-        let host = entry.get("host");
-        let has_host = host.is_some();
-        // A level that names the host overrides every level that selects it by a pattern or an attribute. Those are
-        // stored under the target None.
-        let target = host.and_then(|host| self.targets.get(host).copied());
-        let member = match levels {
-            Some(levels) if has_host => levels.get(&target),
-            // A device without a host can be placed only if it has a single target.
-            Some(levels) if levels.len() == 1 => levels.values().next(),
+    /// Gives an imported device its level, and its host if it names none. The device is skipped if its host has levels,
+    /// but none of them uses the device.
+    pub(super) fn assign_level(&self, resource_id: &str, entry: &mut Entry<'a>) {
+        let device_levels = self.levels_by_device.get(resource_id);
+        let target = entry.get("host").map(|host| self.target_for(host));
+        let level = match (device_levels, target) {
+            (Some(levels), Some(target)) => levels.get(&target),
+            // Without a host, the level is known only if the device has a single target.
+            (Some(levels), None) if levels.len() == 1 => levels.values().next(),
             _ => None,
         };
-        if let Some(member) = member {
-            member.apply_to(entry);
-        } else if target.is_some() {
+        let host_has_levels = matches!(target, Some(Target::Host(_)));
+        if let Some(level) = level {
+            level.apply_to(entry);
+        } else if host_has_levels {
             entry.skip("the host's fencing-topology does not use this device");
-        } else if levels.is_some() {
+        } else if device_levels.is_some() {
             add_note(entry, "ignored a fencing-topology level for another host");
+        }
+    }
+
+    /// The target whose levels apply to a host. Levels that name the host override those with a pattern.
+    fn target_for(&self, host: &str) -> Target<'a> {
+        match self.named_hosts.get(host) {
+            Some(&name) => Target::Host(name),
+            None => Target::Pattern,
         }
     }
 }
 
-impl<'a> Member<'a> {
+impl<'a> Level<'a> {
     /// Puts the entry in this level, and notes for the operator what was assumed.
     fn apply_to(&self, entry: &mut Entry<'a>) {
         entry.level = Some(self.index);
         add_note(entry, "took the level from fencing-topology");
         match self.target {
-            Some(target) if entry.get("host").is_none() => {
-                entry.set("host", "fencing-topology", target);
+            Target::Host(host) => {
+                if entry.get("host").is_none() {
+                    entry.set("host", "fencing-topology", host);
+                }
             }
-            Some(_) => {}
-            None => add_note(
+            Target::Pattern => add_note(
                 entry,
                 "assumed that a level's target-pattern or target-attribute matches the host",
             ),
         }
-        if self.has_others {
+        if self.has_several_devices {
             add_note(
                 entry,
                 "kept only the BMCs of a fencing-topology level with several devices",

@@ -1,5 +1,8 @@
 //! Parses XML in bounded time, memory and stack.
 //!
+//! A quick scan first counts the tags, attributes and nesting depth, and only a text within the limits is passed to the
+//! real parser. The expected input is a CIB, which is Pacemaker's configuration.
+//!
 //! Pure: no I/O and no clock.
 
 use roxmltree::Document;
@@ -40,7 +43,7 @@ pub(super) fn parse(text: &str) -> Result<Document<'_>, Problem> {
 
 /// Scans the text for anything that exceeds a limit. The error names what there is too much of.
 fn check_size(text: &str) -> Result<(), &'static str> {
-    if text.matches("xmlns").nth(ATTRIBUTES_MAX).is_some() {
+    if text.matches("xmlns").count() > ATTRIBUTES_MAX {
         return Err("namespaces");
     }
     let mut rest = text;
@@ -54,16 +57,20 @@ fn check_size(text: &str) -> Result<(), &'static str> {
             let tag = split_tag(markup);
             rest = tag.rest;
             attributes = tag.attributes;
-            if tag.inside.starts_with('/') {
+            let is_end_tag = tag.inside.starts_with('/');
+            let is_self_closing = tag.inside.ends_with('/');
+            if is_end_tag {
                 depth = depth.saturating_sub(1);
-            } else if !tag.inside.ends_with('/') {
+            } else if !is_self_closing {
                 depth += 1;
             }
         }
+        // The tag or section counts as one item, and so does each attribute.
         items += 1 + attributes;
         if attributes > ATTRIBUTES_MAX || items > XML_ITEMS_MAX {
             return Err("tags and attributes");
-        } else if depth > XML_DEPTH_MAX {
+        }
+        if depth > XML_DEPTH_MAX {
             return Err("nested elements");
         }
     }

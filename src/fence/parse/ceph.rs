@@ -1,7 +1,7 @@
 //! Reads the Ceph clusters of a devices file, and the levels that use them.
 //!
 //! A level is one way to fence a host. A `ceph` level does so by blocklisting the host's addresses in a cluster. A
-//! method that returns None has reported why, through `report` or `refuse`.
+//! method that returns None has reported why, and parsing continues with the next item.
 //!
 //! Pure: no I/O and no clock.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use ha_decider_core::StorageLevel;
 use ha_model::Secret;
 
-use super::{Parser, one_or_many, text};
+use super::{Parser, as_text, one_or_many};
 use crate::ceph::Cluster;
 use crate::ceph_login::{CLUSTER_NAME, FILE_NAME};
 use crate::device::StorageEntry;
@@ -23,7 +23,7 @@ use crate::yaml::{Entry, Node, Value};
 const ADDRESSES_MAX: usize = 16;
 
 /// Whether a level names a Ceph cluster instead of a fence agent.
-pub(super) fn is_storage_level(node: &Node) -> bool {
+pub(super) fn is_ceph_level(node: &Node) -> bool {
     matches!(&node.value, Value::Map(entries) if entries.iter().any(|entry| &*entry.key == "ceph"))
 }
 
@@ -53,14 +53,18 @@ impl Parser<'_> {
     }
 
     /// Parses a host's `ceph` level.
-    pub(super) fn parse_storage_level(&mut self, node: &Node) -> Option<StorageEntry> {
+    pub(super) fn parse_ceph_level(&mut self, node: &Node) -> Option<StorageEntry> {
         let keys = ["ceph", "addresses", "ignore_addresses"];
         let [name, addresses, ignored] = self.read_fields(node, "a ceph level", keys);
         let addresses = self.parse_addresses(addresses, "addresses");
         let ignored = self.parse_addresses(ignored, "ignore_addresses");
-        let cluster = match name.and_then(text).and_then(|name| self.clusters.get(name)) {
+        let cluster = match name
+            .and_then(as_text)
+            .and_then(|name| self.clusters.get(name))
+        {
+            // An invalid cluster is stored as None, and has already been reported.
             Some(cluster) => cluster.clone(),
-            None => self.refuse(node.line, "ceph must name an entry of ceph_clusters"),
+            None => self.report_invalid(node.line, "ceph must name an entry of ceph_clusters"),
         };
         // Return only now, so that the problems of all three keys are reported.
         let cluster = cluster?;
@@ -68,7 +72,7 @@ impl Parser<'_> {
         let ignored = ignored?;
         if let Some(both) = addresses.intersection(&ignored).next() {
             let message = format!("{both} is in both addresses and ignore_addresses");
-            return self.refuse(node.line, message);
+            return self.report_invalid(node.line, message);
         }
         Some(StorageEntry {
             line: node.line,
@@ -84,7 +88,7 @@ impl Parser<'_> {
         if !is_name(&entry.key) {
             let message =
                 "a cluster's name must be 1 to 64 letters, digits, dots, dashes or underscores";
-            return self.refuse(entry.line, message);
+            return self.report_invalid(entry.line, message);
         }
         let [mon_host_node, keyring_node] =
             self.read_fields(&entry.node, "a cluster", ["mon_host", "keyring"]);
@@ -96,15 +100,18 @@ impl Parser<'_> {
             let message = "a cluster needs mon_host, with the monitors' addresses as in ceph.conf";
             self.report(line_of(mon_host_node), message);
         }
-        let credentials = match keyring_node.and_then(text) {
+        let credentials = match keyring_node.and_then(as_text) {
             Some(file) => (self.read_secret)("keyring", file)
                 .and_then(|contents| parse_keyring(contents.expose())),
             None => Err("a cluster needs keyring, the name of a file".to_owned()),
         };
-        match credentials {
-            Ok((user, key)) => Some(Cluster::new(entry.key.to_string(), mon_host?, user, key)),
-            Err(message) => self.refuse(line_of(keyring_node), message),
-        }
+        let (user, key) = match credentials {
+            Ok(credentials) => credentials,
+            Err(message) => return self.report_invalid(line_of(keyring_node), message),
+        };
+        // Return only now, so that the problems of both keys are reported.
+        let mon_host = mon_host?;
+        Some(Cluster::new(entry.key.to_string(), mon_host, user, key))
     }
 
     /// Parses one IP address or a list of them. An absent key yields an empty set.
@@ -112,12 +119,10 @@ impl Parser<'_> {
         let Some(node) = node else {
             return Some(BTreeSet::new());
         };
-        let address = |node: &Node| {
-            let address = text(node)?.parse::<IpAddr>().ok()?.to_canonical();
-            let is_special = address.is_unspecified() || address.is_multicast();
-            (!is_special).then_some(address)
-        };
-        let addresses: Option<BTreeSet<_>> = one_or_many(node).iter().map(address).collect();
+        let addresses: Option<BTreeSet<IpAddr>> = one_or_many(node)
+            .iter()
+            .map(parse_unicast_address)
+            .collect();
         if let Some(addresses) = addresses
             && addresses.len() <= ADDRESSES_MAX
         {
@@ -125,8 +130,16 @@ impl Parser<'_> {
         }
         let message =
             format!("{key} must be up to {ADDRESSES_MAX} IP addresses, without a prefix length");
-        self.refuse(node.line, message)
+        self.report_invalid(node.line, message)
     }
+}
+
+fn parse_unicast_address(node: &Node) -> Option<IpAddr> {
+    let address = as_text(node)?.parse::<IpAddr>().ok()?.to_canonical();
+    if address.is_unspecified() || address.is_multicast() {
+        return None;
+    }
+    Some(address)
 }
 
 /// Parses the login file, which is a keyring with an additional `mon_host`.
@@ -152,7 +165,7 @@ fn is_name(text: &str) -> bool {
 
 /// Builds the value of `mon_host` from a string or a list of strings. Parsing the addresses is left to Ceph.
 fn parse_mon_host(node: &Node) -> Option<String> {
-    let parts: Option<Vec<_>> = one_or_many(node).iter().map(text).collect();
+    let parts: Option<Vec<_>> = one_or_many(node).iter().map(as_text).collect();
     join_monitors(parts?)
 }
 
@@ -171,6 +184,11 @@ fn join_monitors(parts: Vec<&str>) -> Option<String> {
 }
 
 /// Parses the name and key of a keyring's only user. The error never quotes the keyring.
+///
+/// ```text
+/// [client.compute-ha]
+///     key = BASE64
+/// ```
 fn parse_keyring(keyring: &str) -> Result<(String, Secret), String> {
     let names: Vec<&str> = keyring
         .lines()

@@ -1,7 +1,7 @@
-//! Collects the entries of a source, and accounts for what was taken from it and what was ignored.
+//! Collects the devices of a file that is being imported, and a summary of how that file was read.
 //!
-//! A source is the file that is imported, and an entry is one device as that file describes it. Besides the devices,
-//! the [`Ledger`] gathers notes for the operator, such as `ignored the column PDU`.
+//! The reader of each file format passes entries to [`ImportBuilder::add`]. An entry is one device as the file, called
+//! the source, describes it. The summary has lines such as `took ip from iLO IP` and `ignored the column PDU`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,7 +14,7 @@ use super::entry::{Entry, Setting};
 use crate::problem::Problem;
 
 /// Maximum number of devices in a source, including those that are left out. A larger source is refused.
-pub(super) const IMPORTED_MAX: usize = 20_000;
+pub(super) const DEVICES_MAX: usize = 20_000;
 
 /// Maximum number of options of one device; `fence_ipmilan` has about 40. A source with more is refused.
 pub(super) const OPTIONS_MAX: usize = 64;
@@ -25,29 +25,30 @@ const ENTRIES_BYTES_MAX: usize = 16 << 20;
 /// The fixed size that each value counts towards `ENTRIES_BYTES_MAX`, in addition to its text.
 const VALUE_BYTES: usize = 32;
 
-/// Maximum number of different notes, and of different sources of options, that are listed. One line reports the rest.
+/// Maximum number of different notes, and of different origins of options, that are listed. One line reports the rest.
 const NOTES_MAX: usize = 100;
 
-/// The result of reading a source.
+/// What has been read from a source so far.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct ImportBuilder {
     /// The valid devices.
     pub(super) bmcs: Vec<Bmc>,
     /// The devices that are left out, each with the reason. They do not fail the import.
     pub(super) skipped: Vec<Problem>,
     /// The invalid entries, which fail the import.
     pub(super) problems: Vec<Problem>,
-    /// The line to report for every entry, if the entries are read from an encoded value.
+    /// If the entries come from a file within the source, such as in a Kubernetes Secret, the line of that file. It is
+    /// reported for every entry.
     pub(super) embedded_at_line: Option<usize>,
     /// The options from the command line, for entries that lack them.
     defaults: Vec<(String, String)>,
     /// The names of the source's nested formats, the innermost first.
     formats: Vec<String>,
     /// Each option's name, with the column, key or flag that gave its value.
-    taken: BTreeSet<(String, String)>,
+    origins: BTreeSet<(String, String)>,
     /// Each note with the devices that it applies to.
-    notes: BTreeMap<String, Tally>,
-    /// Whether a note or an option's source was dropped because of [`NOTES_MAX`].
+    notes: BTreeMap<String, AffectedDevices>,
+    /// Whether a note or an option's origin was dropped because of [`NOTES_MAX`].
     is_truncated: bool,
     /// The size of the entries so far, which [`ENTRIES_BYTES_MAX`] limits.
     bytes: usize,
@@ -55,26 +56,26 @@ pub(super) struct Ledger {
 
 /// The devices that a note applies to. A note about the whole source has none.
 #[derive(Default)]
-struct Tally {
-    devices: usize,
+struct AffectedDevices {
+    count: usize,
     /// The line of the first of these devices.
     first_line: usize,
 }
 
 pub(super) fn too_many_devices() -> String {
-    format!("more than {IMPORTED_MAX} devices; export only the compute hosts")
+    format!("more than {DEVICES_MAX} devices; export only the compute hosts")
 }
 
-impl Ledger {
+impl ImportBuilder {
     /// `defaults` are options for entries that lack them.
     pub(super) fn new(defaults: &[(String, String)]) -> Self {
-        Ledger {
+        ImportBuilder {
             defaults: defaults.to_vec(),
-            ..Ledger::default()
+            ..ImportBuilder::default()
         }
     }
 
-    pub(super) fn default_of(&self, name: &str) -> Option<&str> {
+    pub(super) fn default_option(&self, name: &str) -> Option<&str> {
         // Of two flags for one option, the last one counts.
         let (_, value) = self.defaults.iter().rfind(|(option, _)| option == name)?;
         Some(value)
@@ -90,8 +91,8 @@ impl Ledger {
         self.insert_note(text);
     }
 
-    /// Adds a note if it is new, and returns its tally. Returns None if there is no room for another note.
-    fn insert_note(&mut self, text: String) -> Option<&mut Tally> {
+    /// Adds a note if it is new, and returns the devices that it applies to. Returns None if there is no room for it.
+    fn insert_note(&mut self, text: String) -> Option<&mut AffectedDevices> {
         if self.notes.len() >= NOTES_MAX && !self.notes.contains_key(&text) {
             self.is_truncated = true;
             return None;
@@ -107,40 +108,42 @@ impl Ledger {
         self.bytes += counted_bytes(&entry);
         self.check_limits(&entry)
             .map_err(|message| Problem::at(line, message))?;
-        let host = bmc::valid_host(&entry);
+        let host = bmc::valid_host_name(&entry);
         let problem = |message| Problem {
             host,
             ..Problem::at(line, message)
         };
-        // The defaults are moved out meanwhile, because the result borrows them while the ledger is updated.
-        let default_pairs = std::mem::take(&mut self.defaults);
-        let defaults: Vec<Setting<'_>> = default_pairs
-            .iter()
-            .map(|(name, value)| Setting {
-                name,
-                key: flag_of(name),
-                value: value.into(),
-            })
-            .collect();
-        match bmc::accept(entry, &defaults) {
+        let result = bmc::accept(entry, &self.default_settings());
+        match result {
             Ok(accepted) => {
                 self.bmcs.push(accepted.bmc);
-                self.record_accepted(line, accepted.taken, accepted.notes);
+                self.record_origins(accepted.origins);
+                self.record_device_notes(line, accepted.notes);
             }
             Err(Rejection::Unsupported(reason)) => self.skipped.push(problem(reason)),
             Err(Rejection::Invalid(reason)) => self.problems.push(problem(reason)),
         }
-        self.defaults = default_pairs;
         Ok(())
     }
 
+    fn default_settings(&self) -> Vec<Setting<'_>> {
+        self.defaults
+            .iter()
+            .map(|(name, value)| Setting {
+                name,
+                origin: flag_of(name),
+                value: value.into(),
+            })
+            .collect()
+    }
+
     /// The number of entries so far, whether or not they are valid.
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn entry_count(&self) -> usize {
         self.bmcs.len() + self.skipped.len() + self.problems.len()
     }
 
     fn check_limits(&self, entry: &Entry<'_>) -> Result<(), String> {
-        if self.count() >= IMPORTED_MAX {
+        if self.entry_count() >= DEVICES_MAX {
             Err(too_many_devices())
         } else if entry.settings.len() > OPTIONS_MAX {
             Err(format!("a device has more than {OPTIONS_MAX} options"))
@@ -151,37 +154,40 @@ impl Ledger {
         }
     }
 
-    /// Records where an accepted device's options came from, and counts the device for each of its notes.
-    fn record_accepted(&mut self, line: usize, taken: Vec<(String, &str)>, notes: Vec<String>) {
-        for (name, key) in taken {
-            let pair = (name, key.to_owned());
-            if self.taken.len() < NOTES_MAX {
-                self.taken.insert(pair);
-            } else if !self.taken.contains(&pair) {
+    /// Records where an accepted device's options came from.
+    fn record_origins(&mut self, origins: Vec<(String, String)>) {
+        for origin in origins {
+            if self.origins.len() < NOTES_MAX {
+                self.origins.insert(origin);
+            } else if !self.origins.contains(&origin) {
                 self.is_truncated = true;
             }
         }
+    }
+
+    /// Counts the device on `line` for each of its notes.
+    fn record_device_notes(&mut self, line: usize, notes: Vec<String>) {
         // A device counts once, even if it repeats a note.
         let distinct_notes: BTreeSet<String> = notes.into_iter().collect();
         for note in distinct_notes {
-            if let Some(tally) = self.insert_note(note) {
-                if tally.devices == 0 {
-                    tally.first_line = line;
+            if let Some(affected) = self.insert_note(note) {
+                if affected.count == 0 {
+                    affected.first_line = line;
                 }
-                tally.devices += 1;
+                affected.count += 1;
             }
         }
     }
 
     /// The lines that tell the operator how the source was read.
-    pub(super) fn account(&self) -> Vec<String> {
+    pub(super) fn summary(&self) -> Vec<String> {
         let mut lines = vec![format!("read {}", self.formats.join(" in "))];
-        for (name, key) in &self.taken {
-            lines.push(format!("took {name} from {key}"));
+        for (name, origin) in &self.origins {
+            lines.push(format!("took {name} from {origin}"));
         }
-        for (text, tally) in &self.notes {
-            let first_line = tally.first_line;
-            lines.push(match tally.devices {
+        for (text, affected) in &self.notes {
+            let first_line = affected.first_line;
+            lines.push(match affected.count {
                 0 => text.clone(),
                 1 => format!("{text} (line {first_line})"),
                 count => {
@@ -201,7 +207,7 @@ impl Ledger {
 fn counted_bytes(entry: &Entry<'_>) -> usize {
     let mut bytes = 0;
     for setting in &entry.settings {
-        bytes += setting.key.len() + setting.value.len() + VALUE_BYTES;
+        bytes += setting.origin.len() + setting.value.len() + VALUE_BYTES;
     }
     for note in &entry.notes {
         bytes += note.len() + VALUE_BYTES;
