@@ -23,6 +23,7 @@ pub(crate) struct FleetWithIncidents<'a> {
     pub(crate) incidents: &'a [OpenIncident],
 }
 
+/// Summarizes each open incident, with those of `problems` that it explains.
 pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<OpenIncident> {
     let mut symptoms: BTreeMap<&str, Vec<&CodedProblem>> = BTreeMap::new();
     for problem in problems {
@@ -42,22 +43,16 @@ fn summarize_incident(
 ) -> OpenIncident {
     let language = Language::English;
     let needs_operator = !incident.needs.is_empty();
-    let key = if needs_operator {
-        "story-needs"
-    } else if incident.phase == Phase::Failed && incident.returned_at.is_none() {
-        "story-pending"
-    } else {
-        "story-plain"
-    };
     let host = printable(&incident.host);
     let words = tr!(
         language,
-        key,
+        summary_key(incident),
         title = title(language, incident),
         situation = situation(language, incident),
         id = incident.id.to_string(),
         host = &host
     );
+    // The host of a drain still runs, so a drain that waits for an operator is not urgent.
     let is_failover_stuck = needs_operator && !incident.is_draining();
     // The phases are ordered as a failover passes through them, so this covers everything from the failure until the
     // evacuation is complete.
@@ -77,6 +72,20 @@ fn summarize_incident(
             .map(|&problem| problem.clone())
             .collect(),
         host,
+    }
+}
+
+/// Returns the key of the message that joins the title and the situation, and adds any advice.
+fn summary_key(incident: &Incident) -> &'static str {
+    let may_be_fenced_soon = incident.phase == Phase::Failed && incident.returned_at.is_none();
+    if !incident.needs.is_empty() {
+        // Adds that an operator is needed.
+        "story-needs"
+    } else if may_be_fenced_soon {
+        // Adds how to prevent the fence.
+        "story-pending"
+    } else {
+        "story-plain"
     }
 }
 
@@ -104,13 +113,15 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
     let mut recovered: usize = 0;
     for instance in incident.instances.values() {
         match instance.state {
-            InstanceState::Deleted => continue,
+            InstanceState::Deleted => {}
             // An opted-out instance is meant to stay on a drained host.
-            InstanceState::OptedOut if incident.is_drain() => continue,
-            InstanceState::Recovered | InstanceState::Migrated => recovered += 1,
-            _ => {}
+            InstanceState::OptedOut if incident.is_drain() => {}
+            InstanceState::Recovered | InstanceState::Migrated => {
+                recovered += 1;
+                total += 1;
+            }
+            _ => total += 1,
         }
-        total += 1;
     }
     let key = match &incident.closed {
         Some(closure) => closed_situation_key(incident, closure.ending),
@@ -132,9 +143,8 @@ fn closed_situation_key(incident: &Incident, ending: Ending) -> &'static str {
 
 /// Returns the key of the message that describes an open incident's phase.
 fn open_situation_key(incident: &Incident, instance_count: usize) -> &'static str {
-    // With no fence in force and no power-off pending, a recovering host only has to stay healthy for a while before it
-    // is enabled again. That wait is its probation.
-    let is_unfenced = incident.fence.is_none() && incident.levels_off.is_empty();
+    // `levels_off` lists the fence devices that may have been told to power the host off, and are not yet on again.
+    let is_powered_on = incident.fence.is_none() && incident.levels_off.is_empty();
     match incident.phase {
         Phase::Failed if incident.drill.is_some() => "situation-drill-preparing",
         Phase::Failed if incident.returned_at.is_some() => "situation-back",
@@ -144,10 +154,12 @@ fn open_situation_key(incident: &Incident, instance_count: usize) -> &'static st
             "situation-blocklisted"
         }
         Phase::Fenced => "situation-fenced",
+        // No instances are known until the decider has listed them.
         Phase::Evacuating if instance_count == 0 => "situation-listing",
         Phase::Evacuating => "situation-evacuating",
         Phase::Evacuated => "situation-evacuated",
-        Phase::Recovering if is_unfenced => "situation-probation",
+        // During its probation, the host must stay healthy for a while before it is enabled again.
+        Phase::Recovering if is_powered_on => "situation-probation",
         Phase::Recovering => "situation-recovering",
         Phase::Releasing => "situation-releasing",
         Phase::Degraded => "situation-degraded",

@@ -29,12 +29,12 @@ const PAUSE_FACTOR: u32 = 4;
 /// a new connection.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// How long the fleet and host pages wait for the journal.
-const WAIT_MAX: Duration = Duration::from_secs(1);
-/// If `WAIT_MAX` expires, the fleet and host pages show the previous result, provided that its refresh is overdue by
-/// less than this.
+const PAGE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// If `PAGE_WAIT_MAX` expires, the fleet and host pages show the previous result, provided that its refresh is overdue
+/// by less than this.
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
 
-/// The decider's state at one moment.
+/// The state of the deciders and their open incidents at one moment.
 #[derive(Debug)]
 pub(super) struct Failover {
     pub(super) now: UtcTime,
@@ -92,13 +92,11 @@ impl FailoverCache {
             }
             let began = clock::now();
             let result = self.load().await;
-            let pause = match &result {
-                Ok(failover) if failover.has_run => PAUSE_MIN,
-                _ => IDLE_PAUSE,
-            };
-            let next_at = clock::now() + pause.max((clock::now() - began) * PAUSE_FACTOR);
+            let next_at = clock::now() + pause_after(&result, clock::now() - began);
+            // All failed reads share one fingerprint, so that repeated failures refresh a page only once.
+            let fingerprint = result.as_ref().map_or(0, |failover| failover.fingerprint());
             self.newest.send_replace(Some(Poll {
-                fingerprint: result.as_ref().map_or(0, |failover| failover.fingerprint()),
+                fingerprint,
                 result,
                 next_at,
             }));
@@ -125,10 +123,10 @@ impl FailoverCache {
         }
     }
 
-    /// Like [`Self::latest`], but waits at most `WAIT_MAX`. Used by pages that are useful even without the decider's
-    /// state.
+    /// Like [`Self::latest`], but waits at most `PAGE_WAIT_MAX`. Used by pages that are useful even without the
+    /// decider's state.
     pub(super) async fn latest_or_fallback(&self) -> FailoverResult {
-        if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
+        if let Ok(latest) = tokio::time::timeout(PAGE_WAIT_MAX, self.latest()).await {
             return latest;
         }
         let cached = self.newest.borrow().clone();
@@ -161,14 +159,27 @@ impl FailoverCache {
             previews: Vec::new(),
             last_entry_id: 0,
         };
-        or_empty(failover.fill(journal).await)?;
-        Ok(Arc::new(failover))
+        let result = failover.fill_from(journal).await;
+        match result {
+            // A database without the decider's tables is not an error. The fields above simply stay empty.
+            Ok(()) | Err(JournalError::NotMigrated) => Ok(Arc::new(failover)),
+            Err(error) => Err(describe_error(&error)),
+        }
     }
+}
+
+/// Returns how long to pause after a read that took `read_duration`.
+fn pause_after(result: &FailoverResult, read_duration: Duration) -> Duration {
+    let minimum = match result {
+        Ok(failover) if failover.has_run => PAUSE_MIN,
+        _ => IDLE_PAUSE,
+    };
+    minimum.max(read_duration * PAUSE_FACTOR)
 }
 
 impl Failover {
     /// Reads the deciders, the open incidents and the leader's previews from the journal.
-    async fn fill(&mut self, journal: &Journal) -> Result<(), JournalError> {
+    async fn fill_from(&mut self, journal: &Journal) -> Result<(), JournalError> {
         self.deciders = journal.deciders().await?;
         self.has_run = !self.deciders.is_empty() || journal.has_had_leader().await?;
         if !self.has_run {
@@ -183,11 +194,7 @@ impl Failover {
             .iter()
             .any(|incident| incident.phase == Phase::Failed);
         if self.leader().is_some() && awaits_fence {
-            // A preview that is older than the leader's lease is no longer being updated, so it is dropped.
-            let lifetime = LEASE_DURATION.as_secs_f64();
-            self.previews = live::read(journal).await?;
-            self.previews
-                .retain(|live| self.now.seconds_since(live.preview.at).abs() < lifetime);
+            self.previews = read_current_previews(journal, self.now).await?;
         }
         Ok(())
     }
@@ -218,19 +225,32 @@ impl Failover {
         let previews = live::outline(self.previews.iter().map(|live| &live.preview));
         (self.has_run, self.last_entry_id, &self.open, previews).hash(&mut hasher);
         for decider in &self.deciders {
-            let status = decider.status.as_ref();
-            let outage = status.map(|status| status.hosts_in_shared_outage);
-            let status = status.map(|status| {
-                (
-                    status.mode,
-                    &status.cluster_modes,
-                    status.is_stopped,
-                    &status.blockers,
-                )
-            });
-            (&decider.host, decider.is_leader, status, outage).hash(&mut hasher);
+            hash_decider(decider, &mut hasher);
         }
         hasher.finish()
+    }
+}
+
+/// Reads the leader's previews. One that is older than the leader's lease is no longer being updated, and is dropped.
+async fn read_current_previews(
+    journal: &Journal,
+    now: UtcTime,
+) -> Result<Vec<LivePreview>, JournalError> {
+    let lease_seconds = LEASE_DURATION.as_secs_f64();
+    let mut previews = live::read(journal).await?;
+    previews.retain(|live| now.seconds_since(live.preview.at).abs() < lease_seconds);
+    Ok(previews)
+}
+
+/// Hashes a decider's role and status, but not the time at which it was last seen, which changes constantly.
+fn hash_decider(decider: &RunningDecider, hasher: &mut DefaultHasher) {
+    (&decider.host, decider.is_leader, decider.status.is_some()).hash(hasher);
+    if let Some(status) = &decider.status {
+        status.mode.hash(hasher);
+        status.cluster_modes.hash(hasher);
+        status.is_stopped.hash(hasher);
+        status.blockers.hash(hasher);
+        status.hosts_in_shared_outage.hash(hasher);
     }
 }
 

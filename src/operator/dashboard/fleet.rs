@@ -37,9 +37,9 @@ const MAP_HOSTS_MIN: usize = 20;
 
 /// Maximum number of hosts for which every map cell has a name tooltip. In a larger fleet, only unhealthy hosts have
 /// one.
-const NAMED_MAX: usize = 1000;
+const TOOLTIP_HOSTS_MAX: usize = 1000;
 
-/// The value of the `state` filter that selects the hosts without a state.
+/// The value of the `state` filter that selects the hosts for which [`HostView::state`] is `None`.
 const NO_STATE: &str = "no storage";
 
 /// Host filters. An empty value matches all hosts.
@@ -66,20 +66,14 @@ pub(super) fn page(
     let open_count = open_incidents(failover).len();
     let view = &snapshot.view;
     let problems = snapshot.problems(cx.language);
-    let grouped = if open_count == 0 {
-        Cow::from(snapshot.problem_groups(cx.language))
-    } else {
-        // An incident's card shows its own symptoms, so group only the other problems.
-        let others = unexplained(problems, hosts_with_cards(failover));
-        problem_groups_in(cx.language, view, &others, &view.host_details).into()
-    };
-    let urgent_count = grouped.iter().filter(|group| group.is_urgent).count();
+    let groups = groups_without_symptoms(cx, snapshot, failover);
+    let urgent_count = groups.iter().filter(|group| group.is_urgent).count();
     let shown = filter.hosts(view, &snapshot.index);
     let main = html! {
         h1 { (heading_text(cx, snapshot, failover, urgent_count)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
         (overview(cx, failover, problems, None))
-        (render_problem_groups(cx, &grouped))
+        (render_problem_groups(cx, &groups))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
         } @else {
@@ -101,6 +95,20 @@ pub(super) fn page(
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
+/// Groups the fleet's problems, except for the symptoms that the box of an open incident already shows.
+fn groups_without_symptoms<'s>(
+    cx: Context,
+    snapshot: &'s FleetSnapshot,
+    failover: &FailoverResult,
+) -> Cow<'s, [CodedGroup]> {
+    if open_incidents(failover).is_empty() {
+        return Cow::from(snapshot.problem_groups(cx.language));
+    }
+    let view = &snapshot.view;
+    let others = unexplained(snapshot.problems(cx.language), hosts_with_cards(failover));
+    problem_groups_in(cx.language, view, &others, &view.host_details).into()
+}
+
 /// Returns the page heading, which summarizes the fleet's health. `urgent_count` counts the urgent problem groups.
 fn heading_text(
     cx: Context,
@@ -108,23 +116,29 @@ fn heading_text(
     failover: &FailoverResult,
     urgent_count: usize,
 ) -> String {
-    let hosts = tr!(
-        cx.language,
-        "fleet-hosts",
-        count = snapshot.view.hosts.len()
-    );
-    let open_count = open_incidents(failover).len();
-    let has_problems = !snapshot.view.problems.is_empty();
-    let heading = |key: &str, count: usize| tr!(cx.language, key, hosts = &hosts, count = count);
+    let host_count = snapshot.view.hosts.len();
+    let hosts = tr!(cx.language, "fleet-hosts", count = host_count);
     if urgent_count > 0 {
-        return heading("fleet-urgent", urgent_count);
+        return tr!(
+            cx.language,
+            "fleet-urgent",
+            hosts = &hosts,
+            count = urgent_count
+        );
     }
+    let open_count = open_incidents(failover).len();
     if open_count > 0 {
-        return heading("fleet-incidents", open_count);
+        return tr!(
+            cx.language,
+            "fleet-incidents",
+            hosts = &hosts,
+            count = open_count
+        );
     }
+    let has_problems = !snapshot.view.problems.is_empty();
     let key = if is_blocked(failover) {
         "fleet-blocked"
-    } else if !has_problems && snapshot.view.hosts.is_empty() {
+    } else if !has_problems && host_count == 0 {
         "fleet-empty"
     } else if snapshot.is_partial {
         "fleet-loading"
@@ -133,7 +147,7 @@ fn heading_text(
     } else {
         "fleet-healthy"
     };
-    heading(key, urgent_count)
+    tr!(cx.language, key, hosts = &hosts)
 }
 
 fn render_problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
@@ -192,38 +206,48 @@ fn count_by_state<'v>(
 /// Renders one cell per host, sorted by cluster and name so that a cell keeps its position when the host's state
 /// changes.
 fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
-    let names_all_hosts = hosts.len() <= NAMED_MAX;
-    let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
-    for host in hosts {
-        let cluster = host.cluster.as_deref().unwrap_or_default();
-        // Hosts without a cluster are grouped under the empty name. The name itself is part of the key, because names
-        // such as `rack-1` and `rack-01` have the same natural sort key.
-        let place = (natural_key(cluster), cluster);
-        clusters.entry(place).or_default().push(host);
-    }
-    for hosts in clusters.values_mut() {
-        hosts.sort_by_cached_key(|host| natural_key(&host.host));
-    }
+    let has_tooltips_for_all = hosts.len() <= TOOLTIP_HOSTS_MAX;
     html! {
         section .clusters aria-label=(cx.text("fleet-by-cluster")) {
-            @for hosts in clusters.values() {
-                div {
-                    h2 {
-                        @match hosts.first().and_then(|host| host.cluster.as_deref()) {
-                            Some(cluster) => a translate="no" href=(format!("?cluster={}", url_encode(cluster))) {
-                                (cluster)
-                            },
-                            None => (cx.text("fleet-no-cluster")),
-                        }
-                    }
-                    p { (describe_states(cx, hosts)) }
-                    p .cells aria-hidden="true" {
-                        @for host in hosts {
-                            @let class = class_of(host);
-                            @let has_tooltip = names_all_hosts || class != "reachable";
-                            i .(class) title=[has_tooltip.then_some(&host.host)] {}
-                        }
-                    }
+            @for members in group_by_cluster(hosts) { (render_cluster(cx, &members, has_tooltips_for_all)) }
+        }
+    }
+}
+
+/// Returns the hosts of each cluster. Clusters and hosts are in natural order, in which `rack-2` precedes `rack-10`.
+fn group_by_cluster<'v>(hosts: &[&'v HostView]) -> Vec<Vec<&'v HostView>> {
+    let mut clusters: BTreeMap<(NaturalKey<'v>, &'v str), Vec<&'v HostView>> = BTreeMap::new();
+    for &host in hosts {
+        // Hosts without a cluster are grouped under the empty name.
+        let name = host.cluster.as_deref().unwrap_or_default();
+        // The name itself keeps `rack-1` and `rack-01` apart, which have the same natural key.
+        let key = (natural_key(name), name);
+        clusters.entry(key).or_default().push(host);
+    }
+    for members in clusters.values_mut() {
+        members.sort_by_cached_key(|host| natural_key(&host.host));
+    }
+    clusters.into_values().collect()
+}
+
+/// Renders one cluster's name, its count of hosts by state, and a coloured cell for each host.
+fn render_cluster(cx: Context, members: &[&HostView], has_tooltips_for_all: bool) -> Markup {
+    let name = members.first().and_then(|host| host.cluster.as_deref());
+    html! {
+        div {
+            h2 {
+                @if let Some(name) = name {
+                    a translate="no" href=(format!("?cluster={}", url_encode(name))) { (name) }
+                } @else {
+                    (cx.text("fleet-no-cluster"))
+                }
+            }
+            p { (describe_states(cx, members)) }
+            p .cells aria-hidden="true" {
+                @for host in members {
+                    @let is_healthy = host.state() == Some(HostState::Reachable);
+                    @let has_tooltip = has_tooltips_for_all || !is_healthy;
+                    i .(class_of(host)) title=[has_tooltip.then_some(&host.host)] {}
                 }
             }
         }
@@ -252,8 +276,8 @@ fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Markup 
     html! {
         form role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
-            (choice(cx, "column-cluster", "cluster", clusters, &filter.cluster))
-            (choice(cx, "column-state", "state", states.into_iter(), &filter.state))
+            (render_dropdown(cx, "column-cluster", "cluster", clusters, &filter.cluster))
+            (render_dropdown(cx, "column-state", "state", states.into_iter(), &filter.state))
             button { (cx.text("page-apply")) }
             @if *filter != Filter::default() { a href="./" { (cx.text("fleet-clear")) } }
         }
@@ -262,7 +286,7 @@ fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Markup 
 
 /// Renders a drop-down list for the query parameter `name`. Each of `options` is a value and its label, and `chosen` is
 /// the value to preselect. A first entry with an empty value stands for "all".
-pub(super) fn choice<'o>(
+pub(super) fn render_dropdown<'o>(
     cx: Context,
     label_key: &str,
     name: &str,
@@ -322,7 +346,8 @@ fn render_host_table(
     table(cx, &caption, &columns, &rows)
 }
 
-/// Formats the number of a host's instances. A stale count is hidden while the host has an open incident.
+/// Formats the number of a host's instances. A stale count is hidden while the host has an open incident, because the
+/// instances may have been evacuated since.
 fn instance_count(failover: &FailoverResult, host: &HostView) -> String {
     let Some(instances) = &host.instances else {
         return "–".to_owned();
@@ -335,17 +360,18 @@ fn instance_count(failover: &FailoverResult, host: &HostView) -> String {
 
 /// Describes how many of a host's gateways respond.
 fn describe_gateways(cx: Context, host: &HostView) -> String {
-    let current = host.gateways.iter().filter(|gateway| !gateway.stale);
-    let answering = current.clone().filter(|gateway| gateway.answers).count();
-    match current.count() {
-        0 => "–".to_owned(),
-        count => tr!(
-            cx.language,
-            "fleet-gateways",
-            count = answering,
-            total = count
-        ),
+    let current_gateways = || host.gateways.iter().filter(|gateway| !gateway.stale);
+    let total = current_gateways().count();
+    if total == 0 {
+        return "–".to_owned();
     }
+    let answering = current_gateways().filter(|gateway| gateway.answers).count();
+    tr!(
+        cx.language,
+        "fleet-gateways",
+        count = answering,
+        total = total
+    )
 }
 
 impl Filter {
@@ -377,17 +403,17 @@ impl Filter {
         index: &InstanceIndex,
     ) -> Vec<&'v HostView> {
         let name = self.name.trim().to_lowercase();
-        let with_instance = index.search(&name);
-        let with_problem = self.hosts_with_problem(view);
+        let hosts_with_instance = index.search(&name);
+        let hosts_with_problem = self.hosts_with_problem(view);
         let matches = |host: &HostView| {
             let host_name = host.host.as_str();
             let name_matches =
-                host_name.to_lowercase().contains(&name) || with_instance.contains(host_name);
+                host_name.to_lowercase().contains(&name) || hosts_with_instance.contains(host_name);
             let cluster_matches =
                 self.cluster.is_empty() || host.cluster.as_deref() == Some(self.cluster.as_str());
             let state_matches = self.state.is_empty()
                 || self.state == host.state().map_or(NO_STATE, HostState::as_str);
-            let problem_matches = self.problem.is_empty() || with_problem.contains(host_name);
+            let problem_matches = self.problem.is_empty() || hosts_with_problem.contains(host_name);
             name_matches && cluster_matches && state_matches && problem_matches
         };
         view.hosts.iter().filter(|&host| matches(host)).collect()

@@ -48,8 +48,9 @@ pub(super) fn page(
     let hosts_with_incident = open_incidents(failover)
         .iter()
         .map(|incident| incident.host.as_str());
-    let problems = unexplained(&host_problems, hosts_with_incident);
+    let other_problems = unexplained(&host_problems, hosts_with_incident);
     let details = current.host_details.get(&host.host);
+    let has_legacy_agent = host.quality.as_deref() == Some("legacy");
     let main = html! {
         h1 {
             span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details))
@@ -57,20 +58,11 @@ pub(super) fn page(
         ul .facts {
             (render_storage_state(cx, current, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
-            @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
+            @if has_legacy_agent { li .silent { (cx.text("host-legacy-agent")) } }
             @if let Some(details) = details { (render_facts(cx, details)) }
         }
         (overview(cx, failover, &host_problems, Some(&host.host)))
-        @if !problems.is_empty() {
-            ul .incidents aria-label=(cx.text("page-problems")) {
-                @for problem in &problems {
-                    li .urgent[problem.urgent] {
-                        span { (problem.words) }
-                        p { (with_code(&problem.code.remedy(cx.language))) }
-                    }
-                }
-            }
-        }
+        @if !other_problems.is_empty() { (render_problems(cx, &other_problems)) }
         (history.render(cx, host))
         (render_gateway_table(cx, current, host))
         (render_source_table(cx, current, host))
@@ -88,6 +80,20 @@ pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Mark
         p { (cx.text("host-not-found-detail")) " " a href=(cx.url("")) { (cx.text("host-list-all")) } }
     };
     layout::page(cx, snapshot, None, &title, &main)
+}
+
+/// Renders each problem with its remedy.
+fn render_problems(cx: Context, problems: &[CodedProblem]) -> Markup {
+    html! {
+        ul .incidents aria-label=(cx.text("page-problems")) {
+            @for problem in problems {
+                li .urgent[problem.urgent] {
+                    span { (problem.words) }
+                    p { (with_code(&problem.code.remedy(cx.language))) }
+                }
+            }
+        }
+    }
 }
 
 fn render_storage_state(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
@@ -122,7 +128,9 @@ fn render_gateway_table(cx: Context, current: &FleetStatus, host: &HostView) -> 
     let now = current.now;
     let rows = html! {
         @for gateway in &host.gateways {
-            @let held_seconds = if gateway.stale { None } else { Some(gateway.held_seconds) };
+            @let seconds_in_state = if gateway.stale { None } else { Some(gateway.held_seconds) };
+            @let loss_percent = gateway.loss_ratio.map(|ratio| ratio * 100.0);
+            @let rtt_ms = gateway.rtt_us.map(|micros| micros / 1000.0);
             tr {
                 th scope="row" translate="no" { (gateway.address) }
                 td {
@@ -130,11 +138,11 @@ fn render_gateway_table(cx: Context, current: &FleetStatus, host: &HostView) -> 
                         @let status = gateway.status_words(cx.language);
                         @if gateway.stale { (tr!(cx.language, "host-stale", status = status)) } @else { (status) }
                     }
-                    @if let Some(probed) = &gateway.probed { " (" (probed) ")" }
+                    @if let Some(resolved_address) = &gateway.probed { " (" (resolved_address) ")" }
                 }
-                td { (live_duration(now, held_seconds)) }
-                td { (format_measurement(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
-                td { (format_measurement(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
+                td { (live_duration(now, seconds_in_state)) }
+                td { (format_measurement(gateway, loss_percent, 1, "%")) }
+                td { (format_measurement(gateway, rtt_ms, 2, "ms")) }
                 td { (live_duration(now, Some(gateway.age_seconds))) }
             }
         }
@@ -191,17 +199,17 @@ fn render_source_table(cx: Context, current: &FleetStatus, host: &HostView) -> M
                 td { (live_duration(now, Some(path.age_seconds))) }
             }
         }
-        @for view in &host.outside {
+        @for probe in &host.outside {
             tr {
-                th scope="row" { (cx.text("host-probe-from")) " " (host_link(cx, &view.observer)) }
+                th scope="row" { (cx.text("host-probe-from")) " " (host_link(cx, &probe.observer)) }
                 td {
-                    @match view.answers {
+                    @match probe.answers {
                         Some(true) => span .reachable { (cx.text("state-reachable")) },
                         Some(false) => span .lost { (cx.text("host-unreachable")) },
                         None => span .unknown { (cx.text("state-unknown")) },
                     }
                 }
-                td { (live_duration(now, Some(view.age_seconds))) }
+                td { (live_duration(now, Some(probe.age_seconds))) }
             }
         }
     };
@@ -229,17 +237,10 @@ fn render_instance_table(
         .filter(|instance| instance.host == host.host && instance.place != Place::Gone)
         .collect();
     let details = current.host_details.get(&host.host);
-    let disks = |instance: &PlacedInstanceView| details?.disks.get(&instance.uuid);
-    let is_affected = |instance: &PlacedInstanceView| {
-        details.is_some_and(|details| details.is_affected(&instance.uuid))
-    };
-    let is_possibly_affected = |instance: &PlacedInstanceView| {
-        details.is_some_and(|details| details.impact.possibly_affected.contains(&instance.uuid))
-    };
     // Sort affected instances first. Within each group, unnamed instances come last, in UUID order.
     on_host.sort_by_cached_key(|&instance| {
         (
-            !is_affected(instance),
+            !is_affected(details, instance),
             instance.name.is_none(),
             instance.name.as_deref().map(natural_key),
         )
@@ -250,12 +251,10 @@ fn render_instance_table(
                 th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
                 td {
                     (instance_state(cx, instance, is_stale, incident))
-                    @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
-                    @if is_affected(instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
-                    @if is_possibly_affected(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }
+                    (render_instance_warnings(cx, details, instance))
                 }
                 td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
-                td translate="no" { (disks(instance).map_or("–".to_owned(), |disks| disks.join(", "))) }
+                td translate="no" { (describe_disks(details, instance)) }
                 td { code { (instance.uuid) } }
                 td { (live_duration(current.now, Some(instance.age_seconds))) }
             }
@@ -275,6 +274,33 @@ fn render_instance_table(
         &columns,
         &rows,
     )
+}
+
+/// Whether the instance depends on storage that has failed.
+fn is_affected(details: Option<&HostDetails>, instance: &PlacedInstanceView) -> bool {
+    details.is_some_and(|details| details.is_affected(&instance.uuid))
+}
+
+/// Warns if the instance is also active on another host, or if a storage failure does or may affect it.
+fn render_instance_warnings(
+    cx: Context,
+    details: Option<&HostDetails>,
+    instance: &PlacedInstanceView,
+) -> Markup {
+    let is_possibly_affected =
+        details.is_some_and(|details| details.impact.possibly_affected.contains(&instance.uuid));
+    html! {
+        @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
+        @if is_affected(details, instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
+        @if is_possibly_affected { " " span .unknown { (cx.text("host-possibly-affected")) } }
+    }
+}
+
+fn describe_disks(details: Option<&HostDetails>, instance: &PlacedInstanceView) -> String {
+    match details.and_then(|details| details.disks.get(&instance.uuid)) {
+        Some(disks) => disks.join(", "),
+        None => "–".to_owned(),
+    }
 }
 
 /// Describes an instance's state. If the agent's report is stale, the incident may know that the instance has moved.

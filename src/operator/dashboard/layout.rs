@@ -1,5 +1,8 @@
 //! Renders the page layout and shared elements: navigation, times, badges, links and tables.
 //!
+//! String literals such as `page-fleet` are keys of translated messages. Attributes such as `data-age` mark the
+//! elements that the page's script, `live.js`, reformats or keeps up to date.
+//!
 //! Pure: no I/O and no clock.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -33,27 +36,27 @@ const PAGES: [(&str, &str); 5] = [
     ("pipeline", "page-pipeline"),
 ];
 
-/// Renders a page based on a snapshot. `path` identifies the current navigation entry, if any.
+/// Renders a page based on a snapshot. `active_path` is the entry of [`PAGES`] to highlight, if any.
 pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
-    path: Option<&str>,
+    active_path: Option<&str>,
     title: &str,
     main: &Markup,
 ) -> Markup {
-    page_at(cx, snapshot.view.now, path, title, main)
+    page_at(cx, snapshot.view.now, active_path, title, main)
 }
 
 /// Renders a page whose data was read at `now`.
 pub(super) fn page_at(
     cx: Context,
     now: UtcTime,
-    path: Option<&str>,
+    active_path: Option<&str>,
     title: &str,
     main: &Markup,
 ) -> Markup {
     let clock = html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (format_utc(now)) } };
-    render_document(cx, path, title, &clock, main)
+    render_document(cx, active_path, title, &clock, main)
 }
 
 /// Renders the error page that is shown instead of any other page while the database cannot be read.
@@ -69,7 +72,7 @@ pub(super) fn no_database(cx: Context, why: &str) -> Markup {
 /// Wraps `main` in the HTML document that all pages share. `clock` shows when the page's data was read.
 fn render_document(
     cx: Context,
-    path: Option<&str>,
+    active_path: Option<&str>,
     title: &str,
     clock: &Markup,
     main: &Markup,
@@ -93,10 +96,9 @@ fn render_document(
                     a .skip href="#main" { (cx.text("page-skip")) }
                     a .name href=(cx.url("")) { "compute-ha" }
                     nav {
-                        @for (link, name) in PAGES {
-                            a href=(cx.url(link)) aria-current=[(Some(link) == path).then_some("page")] {
-                                (cx.text(name))
-                            }
+                        @for (path, title_key) in PAGES {
+                            @let is_active = active_path == Some(path);
+                            a href=(cx.url(path)) aria-current=[is_active.then_some("page")] { (cx.text(title_key)) }
                         }
                     }
                     p #clock data-offline=(cx.text("page-offline")) data-paused=(cx.text("page-paused")) { (clock) }
@@ -220,16 +222,20 @@ pub(super) type NaturalKey<'n> = Vec<(u64, &'n str)>;
 
 /// Returns the key for natural sort order, in which `rack-2` precedes `rack-10`.
 pub(super) fn natural_key(name: &str) -> NaturalKey<'_> {
-    let is_digit = |c: char| c.is_ascii_digit();
     let mut parts = Vec::new();
     let mut rest = name;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c| !is_digit(c)).unwrap_or(rest.len()));
-        let (text, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
-        parts.push((number.parse().unwrap_or(0), text));
-        rest = after;
+        let (digits, after_digits) = split_before_first(rest, |c| !c.is_ascii_digit());
+        let (text, after_text) = split_before_first(after_digits, |c| c.is_ascii_digit());
+        parts.push((digits.parse().unwrap_or(0), text));
+        rest = after_text;
     }
     parts
+}
+
+/// Splits `text` before the first character that matches. If none does, the second part is empty.
+fn split_before_first(text: &str, matches: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(matches).unwrap_or(text.len()))
 }
 
 /// Responds with the page, or with an error page if the database could not be read.

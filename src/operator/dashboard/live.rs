@@ -18,7 +18,7 @@ use ha_status::i18n::Language;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError, watch};
 
 use super::failover_cache::Poll;
-use super::snapshot::{SnapshotCache, SnapshotResult};
+use super::snapshot::{FleetSnapshot, SnapshotCache, SnapshotResult};
 
 /// Maximum number of concurrent event streams. The limit leaves connections free for other requests. A page that gets
 /// no stream polls every few seconds instead.
@@ -90,34 +90,58 @@ impl ChangeWatcher {
 /// Maximum delay, in seconds, between an event and the first snapshot that shows it.
 const EVENT_DELAY_MAX_SECONDS: f64 = 10.0;
 
-/// Streams every event that starts or ends from now on, or since `last` when a client reconnects. After a reconnect,
-/// some events may be repeated.
+/// Streams every event that starts or ends from now on. A client that reconnects passes its `Last-Event-ID` header as
+/// `resume_from`, and first gets the events that it missed. Some of them may be repeats.
 pub(super) async fn events(
     cache: Arc<SnapshotCache>,
-    last: Option<UtcTime>,
+    resume_from: Option<UtcTime>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, TryAcquireError> {
     let permit = STREAM_PERMITS.try_acquire()?;
     let mut cursor = EventCursor {
-        since: last,
+        read_until: resume_from,
         ..EventCursor::default()
     };
-    // If the client sent no `Last-Event-ID`, this call only marks the existing events as seen and returns none of them.
-    let missed = cursor.advance(&cache, Some(cache.latest().await)).await;
+    // Start with a comment, so that the response begins immediately and not with the first event.
+    let mut initial = vec![Event::default().comment("connected")];
+    if let Ok(snapshot) = cache.latest().await {
+        let missed = cursor.advance(&cache, &snapshot).await;
+        initial.extend(missed);
+    }
 
-    // Each further snapshot yields a batch of events, which may be empty. The stream owns the permit, so that it is
-    // released when the client leaves.
-    let state = (cache.follow(), cache, cursor, permit);
-    let batches = unfold(state, async |(mut snapshots, cache, mut cursor, permit)| {
-        snapshots.changed().await.ok()?;
-        let latest = snapshots.borrow_and_update().clone();
-        let events = cursor.advance(&cache, latest).await;
-        let batch = stream::iter(events.into_iter().map(Ok));
-        Some((batch, (snapshots, cache, cursor, permit)))
+    let watcher = EventWatcher {
+        snapshots: cache.follow(),
+        cache,
+        cursor,
+        _permit: permit,
+    };
+    let batches = unfold(watcher, |mut watcher| async move {
+        let batch = watcher.next_batch().await?;
+        Some((stream::iter(batch), watcher))
     });
-    // Send a comment, so that the response starts immediately and not with the first event.
-    let initial = [Event::default().comment("connected")].into_iter();
-    let initial = stream::iter(initial.chain(missed).map(Ok));
-    Ok(Sse::new(initial.chain(batches.flatten())).keep_alive(KeepAlive::default()))
+    let events = stream::iter(initial).chain(batches.flatten());
+    Ok(Sse::new(events.map(Ok::<Event, Infallible>)).keep_alive(KeepAlive::default()))
+}
+
+/// Follows the fleet's events on behalf of one API client.
+struct EventWatcher {
+    snapshots: watch::Receiver<Option<SnapshotResult>>,
+    cache: Arc<SnapshotCache>,
+    cursor: EventCursor,
+    /// Released when the client leaves.
+    _permit: SemaphorePermit<'static>,
+}
+
+impl EventWatcher {
+    /// Waits for the next snapshot, and returns its new events, if any. Returns `None` if the server is shutting down.
+    async fn next_batch(&mut self) -> Option<Vec<Event>> {
+        self.snapshots.changed().await.ok()?;
+        let latest = self.snapshots.borrow_and_update().clone();
+        let batch = match latest {
+            Some(Ok(snapshot)) => self.cursor.advance(&self.cache, &snapshot).await,
+            Some(Err(_)) | None => Vec::new(),
+        };
+        Some(batch)
+    }
 }
 
 /// Tracks which events a client has already received.
@@ -126,50 +150,48 @@ struct EventCursor {
     /// The `full_fingerprint` of the snapshot at the last read. While it stays the same, no events are read.
     fingerprint: u64,
     /// The time of the last read or, before that, of the client's last event. `None` for a new client.
-    since: Option<UtcTime>,
+    read_until: Option<UtcTime>,
     /// The events that the last read returned.
     events: Vec<DetailedEvent>,
 }
 
 impl EventCursor {
-    /// Moves the cursor to the snapshot in `latest`, and returns the events that the client has not received yet.
-    async fn advance(
-        &mut self,
-        cache: &SnapshotCache,
-        latest: Option<SnapshotResult>,
-    ) -> Vec<Event> {
-        let Some(Ok(snapshot)) = latest else {
-            return Vec::new();
-        };
+    /// Moves the cursor to `snapshot`, and returns the events that the client has not received yet.
+    async fn advance(&mut self, cache: &SnapshotCache, snapshot: &FleetSnapshot) -> Vec<Event> {
         let now = snapshot.view.now;
-        let is_first_read = self.since.is_none();
-        let needs_read = is_first_read || snapshot.full_fingerprint != self.fingerprint;
-        if !needs_read {
+        let is_new_client = self.read_until.is_none();
+        let has_fleet_changed = snapshot.full_fingerprint != self.fingerprint;
+        if !is_new_client && !has_fleet_changed {
             return Vec::new();
         }
-        let since = *self.since.get_or_insert(now);
-        // An event can appear in a snapshot some time after it happened, so the range overlaps the previous read. The
-        // events that both reads return are filtered out below.
+        // A new client's stream starts now, even if the read below fails.
+        let since = *self.read_until.get_or_insert(now);
+        // An event can appear in a snapshot some time after it happened, so the range overlaps the previous read.
         let range = (since.before(EVENT_DELAY_MAX_SECONDS), now);
-        let Ok(events) = cache
-            .events(Language::English, &snapshot, range, None)
-            .await
-        else {
+        let Ok(events) = cache.events(Language::English, snapshot, range, None).await else {
+            // The cursor stays where it is, so the read is retried at the next snapshot.
             return Vec::new();
         };
-        // Advance only after a successful read, so that a failed one is retried at the next snapshot.
+        let unsent = if is_new_client {
+            // These events precede the connection. They are only remembered, so that the next read skips them.
+            Vec::new()
+        } else {
+            self.encode_unsent(&events, now)
+        };
         self.fingerprint = snapshot.full_fingerprint;
-        self.since = Some(now);
-        let previous_events = std::mem::replace(&mut self.events, events);
-        if is_first_read {
-            return Vec::new();
-        }
+        self.read_until = Some(now);
+        self.events = events;
+        unsent
+    }
+
+    /// Encodes the events that the last read did not return. Their ID is `now`, from which a client can resume.
+    fn encode_unsent(&self, events: &[DetailedEvent], now: UtcTime) -> Vec<Event> {
         let id = now.unix_micros().to_string();
-        self.events
+        events
             .iter()
-            .filter(|event| !previous_events.iter().any(|old| is_same_event(old, event)))
+            .filter(|event| !self.events.iter().any(|old| is_same_event(old, event)))
             .filter_map(|event| serde_json::to_string(event).ok())
-            .map(|data| Event::default().id(&id).data(data))
+            .map(|json| Event::default().id(&id).data(json))
             .collect()
     }
 }

@@ -1,5 +1,6 @@
 //! Handles requests for HTML pages: loads the data and passes it to the page's renderer.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
@@ -15,7 +16,7 @@ use super::context::Context;
 use super::events::EventQuery;
 use super::fleet::Filter;
 use super::layout::respond;
-use super::series::{HostData, shifted};
+use super::series::{HostData, add_seconds};
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use super::timeline::History;
 use super::{events, fleet, host, pipeline};
@@ -27,6 +28,7 @@ const SNAPSHOT_LAG_SECONDS: f64 = 10.0;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct HostQuery {
+    /// How far back the history goes.
     span: Span,
 }
 
@@ -37,14 +39,15 @@ pub(super) async fn fleet(
 ) -> Response {
     let snapshot = async {
         if filter == Filter::default() {
+            // While a large fleet is still being read, this returns a partial snapshot with only the hosts' states.
             cache.latest_or_fallback().await
         } else {
-            // Filters need instances and problems, which a partial snapshot lacks.
+            // Filters need instances and problems, so wait for the full snapshot.
             cache.latest().await
         }
     };
     let (snapshot, failover) = tokio::join!(snapshot, cache.failover.latest_or_fallback());
-    // Rendering 10,000 hosts blocks for tens of milliseconds.
+    // Rendering 10,000 hosts takes tens of milliseconds, so let other tasks move to another thread.
     let render = || snapshot.map(|snapshot| fleet::page(cx, &snapshot, &failover, &filter));
     respond(cx, tokio::task::block_in_place(render))
 }
@@ -57,10 +60,12 @@ pub(super) async fn host(
 ) -> Response {
     let page = async {
         let snapshot = cache.latest().await?;
-        let resolved_name = snapshot.host(&name).map(|host| host.host.as_str());
-        let current = cache
-            .hosts(&snapshot, &resolved_name.into_iter().collect())
-            .await?;
+        // The snapshot has no instances, so read this one host again in full. For an unknown name, the set stays empty.
+        let mut names = BTreeSet::new();
+        if let Some(known) = snapshot.host(&name) {
+            names.insert(known.host.as_str());
+        }
+        let current = cache.hosts(&snapshot, &names).await?;
         let Some(view) = current.hosts.first() else {
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
@@ -79,16 +84,17 @@ pub(super) async fn events(
 ) -> Response {
     let page = async {
         let snapshot = cache.latest().await?;
-        let result = match query.times(cx.language, snapshot.view.now) {
+        // An invalid time range is shown on the events page, whereas a database error replaces the whole page.
+        let listing = match query.times(cx.language, snapshot.view.now) {
             Ok(range) => {
                 let events = cache
                     .events(cx.language, &snapshot, range, query.host())
                     .await?;
                 Ok((range, events))
             }
-            Err(error) => Err(error),
+            Err(invalid_range) => Err(invalid_range),
         };
-        Ok(events::page(cx, &snapshot, &query, &result))
+        Ok(events::page(cx, &snapshot, &query, &listing))
     };
     respond(cx, page.await)
 }
@@ -112,25 +118,17 @@ async fn read_history(
 ) -> Result<History, Arc<str>> {
     let name = host.host.as_str();
     let states = cache.states_of(name).await?;
-    // The states were read after `now`, so one may have changed since. Extend the time axis to include that change, but
-    // ignore times too far ahead for the delay to explain.
-    let end = states
-        .iter()
-        .map(|row| row.since)
-        .filter(|at| at.seconds_since(now) < SNAPSHOT_LAG_SECONDS)
-        .fold(now, UtcTime::max);
+    let end = axis_end(&states, now);
     let axis = TimeAxis { span, end };
     let range = (axis.start(), axis.end);
     let changes = cache.changes(range, Some(name)).await?;
     let events = cache
         .events_from_changes(cx.language, snapshot, range, Some(name), &changes)
         .await?;
-    let clock_behind = estimate_clock_behind(host, &states, now).unwrap_or(0.0);
+    let clock_behind_seconds = estimate_clock_behind(host, &states, now).unwrap_or(0.0);
     // Samples are stored with the times of the host's own clock.
-    let by_host_clock = (
-        shifted(range.0, -clock_behind),
-        shifted(range.1, -clock_behind),
-    );
+    let to_host_clock = |at: UtcTime| add_seconds(at, -clock_behind_seconds);
+    let by_host_clock = (to_host_clock(axis.start()), to_host_clock(axis.end));
     let samples = cache.gateway_samples(name, by_host_clock).await?;
     Ok(History {
         axis,
@@ -139,9 +137,19 @@ async fn read_history(
             samples,
             changes,
             states,
-            clock_behind,
+            clock_behind_seconds,
         },
     })
+}
+
+/// Returns where the time axis ends. The states were read after `now`, so one may have changed since, and the axis is
+/// extended to show that change. Times too far ahead for the delay to explain are ignored.
+fn axis_end(states: &[StateRow], now: UtcTime) -> UtcTime {
+    states
+        .iter()
+        .map(|row| row.since)
+        .filter(|changed_at| changed_at.seconds_since(now) < SNAPSHOT_LAG_SECONDS)
+        .fold(now, UtcTime::max)
 }
 
 /// Returns by how many seconds the host's clock is behind the database's, which is negative if it is ahead. Returns
@@ -150,9 +158,11 @@ fn estimate_clock_behind(host: &HostView, states: &[StateRow], now: UtcTime) -> 
     if let Some(behind) = host.clock_behind_seconds {
         return (behind.abs() > CLOCK_OFF_SECONDS).then_some(behind);
     }
-    // The host is not reporting, so use its last reading. By the host's timestamp, that reading has one age, and by the
-    // database's record another. The difference is the clock offset.
+    // The host is not reporting, so compare the two ages of its last reading.
     let last = states.iter().max_by_key(|row| (row.epoch, row.seq))?;
-    let behind = now.seconds_since(last.observed_at) - last.age_seconds;
+    let age_by_host_timestamp = now.seconds_since(last.observed_at);
+    let age_by_database = last.age_seconds;
+    let behind = age_by_host_timestamp - age_by_database;
+    // The states were not read exactly at `now`, so this estimate has a larger error.
     (behind.abs() > SNAPSHOT_LAG_SECONDS).then_some(behind)
 }

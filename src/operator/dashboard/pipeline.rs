@@ -1,5 +1,8 @@
 //! Renders the pipeline page: collector health, clock skew and superseded host keys.
 //!
+//! The *pipeline* carries readings from the hosts' agents through the collectors into the database. String literals
+//! such as `pipeline-healthy` are keys of translated messages.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
@@ -63,17 +66,11 @@ pub(super) fn page(
 
 fn render_collector_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     let now = snapshot.view.now;
-    let state = |collector: &CollectorView| match collector.trouble {
-        Some(_) => {
-            html! { span .lost { (tr!(cx.language, "evidence-unknown-hosts", count = collector.unknown_hosts)) } }
-        }
-        None => html! { span .reachable { (cx.text("pipeline-listening")) } },
-    };
     let rows = html! {
         @for collector in &snapshot.view.collectors {
             tr {
                 th scope="row" translate="no" { (collector.collector) }
-                td { (state(collector)) }
+                td { (render_collector_state(cx, collector)) }
                 td { (collector.hosts) }
                 td { (live_duration(now, Some(collector.age_seconds))) }
                 td { (live_duration(now, collector.heard_seconds)) }
@@ -94,6 +91,17 @@ fn render_collector_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     table(cx, &cx.text("pipeline-collectors"), &columns, &rows)
 }
 
+/// Shows that a collector is listening or, if it has a fault, how many hosts are in an unknown state because of it.
+fn render_collector_state(cx: Context, collector: &CollectorView) -> Markup {
+    html! {
+        @if collector.trouble.is_some() {
+            span .lost { (tr!(cx.language, "evidence-unknown-hosts", count = collector.unknown_hosts)) }
+        } @else {
+            span .reachable { (cx.text("pipeline-listening")) }
+        }
+    }
+}
+
 /// Renders the hosts with clock skew, largest first.
 fn render_clock_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
     let skew = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
@@ -108,7 +116,8 @@ fn render_clock_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
         @for host in &hosts {
             tr {
                 th scope="row" { (host_link(cx, &host.host)) }
-                @let key = if host.clock_behind_seconds > Some(0.0) { "pipeline-behind" } else { "pipeline-ahead" };
+                @let is_behind = host.clock_behind_seconds.is_some_and(|seconds| seconds > 0.0);
+                @let key = if is_behind { "pipeline-behind" } else { "pipeline-ahead" };
                 td { (tr!(cx.language, key, age = age(skew(host)))) }
             }
         }

@@ -31,6 +31,9 @@ const GAP_FACTOR: f64 = 5.0;
 /// three default history intervals.
 const ALWAYS_JOINED_GAP_SECONDS: f64 = 90.0;
 
+/// An outage includes its start but not its end. A sample that belongs before either is placed this much earlier.
+const JUST_BEFORE_SECONDS: f64 = 0.001;
+
 /// A time by the database clock, and a value.
 pub(super) type Point = (UtcTime, f64);
 
@@ -54,6 +57,15 @@ impl Outage {
             until,
             status,
         }
+    }
+
+    /// Returns an outage whose end is not yet known.
+    fn open_ended(from: UtcTime, status: f64) -> Self {
+        Outage::new(from, from, status)
+    }
+
+    fn is_open_ended(&self) -> bool {
+        self.from == self.until
     }
 
     pub(super) fn period(&self) -> Period {
@@ -82,7 +94,7 @@ pub(super) struct HostData {
     pub(super) states: Vec<StateRow>,
     /// The number of seconds by which the host's clock is behind the database's clock. Sample timestamps come from the
     /// host's clock.
-    pub(super) clock_behind: f64,
+    pub(super) clock_behind_seconds: f64,
 }
 
 /// Points joined by a line, which extends horizontally to both ends of the period.
@@ -94,20 +106,40 @@ pub(super) struct Segment {
 
 /// Adds a positive or negative number of seconds.
 #[allow(clippy::cast_possible_truncation)] // The cast saturates.
-pub(super) fn shifted(at: UtcTime, seconds: f64) -> UtcTime {
+pub(super) fn add_seconds(at: UtcTime, seconds: f64) -> UtcTime {
     UtcTime::from_unix_micros(at.unix_micros().saturating_add((seconds * 1e6) as i64))
 }
 
 impl HostData {
     /// Returns the series of each gateway that has data in the range, keyed by the gateway's configured name.
     pub(super) fn gateways(&self, axis: TimeAxis) -> BTreeMap<&str, GatewaySeries> {
+        let mut by_gateway = BTreeMap::new();
+        for (resource, mut series) in self.series_by_resource(axis) {
+            series.prepare_for_drawing(axis);
+            if series.is_empty() {
+                continue;
+            }
+            // A gateway's resource ID has the form `host/gateway`.
+            if let Some((_, gateway)) = resource.split_once('/') {
+                by_gateway.insert(gateway, series);
+            }
+        }
+        by_gateway
+    }
+
+    /// Combines the samples, the status changes and the current states, by resource ID. The current states come last,
+    /// because they supply the end of an outage that the changes have left open.
+    fn series_by_resource(&self, axis: TimeAxis) -> BTreeMap<&str, GatewaySeries> {
         let mut by_resource: BTreeMap<&str, GatewaySeries> = BTreeMap::new();
         for row in &self.samples {
             if let Some(at) = row.at
                 && let Some(value) = row.volume
             {
                 let series = by_resource.entry(&row.resource_id).or_default();
-                series.add(&row.meter, (shifted(at, self.clock_behind), value));
+                series.add_point(
+                    &row.meter,
+                    (add_seconds(at, self.clock_behind_seconds), value),
+                );
             }
         }
         let valid_seconds = self.status_valid_seconds();
@@ -118,7 +150,7 @@ impl HostData {
         for row in &self.states {
             // When the value was last seen, converted to the database's clock. The conversion is inexact, so keep the
             // time from passing the end of the chart or preceding the value's first appearance.
-            let seen = shifted(row.observed_at, self.clock_behind)
+            let seen = add_seconds(row.observed_at, self.clock_behind_seconds)
                 .min(axis.end)
                 .max(row.since);
             by_resource
@@ -126,18 +158,7 @@ impl HostData {
                 .or_default()
                 .add_current(row, seen, axis);
         }
-        let mut by_gateway = BTreeMap::new();
-        for (resource, mut series) in by_resource {
-            series.finish(axis);
-            if series.is_empty() {
-                continue;
-            }
-            // A gateway's resource ID has the form `host/gateway`.
-            if let Some((_, gateway)) = resource.split_once('/') {
-                by_gateway.insert(gateway, series);
-            }
-        }
-        by_gateway
+        by_resource
     }
 
     /// Returns how long a gateway's status stays valid without a newer reading. That depends on the polling interval,
@@ -153,9 +174,16 @@ fn is_status(meter: &str) -> bool {
     meter == meters::GATEWAY_STATUS.name
 }
 
+/// Returns the loss threshold that the agent reports with a loss ratio, or `None` if it is missing or invalid.
+fn reported_threshold(row: &StateRow) -> Option<f64> {
+    let text = row.metadata.get("loss_threshold")?.as_str()?;
+    let ratio: f64 = text.parse().ok()?;
+    (0.0..=1.0).contains(&ratio).then_some(ratio)
+}
+
 impl GatewaySeries {
     /// Adds a point to the loss or round-trip time series. Other meters and impossible values are ignored.
-    fn add(&mut self, meter: &str, point: Point) {
+    fn add_point(&mut self, meter: &str, point: Point) {
         let (_, value) = point;
         if meter == meters::GATEWAY_LOSS_RATIO.name && (0.0..=1.0).contains(&value) {
             self.loss.push(point);
@@ -164,43 +192,38 @@ impl GatewaySeries {
         }
     }
 
-    /// Applies a change of the gateway's status. If the previous status was an outage, the change ends it. If the new
-    /// status is one, an outage of zero length is added, and the next change or the current state later supplies its
-    /// end.
-    ///
-    /// `start` is the start of the chart, and `valid_seconds` is how long a reading stays valid without a newer one.
-    fn add_change(&mut self, row: &ChangeRow, start: UtcTime, valid_seconds: f64) {
-        if let Some((status, last_seen)) = row.before
-            && status != ANSWERED
+    /// Applies a change of the gateway's status, which may end one outage and begin another. `valid_seconds` is how
+    /// long a reading stays valid without a newer one.
+    fn add_change(&mut self, row: &ChangeRow, chart_start: UtcTime, valid_seconds: f64) {
+        if let Some((previous_status, last_seen)) = row.before
+            && previous_status != ANSWERED
         {
             // If the readings stopped before this change, the outage is known only up to the last of them.
             let has_gap = row.since.seconds_since(last_seen) > valid_seconds;
             let end = if has_gap { last_seen } else { row.since };
-            match self.outages.last_mut() {
-                Some(outage) => outage.until = end,
-                // The outage began before the first change in the range.
-                None => self.outages.push(Outage::new(start.min(end), end, status)),
+            if let Some(outage) = self.outages.last_mut() {
+                outage.until = end;
+            } else {
+                // No change in the range began this outage, so draw it from the chart's left edge.
+                let from = chart_start.min(end);
+                self.outages.push(Outage::new(from, end, previous_status));
             }
         }
-        if row.volume != ANSWERED {
-            self.outages
-                .push(Outage::new(row.since, row.since, row.volume));
+        let new_status = row.volume;
+        if new_status != ANSWERED {
+            // The next change, or else the current state, supplies the end.
+            self.outages.push(Outage::open_ended(row.since, new_status));
         }
     }
 
     /// Applies a current state, whose value held from `row.since` until `seen`.
     fn add_current(&mut self, row: &StateRow, seen: UtcTime, axis: TimeAxis) {
-        // Add a point where the value began, or at the left edge of the chart if it began earlier, and another where it
-        // was last seen.
-        self.add(
-            &row.meter,
-            (row.since.max(axis.start()).min(seen), row.volume),
-        );
-        self.add(&row.meter, (seen, row.volume));
+        // A value that began before the chart is drawn from its left edge.
+        let drawn_from = row.since.max(axis.start()).min(seen);
+        self.add_point(&row.meter, (drawn_from, row.volume));
+        self.add_point(&row.meter, (seen, row.volume));
         if row.meter == meters::GATEWAY_LOSS_RATIO.name {
-            let reported = row.metadata.get("loss_threshold");
-            let reported = reported.and_then(|value| value.as_str()?.parse().ok());
-            self.threshold = reported.filter(|ratio| (0.0..=1.0).contains(ratio));
+            self.threshold = reported_threshold(row);
         }
         if is_status(&row.meter) && row.volume != ANSWERED {
             // While the reading is valid, the outage lasts to the end of the chart. Otherwise, it is known only up to
@@ -215,7 +238,7 @@ impl GatewaySeries {
     fn add_current_outage(&mut self, current: Outage) {
         match self.outages.last_mut() {
             // The last change opened this outage, and nothing has ended it.
-            Some(last) if last.from == last.until => last.until = current.until.max(last.from),
+            Some(last) if last.is_open_ended() => last.until = current.until.max(last.from),
             // The changes already show the end of this outage, because they were read after the state.
             Some(last) if last.until > current.from => {}
             _ => self.outages.push(current),
@@ -223,7 +246,7 @@ impl GatewaySeries {
     }
 
     /// Prepares the series for drawing: drops the data before the chart's start, and aligns and sorts the points.
-    fn finish(&mut self, axis: TimeAxis) {
+    fn prepare_for_drawing(&mut self, axis: TimeAxis) {
         self.merge_adjacent_outages();
         self.outages.retain(|outage| outage.until >= axis.start());
         let outages = self.down_periods();
@@ -271,7 +294,7 @@ fn prepare_points(points: &mut Vec<Point>, down_above: f64, outages: &[Period], 
 ///
 /// Samples and outages are timed by different clocks, so a sample of 100% loss might be drawn just before the outage
 /// that it belongs to. A sample within `CLOCK_OFF_SECONDS` of an edge is therefore moved to the side that matches its
-/// value. An outage includes its start but not its end, so "before an edge" is one millisecond earlier.
+/// value.
 fn align_with_outages(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
     let is_near = |edge: UtcTime| edge.seconds_since(at).abs() <= CLOCK_OFF_SECONDS;
     // Find the first outage that has not ended clearly before the sample.
@@ -282,10 +305,10 @@ fn align_with_outages(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime
     let is_closer_to_start = at.seconds_since(from) < until.seconds_since(at);
     if is_down && (is_near(from) || is_near(until)) {
         // A bad sample belongs inside the outage.
-        at.min(until.before(0.001)).max(from)
+        at.min(until.before(JUST_BEFORE_SECONDS)).max(from)
     } else if is_near(from) && is_closer_to_start {
         // A good sample belongs outside, on the closer side.
-        at.min(from.before(0.001))
+        at.min(from.before(JUST_BEFORE_SECONDS))
     } else if is_near(until) {
         at.max(until)
     } else {
@@ -301,51 +324,84 @@ pub(super) fn segments(
     axis: TimeAxis,
 ) -> Vec<Segment> {
     let bucket_seconds = axis.span.seconds() / BUCKETS;
-    // The longest time between two points that a line may bridge.
-    let gap_max =
-        (GAP_FACTOR * median_spacing(points).max(bucket_seconds)).max(ALWAYS_JOINED_GAP_SECONDS);
-    let edges: Vec<UtcTime> = outages
-        .iter()
-        .flat_map(|(from, until)| [*from, *until])
-        .collect();
-    // Counts the edges up to a time. If two times have the same count, no outage starts or ends between them.
-    // `breaks_passed` below works in the same way.
-    let edges_passed = |at: UtcTime| edges.partition_point(|edge| *edge <= at);
-    // A line breaks in the middle of each period without data.
-    let mut breaks: Vec<UtcTime> = no_data
-        .iter()
-        .map(|(from, until)| until.before(until.seconds_since(*from) / 2.0))
-        .collect();
-    breaks.sort_unstable();
-    let breaks_passed = |at: UtcTime| breaks.partition_point(|middle| *middle < at);
-    let is_continuous = |earlier: UtcTime, later: UtcTime| {
-        later.seconds_since(earlier) <= gap_max && breaks_passed(earlier) == breaks_passed(later)
-    };
+    let usual_gap_seconds = median_spacing(points).max(bucket_seconds);
+    let gap_max_seconds = (GAP_FACTOR * usual_gap_seconds).max(ALWAYS_JOINED_GAP_SECONDS);
+    let breaks = LineBreaks::new(outages, no_data, gap_max_seconds);
 
-    let runs = points.chunk_by(|&(earlier, _), &(later, _)| {
-        edges_passed(earlier) == edges_passed(later) && is_continuous(earlier, later)
-    });
     let mut segments = Vec::new();
-    for run in runs {
+    for run in points.chunk_by(|&(earlier, _), &(later, _)| breaks.can_join(earlier, later)) {
         let (Some(&(first, _)), Some(&(last, _))) = (run.first(), run.last()) else {
             continue;
         };
-        // Extend the segment to the neighbouring edges of outages, unless data is missing in between.
-        let (edges_before, edges_after) = edges.split_at(edges_passed(first));
-        let from = match edges_before.last() {
-            Some(&edge) if is_continuous(edge, first) => edge,
-            _ => first,
-        };
-        let until = match edges_after.first() {
-            Some(&edge) if is_continuous(last, edge) => edge,
-            _ => last,
-        };
         segments.push(Segment {
-            period: (from, until),
+            period: breaks.extend_to_edges(first, last),
             points: peak_per_bucket(run, bucket_seconds),
         });
     }
     segments
+}
+
+/// Decides where a chart line is interrupted.
+struct LineBreaks {
+    /// The start and the end of each outage, oldest first.
+    outage_edges: Vec<UtcTime>,
+    /// The middle of each period without data, oldest first.
+    no_data_midpoints: Vec<UtcTime>,
+    /// The longest time between two points that a line may bridge.
+    gap_max_seconds: f64,
+}
+
+impl LineBreaks {
+    fn new(outages: &[Period], no_data: &[Period], gap_max_seconds: f64) -> Self {
+        let outage_edges = outages
+            .iter()
+            .flat_map(|(from, until)| [*from, *until])
+            .collect();
+        let mut no_data_midpoints: Vec<UtcTime> = no_data
+            .iter()
+            .map(|(from, until)| until.before(until.seconds_since(*from) / 2.0))
+            .collect();
+        no_data_midpoints.sort_unstable();
+        LineBreaks {
+            outage_edges,
+            no_data_midpoints,
+            gap_max_seconds,
+        }
+    }
+
+    /// Whether a line may connect points at these two times.
+    fn can_join(&self, earlier: UtcTime, later: UtcTime) -> bool {
+        let crosses_edge = self.count_edges_up_to(earlier) != self.count_edges_up_to(later);
+        !crosses_edge && self.has_data_between(earlier, later)
+    }
+
+    /// Widens the period from `first` to `last` to the neighbouring edges of outages, unless data is missing between.
+    fn extend_to_edges(&self, first: UtcTime, last: UtcTime) -> Period {
+        let (edges_before, edges_after) = self.outage_edges.split_at(self.count_edges_up_to(first));
+        let from = match edges_before.last() {
+            Some(&edge) if self.has_data_between(edge, first) => edge,
+            _ => first,
+        };
+        let until = match edges_after.first() {
+            Some(&edge) if self.has_data_between(last, edge) => edge,
+            _ => last,
+        };
+        (from, until)
+    }
+
+    fn has_data_between(&self, earlier: UtcTime, later: UtcTime) -> bool {
+        let is_gap_short = later.seconds_since(earlier) <= self.gap_max_seconds;
+        is_gap_short && self.count_midpoints_before(earlier) == self.count_midpoints_before(later)
+    }
+
+    fn count_edges_up_to(&self, at: UtcTime) -> usize {
+        self.outage_edges.partition_point(|edge| *edge <= at)
+    }
+
+    fn count_midpoints_before(&self, at: UtcTime) -> usize {
+        self.no_data_midpoints
+            .partition_point(|midpoint| *midpoint < at)
+    }
 }
 
 /// Returns the highest point in each time bucket.
@@ -377,7 +433,7 @@ mod tests {
     use super::*;
 
     fn at(seconds: f64) -> UtcTime {
-        shifted(UtcTime::from_unix_micros(0), seconds)
+        add_seconds(UtcTime::from_unix_micros(0), seconds)
     }
 
     fn axis(span: Span) -> TimeAxis {
@@ -437,7 +493,7 @@ mod tests {
                 .collect(),
             changes: changes.to_vec(),
             states: Vec::new(),
-            clock_behind: 0.0,
+            clock_behind_seconds: 0.0,
         }
     }
 
@@ -510,7 +566,7 @@ mod tests {
             &[(130.0, 0.0), (159.9, 1.0), (189.9, 0.0)],
             &[change(40.0, 1.0, 39.0), change(70.0, 0.0, 69.0)],
         );
-        data.clock_behind = -120.0;
+        data.clock_behind_seconds = -120.0;
         assert_eq!(
             line(&data, &[]),
             [

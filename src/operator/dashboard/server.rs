@@ -47,8 +47,9 @@ pub struct Dashboard {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     access: Arc<Access>,
-    connection: Secret,
+    database_url: Secret,
     extra_routes: Router,
+    /// Shown above every page.
     banner: Option<Banner>,
 }
 
@@ -65,7 +66,7 @@ impl Dashboard {
             listener,
             tls,
             access: Access::new(&settings.dashboard),
-            connection: settings.database.connection.clone(),
+            database_url: settings.database.connection.clone(),
             extra_routes: Router::new(),
             banner: None,
         })
@@ -82,7 +83,7 @@ impl Dashboard {
 
     /// Serves until the runtime ends.
     pub async fn serve(self) -> Infallible {
-        let cache = Arc::new(SnapshotCache::new(&self.connection));
+        let cache = Arc::new(SnapshotCache::new(&self.database_url));
         let routes =
             build_router(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
         tokio::select! {
@@ -114,6 +115,7 @@ async fn accept_connections(
             match tls {
                 None => handle_connection(stream, peer, routes).await,
                 Some(tls) => {
+                    // A connection whose handshake fails or times out is simply closed.
                     if let Ok(Ok(stream)) = timeout(HEADER_TIMEOUT, tls.accept(stream)).await {
                         handle_connection(stream, peer, routes).await;
                     }
@@ -131,6 +133,7 @@ async fn handle_connection(
 ) {
     let routes = TowerToHyperService::new(routes);
     let service = service_fn(move |mut request: Request<Incoming>| {
+        // The access check needs the client's address.
         request.extensions_mut().insert(peer);
         routes.call(request)
     });

@@ -135,10 +135,7 @@ impl SnapshotCache {
             let result = match self.poll_once(&mut tracker, began).await {
                 Ok(Some(snapshot)) => Some(Ok(snapshot)),
                 // Nothing has changed, so the previous snapshot is still current.
-                Ok(None) => match self.last_result() {
-                    Some(Ok(snapshot)) => Some(Ok(snapshot.with_renewed_check_time())),
-                    other => other,
-                },
+                Ok(None) => self.renewed_last_result(),
                 Err(error) => {
                     // The tracker may have missed changes, so start again with a full read. The longer the failed
                     // attempt took, the longer the database is left alone.
@@ -177,9 +174,9 @@ impl SnapshotCache {
         // The lock is held throughout, so that concurrent requests build only one partial snapshot between them.
         let mut partial = self.partial_snapshot.lock().await;
         let began = clock::now();
-        let recent_partial = partial.clone();
-        let recent_partial =
-            recent_partial.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
+        let recent_partial = partial
+            .clone()
+            .filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
         // If a recent partial snapshot exists, another request has just timed out waiting for the full snapshot. Don't
         // wait again.
         let wait = if recent_partial.is_some() {
@@ -202,11 +199,9 @@ impl SnapshotCache {
 
     /// Builds a snapshot that has only the hosts' liveness and storage connectivity.
     async fn read_partial_snapshot(&self) -> SnapshotResult {
-        let read = async {
-            let database = self.database().await?;
-            Ok((database.fleet_in_brief().await?, database.liveness().await?))
-        };
-        let (fleet, liveness) = read.await.map_err(|error| describe_error(&error))?;
+        let database = self.request_database().await?;
+        let fleet = describe_if_error(database.fleet_in_brief().await)?;
+        let liveness = describe_if_error(database.liveness().await)?;
         let build = move || {
             FleetSnapshot::new(Overview {
                 status: FleetStatus::new(&fleet, liveness),
@@ -221,9 +216,13 @@ impl SnapshotCache {
         Ok(Arc::new(snapshot))
     }
 
-    /// Returns the result of the latest poll, however old it is.
-    fn last_result(&self) -> Option<SnapshotResult> {
-        self.newest.borrow().clone()
+    /// Returns the result of the previous poll. If that is a snapshot, the copy is marked as checked just now.
+    fn renewed_last_result(&self) -> Option<SnapshotResult> {
+        let last_result = self.newest.borrow().clone();
+        match last_result {
+            Some(Ok(snapshot)) => Some(Ok(snapshot.with_renewed_check_time())),
+            error_or_none => error_or_none,
+        }
     }
 
     /// Returns the newest snapshot if it is recent enough, or else waits for the next one.
@@ -248,9 +247,11 @@ impl SnapshotCache {
         snapshot: &FleetSnapshot,
         names: &BTreeSet<&str>,
     ) -> Result<FleetStatus, Arc<str>> {
+        // The database stores rows under the name of the agent that reported them, so look up the hosts' agents.
         let agents = snapshot.index.agents(|host| names.contains(host));
-        let finish = |read: Selection, liveness| read.into_hosts(names, &snapshot.view, liveness);
-        self.read_agents(snapshot, &agents, finish).await
+        let build_status =
+            |rows: Selection, liveness| rows.into_hosts(names, &snapshot.view, liveness);
+        self.read_agents(snapshot, &agents, build_status).await
     }
 
     /// Reads the current status of the whole fleet, with all instances.
@@ -260,13 +261,13 @@ impl SnapshotCache {
             .await
     }
 
-    /// Reads the rows that these agents report, `CHUNK_HOSTS` agents at a time. `finish` builds the status from the
-    /// rows. Reads of more than one chunk take turns, which limits the memory that concurrent requests use.
+    /// Reads the rows that these agents report, `CHUNK_HOSTS` agents at a time, and passes them to `build_status`.
+    /// Reads of more than one chunk take turns, which limits the memory that concurrent requests use.
     async fn read_agents(
         &self,
         snapshot: &FleetSnapshot,
         agents: &[String],
-        finish: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
+        build_status: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
     ) -> Result<FleetStatus, Arc<str>> {
         let _bulk_guard = if agents.len() > CHUNK_HOSTS {
             Some(self.bulk_read.lock().await)
@@ -274,19 +275,18 @@ impl SnapshotCache {
             None
         };
         let mut selection = Selection::new(snapshot.view.now);
-        let read = async {
-            let database = self.database().await?;
-            if agents.is_empty() {
-                // Run one query with an empty list to get the current time and the collectors.
-                selection.add(&database.fleet_of(&[]).await?, &snapshot.contested);
-            }
-            for names in agents.chunks(CHUNK_HOSTS) {
-                selection.add(&database.fleet_of(names).await?, &snapshot.contested);
-            }
-            database.liveness().await
-        };
-        let liveness = read.await.map_err(|error| describe_error(&error))?;
-        Ok(block_in_place(|| finish(selection, liveness)))
+        let database = self.request_database().await?;
+        if agents.is_empty() {
+            // Run one query with an empty list to get the current time and the collectors.
+            let rows = describe_if_error(database.fleet_of(&[]).await)?;
+            selection.add(&rows, &snapshot.contested);
+        }
+        for names in agents.chunks(CHUNK_HOSTS) {
+            let rows = describe_if_error(database.fleet_of(names).await)?;
+            selection.add(&rows, &snapshot.contested);
+        }
+        let liveness = describe_if_error(database.liveness().await)?;
+        Ok(block_in_place(|| build_status(selection, liveness)))
     }
 
     /// Returns the events in a time range, newest first, optionally for one host.
@@ -312,10 +312,8 @@ impl SnapshotCache {
         host: Option<&str>,
         changes: &[ChangeRow],
     ) -> Result<Vec<DetailedEvent>, Arc<str>> {
-        let notifications = async { self.database().await?.notifications(range).await };
-        let notifications = notifications
-            .await
-            .map_err(|error| describe_error(&error))?;
+        let database = self.request_database().await?;
+        let notifications = describe_if_error(database.notifications(range).await)?;
         let events = ha_status::events_in(
             language,
             &snapshot.view,
@@ -328,19 +326,19 @@ impl SnapshotCache {
             changes,
             &notifications,
         );
-        // The snapshot has no instances, so read those of the hosts that lost their storage.
-        let lost: BTreeSet<&str> = events
+        // The details of a storage loss need the host's instances, which the snapshot lacks.
+        let lost_hosts: BTreeSet<&str> = events
             .iter()
             .filter(|event| event.kind == EventKind::StorageLost)
             .flat_map(|event| &event.hosts)
             .map(String::as_str)
             .collect();
-        let lost_status = if lost.is_empty() {
+        let status_with_instances = if lost_hosts.is_empty() {
             None
         } else {
-            Some(self.hosts(snapshot, &lost).await?)
+            Some(self.hosts(snapshot, &lost_hosts).await?)
         };
-        let hosts = lost_status.as_ref().unwrap_or(&snapshot.view);
+        let hosts = status_with_instances.as_ref().unwrap_or(&snapshot.view);
         Ok(ha_status::with_details(
             language, hosts, events, changes, range.1,
         ))
@@ -352,20 +350,20 @@ impl SnapshotCache {
         range: (UtcTime, UtcTime),
         host: Option<&str>,
     ) -> Result<Vec<ChangeRow>, Arc<str>> {
-        let changes = async { self.database().await?.changes(range, host).await };
-        changes.await.map_err(|error| describe_error(&error))
+        let database = self.request_database().await?;
+        describe_if_error(database.changes(range, host).await)
     }
 
     /// Reads all current states that a host reports.
     pub(super) async fn states_of(&self, host: &str) -> Result<Vec<StateRow>, Arc<str>> {
-        let states = async { self.database().await?.states_of(host).await };
-        states.await.map_err(|error| describe_error(&error))
+        let database = self.request_database().await?;
+        describe_if_error(database.states_of(host).await)
     }
 
     /// Returns the hosts that authenticate with each key, by key number.
     pub(super) async fn key_users(&self) -> Result<BTreeMap<u32, Vec<String>>, Arc<str>> {
-        let uses = async { self.database().await?.host_key_uses().await };
-        let uses = uses.await.map_err(|error| describe_error(&error))?;
+        let database = self.request_database().await?;
+        let uses = describe_if_error(database.host_key_uses().await)?;
         Ok(key_users(uses))
     }
 
@@ -375,19 +373,18 @@ impl SnapshotCache {
         host: &str,
         range: (UtcTime, UtcTime),
     ) -> Result<Vec<FigureRow>, Arc<str>> {
-        let samples = async {
-            let database = self.database().await?;
-            let all = database.gateway_figures(host, range, EVERY_SAMPLE).await?;
-            match stride_needed(&all, range.1) {
-                Some(stride) => database.gateway_figures(host, range, stride.into()).await,
-                None => Ok(all),
-            }
+        let database = self.request_database().await?;
+        let all = describe_if_error(database.gateway_figures(host, range, EVERY_SAMPLE).await)?;
+        let (_, range_end) = range;
+        let Some(stride) = stride_needed(&all, range_end) else {
+            return Ok(all);
         };
-        samples.await.map_err(|error| describe_error(&error))
+        describe_if_error(database.gateway_figures(host, range, stride.into()).await)
     }
 
-    async fn database(&self) -> Result<&Database, StoreError> {
-        self.open(&self.database).await
+    /// Returns the connection for HTTP requests.
+    async fn request_database(&self) -> Result<&Database, Arc<str>> {
+        describe_if_error(self.open(&self.database).await)
     }
 
     /// Returns the connection in `database`, which is opened on first use.
@@ -403,9 +400,12 @@ impl SnapshotCache {
     }
 }
 
-/// Returns n such that every n-th sample up to `range_end` makes at most about `SAMPLES_MAX`, judging by the range's
-/// first `samples`. Returns `None` if there are few enough to show them all.
+/// Returns the n for which every n-th sample up to `range_end` makes at most about `SAMPLES_MAX` samples. Returns
+/// `None` if no downsampling is needed. `samples` are the first samples of the range.
 fn stride_needed(samples: &[FigureRow], range_end: UtcTime) -> Option<i32> {
+    if samples.len() <= SAMPLES_MAX {
+        return None;
+    }
     let first_at = samples.first()?.at?;
     let limit_reached_at = samples.get(SAMPLES_MAX)?.at?;
     // Estimate how many times too many samples the range holds. For example, if the first `SAMPLES_MAX` samples cover
@@ -416,6 +416,11 @@ fn stride_needed(samples: &[FigureRow], range_end: UtcTime) -> Option<i32> {
         .find(|stride| f64::from(*stride) >= excess);
     let [.., widest] = STRIDES;
     Some(sufficient.unwrap_or(widest))
+}
+
+/// Turns a database error into the text that a page or an API response shows.
+fn describe_if_error<T>(result: Result<T, StoreError>) -> Result<T, Arc<str>> {
+    result.map_err(|error| describe_error(&error))
 }
 
 fn describe_error(error: &StoreError) -> Arc<str> {
@@ -435,6 +440,7 @@ impl FleetSnapshot {
         let fingerprint = hasher.finish();
         // `finish` does not reset the hasher, so `full_fingerprint` covers everything above as well.
         index.states_digest().hash(&mut hasher);
+        let full_fingerprint = hasher.finish();
         FleetSnapshot {
             is_partial: false,
             problem_groups: ha_status::problem_groups_in(
@@ -446,7 +452,7 @@ impl FleetSnapshot {
             .into(),
             chinese: Arc::default(),
             fingerprint,
-            full_fingerprint: hasher.finish(),
+            full_fingerprint,
             checked_at: clock::now(),
             view: Arc::new(view),
             index: Arc::new(index),
@@ -492,11 +498,14 @@ impl FleetSnapshot {
 
     /// Finds a host by any unambiguous spelling of its name.
     pub(super) fn host(&self, name: &str) -> Option<&HostView> {
-        let find = |name: &str| self.view.hosts.iter().find(|host| host.host == name);
-        find(name).or_else(|| match self.view.resolve(name) {
-            Resolved::Host(name) => find(name),
+        let find_exact = |name: &str| self.view.hosts.iter().find(|host| host.host == name);
+        if let Some(host) = find_exact(name) {
+            return Some(host);
+        }
+        match self.view.resolve(name) {
+            Resolved::Host(reported_name) => find_exact(reported_name),
             _ => None,
-        })
+        }
     }
 
     /// The details of a host that runs an agent.

@@ -38,8 +38,8 @@ struct StateBar {
     failures: &'static [EventKind],
     /// The CSS class in which those events are drawn.
     failure_class: &'static str,
-    /// A period without data that applies only to this bar.
-    unknown: Option<Period>,
+    /// A period without data that applies only to this bar, such as the time since libvirt's last report.
+    own_no_data: Option<Period>,
 }
 
 impl History {
@@ -67,7 +67,8 @@ impl History {
         }
     }
 
-    fn period(&self, event: &Event) -> Period {
+    /// Returns the period of an event. One that has not ended lasts to the end of the range.
+    fn period_of(&self, event: &Event) -> Period {
         (event.at, event.until.unwrap_or(self.axis.end))
     }
 
@@ -83,7 +84,7 @@ impl History {
         let start = self.axis.start();
         let mut periods: Vec<Period> = self
             .events_of(&NOT_REPORTING)
-            .map(|event| self.period(event))
+            .map(|event| self.period_of(event))
             .collect();
         let first_heartbeat = self
             .data
@@ -104,26 +105,26 @@ impl History {
     fn state_bars(&self, host: &HostView) -> Vec<StateBar> {
         let end = self.axis.end;
         let whole_range = (self.axis.start(), end);
-        let last_seconds = |seconds: f64| (end.before(seconds), end);
+        let final_period_of = |seconds: f64| (end.before(seconds), end);
 
         let is_storage_unknown = host.storage.verdict == StorageState::Unknown;
-        let storage_state_period = host
-            .storage
-            .verdict_seconds
-            .map_or(whole_range, last_seconds);
+        let storage_state_period = match host.storage.verdict_seconds {
+            Some(seconds_in_state) => final_period_of(seconds_in_state),
+            None => whole_range,
+        };
         let was_never_seen = host.heard_seconds.is_none();
         let mut bars = vec![
             StateBar {
                 label_key: "column-storage",
                 failures: &[EventKind::StorageLost],
                 failure_class: "failed",
-                unknown: is_storage_unknown.then_some(storage_state_period),
+                own_no_data: is_storage_unknown.then_some(storage_state_period),
             },
             StateBar {
                 label_key: "history-reporting",
                 failures: &NOT_REPORTING,
                 failure_class: "missing",
-                unknown: was_never_seen.then_some(whole_range),
+                own_no_data: was_never_seen.then_some(whole_range),
             },
         ];
         if let Some(libvirt) = &host.hypervisor {
@@ -131,7 +132,7 @@ impl History {
                 label_key: "history-libvirt",
                 failures: &[EventKind::HypervisorSilent],
                 failure_class: "failed",
-                unknown: libvirt.stale.then(|| last_seconds(libvirt.age_seconds)),
+                own_no_data: libvirt.stale.then(|| final_period_of(libvirt.age_seconds)),
             });
         }
         bars
@@ -144,11 +145,11 @@ impl History {
             span { (cx.text(bar.label_key)) }
             svg aria-hidden="true" {
                 rect .ok width="100%" height="100%" {}
-                @for period in no_data.iter().chain(&bar.unknown) {
+                @for period in no_data.iter().chain(&bar.own_no_data) {
                     (axis.period("nodata", *period, &cx.text("legend-no-data")))
                 }
                 @for event in self.events_of(bar.failures) {
-                    (axis.period(bar.failure_class, self.period(event), &event.words))
+                    (axis.period(bar.failure_class, self.period_of(event), &event.words))
                 }
             }
         }
@@ -176,10 +177,11 @@ impl History {
         let mut gateways: Vec<_> = self.data.gateways(axis).into_iter().collect();
         let count = gateways.len();
         let is_truncated = count > CHARTED_MAX;
-        // If not all gateways get a chart, those with outages come first.
-        gateways.sort_by_cached_key(|(name, series)| {
-            (is_truncated && series.outages.is_empty(), natural_key(name))
-        });
+        gateways.sort_by_cached_key(|(name, _)| natural_key(name));
+        if is_truncated {
+            // Not all gateways get a chart, so move those without outages to the end.
+            gateways.sort_by_key(|(_, series)| series.outages.is_empty());
+        }
         let charts = gateways
             .iter()
             .take(CHARTED_MAX)

@@ -37,8 +37,9 @@ struct Step {
     done_if: Code,
     /// The findings that show that the step is open. They take precedence over `done_if`.
     open_if: &'static [Code],
-    /// Whether the step may be done even if none of those findings was reported.
-    may_be_done_unseen: bool,
+    /// Decides the case in which none of those findings was reported. Normally, the step then counts as open. If this
+    /// is set, the check may just not have run, so the progress is unknown.
+    is_absence_inconclusive: bool,
 }
 
 impl Step {
@@ -47,7 +48,7 @@ impl Step {
             Progress::Open
         } else if has_any(diagnoses, &[self.done_if]) {
             Progress::Done
-        } else if self.may_be_done_unseen || is_database_unreadable(diagnoses) {
+        } else if self.is_absence_inconclusive || is_database_unreadable(diagnoses) {
             Progress::Unknown
         } else {
             Progress::Open
@@ -90,49 +91,56 @@ fn setup_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [Step; 8] {
             instruction: "create or migrate the database's tables",
             done_if: Code::schema_ok,
             open_if: &[Code::schema_outdated],
-            may_be_done_unseen: has(Code::schema_newer),
+            // This release cannot judge a newer schema.
+            is_absence_inconclusive: has(Code::schema_newer),
         },
         Step {
             instruction: "get every compute node to report without a problem; see `compute-ha status`",
             done_if: Code::hosts_ok,
             open_if: &[],
-            may_be_done_unseen: false,
+            is_absence_inconclusive: false,
         },
         Step {
             instruction: Code::auto_without_keys.remedy,
             done_if: Code::host_keys_ok,
             open_if: &[Code::host_keys_missing],
-            may_be_done_unseen: has(Code::key_file_ok),
+            // The keys exist, but no finding shows whether the hosts use them.
+            is_absence_inconclusive: has(Code::key_file_ok),
         },
         Step {
             instruction: "get compute-ha-decider to run on two controllers",
             done_if: Code::decider_ok,
             open_if: &[],
-            may_be_done_unseen: has(Code::decider_leaderless),
+            // Deciders are running, and a takeover may be in progress.
+            is_absence_inconclusive: has(Code::decider_leaderless),
         },
         Step {
             instruction: "give the decider its rights in OpenStack with `compute-ha setup ADMIN_FILE`",
             done_if: Code::rights_ok,
             open_if: &[Code::rights_denied],
-            may_be_done_unseen: has_decider,
+            // The decider tests its own rights, and may not have reported yet.
+            is_absence_inconclusive: has_decider,
         },
         Step {
             instruction: Code::accounts_shared.remedy,
             done_if: Code::accounts_ok,
             open_if: &[Code::accounts_shared],
-            may_be_done_unseen: has(Code::accounts_unchecked),
+            is_absence_inconclusive: has(Code::accounts_unchecked),
         },
         Step {
             instruction: "give every host a verified fence device with `compute-ha import-devices FILE`",
             done_if: Code::device_checks_ok,
             open_if: &DEVICES_LACKING,
-            may_be_done_unseen: has(Code::devices_file_ok) || has(Code::devices_file_unchecked),
+            // A devices file may be in place, and its devices not checked yet.
+            is_absence_inconclusive: has(Code::devices_file_ok)
+                || has(Code::devices_file_unchecked),
         },
         Step {
             instruction: "close the gaps that `compute-ha coverage` lists",
             done_if: Code::coverage_ok,
             open_if: &[Code::coverage_gaps],
-            may_be_done_unseen: has_decider,
+            // The decider makes the coverage report, and may not have made one yet.
+            is_absence_inconclusive: has_decider,
         },
     ]
 }

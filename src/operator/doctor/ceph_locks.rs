@@ -26,6 +26,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     let (clusters, hosts) = controller
         .runtime
         .block_on(async { tokio::join!(file.ceph_clients(), read_compute_hosts(controller)) });
+    // `clusters` has one entry for each Ceph login in the devices file.
     if clusters.is_empty() {
         findings.extend(judge_missing_login(hosts.as_deref()));
         return;
@@ -45,8 +46,9 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 /// Warns that the decider has no Ceph login, unless no host uses Ceph. `hosts` is `None` if they could not be read.
 fn judge_missing_login(hosts: Option<&[Host]>) -> Option<Diagnosis> {
     let Some(hosts) = hosts else {
-        // Without a login, a failover is only slower, so this is never more than a warning.
-        return Some(hosts_unreadable().tolerated_if(true));
+        // Without a login, a failover is only slower.
+        let is_only_a_warning = true;
+        return Some(hosts_unreadable().tolerated_if(is_only_a_warning));
     };
     if !hosts.iter().any(uses_ceph) {
         return None;
@@ -68,6 +70,7 @@ fn addresses_of(hosts: &[Host]) -> BTreeSet<IpAddr> {
         .collect()
 }
 
+/// Whether the host reports the ID of a Ceph cluster, or monitors a Ceph cluster as its storage.
 fn uses_ceph(host: &Host) -> bool {
     let probes_ceph = host
         .gateways
@@ -84,28 +87,31 @@ async fn read_compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
         .ok()?;
     let mut evidence = Evidence::new(Topology::from(&settings.decider));
     let mut hosts = BTreeMap::new();
+    // `read` stores its result in `hosts`.
     let result = evidence.read(&database, &mut hosts, BTreeSet::new()).await;
     database.close().await;
-    result.ok()?;
+    if result.is_err() {
+        return None;
+    }
     Some(hosts.into_values().filter(|host| host.is_compute).collect())
 }
 
 /// Reports whether the Ceph users that are connected from the compute nodes may break locks. Nova's Ceph user is among
 /// them while any guest runs.
 fn judge_lock_rights(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
-    let (able, unable): (Vec<&CephClient>, Vec<&CephClient>) = clients
+    let (permitted, denied): (Vec<&CephClient>, Vec<&CephClient>) = clients
         .iter()
         .filter(|client| nodes.contains(&client.address.ip()))
         .partition(|client| client.may_break_locks());
-    let able = user_names(&able);
-    let unable = user_names(&unable);
-    if !unable.is_empty() {
+    let permitted_users = user_names(&permitted);
+    let denied_users = user_names(&denied);
+    if !denied_users.is_empty() {
         let effect = "so its guests cannot write after a failover";
         Code::ceph_user_unable.found(format!(
-            "ceph {cluster}: {unable} may not break locks, {effect}"
+            "ceph {cluster}: {denied_users} may not break locks, {effect}"
         ))
-    } else if !able.is_empty() {
-        Code::ceph_locks_ok.found(format!("ceph {cluster}: {able} may break locks"))
+    } else if !permitted_users.is_empty() {
+        Code::ceph_locks_ok.found(format!("ceph {cluster}: {permitted_users} may break locks"))
     } else {
         Code::ceph_unused.found(format!("no compute node is connected to ceph {cluster}"))
     }

@@ -20,10 +20,14 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         return;
     };
     match ready::readiness_problems(address) {
-        Ok(lines) if lines.is_empty() => {
+        Ok(problems) if problems.is_empty() => {
             findings.add(Code::collector_ready.found("the collector is ready"));
         }
-        Ok(lines) => findings.extend(lines.iter().map(|line| Code::collector_unready.found(line))),
+        Ok(problems) => {
+            for problem in &problems {
+                findings.add(Code::collector_unready.found(problem));
+            }
+        }
         Err(error) => {
             let code = match error.kind() {
                 ErrorKind::ConnectionRefused => Code::collector_not_running,
@@ -36,8 +40,10 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         }
     }
     if settings.udp_address.is_some() {
-        let granted = ready::metric(address, BUFFER_METRIC);
-        findings.add(judge_receive_buffer(granted.ok().flatten()).filling("BYTES", RECEIVE_BUFFER));
+        // A failed request is treated like a missing metric.
+        let granted_bytes = ready::metric(address, BUFFER_METRIC).ok().flatten();
+        // The remedy has the placeholder BYTES for the size to allow.
+        findings.add(judge_receive_buffer(granted_bytes).filling("BYTES", RECEIVE_BUFFER));
     }
 }
 
@@ -47,7 +53,7 @@ fn judge_receive_buffer(granted: Option<f64>) -> Diagnosis {
         return Code::udp_buffer_unchecked
             .found("the collector does not report its receive buffer size");
     };
-    // Linux reports twice the requested size.
+    // Linux doubles the size that it grants, to allow for its own bookkeeping.
     let share = granted / 2.0 / requested as f64;
     let found = format!(
         "the kernel granted {:.0} % of the requested {requested}-byte UDP receive buffer",

@@ -22,21 +22,28 @@ const TESTED_THROUGH_NOVA: [Code; 3] = [
 /// Returns the findings with their final verdicts.
 pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec<Diagnosis> {
     let has = |code| diagnoses.iter().any(|diagnosis| diagnosis.is(code));
-    let are_rights_confirmed = has(Code::rights_ok) && !has(Code::coverage_slow);
-    let was_openstack_asked = has(Code::openstack_ok);
-    let weigh_diagnosis = |diagnosis: Diagnosis| {
-        // The leader's test of its rights covers these services, provided that its report is new.
-        let is_covered_by_rights = diagnosis.is_any(&TESTED_THROUGH_NOVA) && are_rights_confirmed;
-        // A slow report is tolerable if this command has asked the OpenStack services itself.
-        let is_covered_by_requests = diagnosis.is(Code::coverage_slow) && was_openstack_asked;
-        let diagnosis = diagnosis.tolerated_if(is_covered_by_rights || is_covered_by_requests);
-        if is_failover_enabled {
-            diagnosis.with_failover_enabled()
+    let is_report_new = !has(Code::coverage_slow);
+    let has_leader_just_reached_services = has(Code::rights_ok) && is_report_new;
+    let has_doctor_reached_services = has(Code::openstack_ok);
+
+    let mut weighed = Vec::new();
+    for diagnosis in diagnoses {
+        let is_harmless = if diagnosis.is_any(&TESTED_THROUGH_NOVA) {
+            has_leader_just_reached_services
+        } else if diagnosis.is(Code::coverage_slow) {
+            // A late report could mean that OpenStack hangs, unless this command has had answers from it.
+            has_doctor_reached_services
         } else {
-            diagnosis
+            false
+        };
+        let mut diagnosis = diagnosis.tolerated_if(is_harmless);
+        if is_failover_enabled {
+            // This raises the warnings about faults that would stop a failover to failures.
+            diagnosis = diagnosis.with_failover_enabled();
         }
-    };
-    diagnoses.into_iter().map(weigh_diagnosis).collect()
+        weighed.push(diagnosis);
+    }
+    weighed
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use ha_support::text::counted;
 use crate::coverage_text::failure_name;
 
 /// Maximum number of hosts named in one finding.
-const NAMED: usize = 5;
+const NAMES_SHOWN: usize = 5;
 
 /// Protection gaps that cause no warning here, because an operator chose them or another finding already reports them.
 const EXPECTED_GAPS: [Reason; 4] = [
@@ -30,6 +30,10 @@ const EXPECTED_GAPS: [Reason; 4] = [
     Reason::Excused,
     Reason::OpenIncident,
 ];
+
+/// Cloud-wide warnings that are not repeated here. The lease's finding names the mode, and [`judge_rights`] reports the
+/// missing rights.
+const REPORTED_ELSEWHERE: [Reason; 2] = [Reason::ObserveMode, Reason::LimitedRights];
 
 /// Whether a report still describes the cloud.
 #[derive(Clone, Copy, PartialEq)]
@@ -69,7 +73,8 @@ pub(super) fn findings(
         );
         findings.extend(cloud_warnings(summary));
     }
-    if freshness == Freshness::Outdated || latest.error.is_some() {
+    let may_have_changed_since = freshness == Freshness::Outdated || latest.error.is_some();
+    if may_have_changed_since {
         findings.retain(|diagnosis| diagnosis.severity != Severity::Pass);
     }
     findings
@@ -99,14 +104,15 @@ pub(super) fn instance_count(summary: &Summary) -> usize {
 
 /// Reports whether the leader has its OpenStack rights. `age` is the report's age as text, such as `5 s ago`.
 fn judge_rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
+    // A leader of an earlier release reports no rights at all.
     if summary.rights.is_empty() {
         return vec![Code::rights_unchecked.found("the leader is too old to test them")];
     }
-    if summary
+    let are_all_granted = summary
         .rights
         .values()
-        .all(|access| *access == Access::Granted)
-    {
+        .all(|access| *access == Access::Granted);
+    if are_all_granted {
         let verbs: Vec<_> = summary.rights.keys().map(|right| right.verb()).collect();
         return vec![Code::rights_ok.found(format!("allowed to {} ({age})", verbs.join(", ")))];
     }
@@ -115,7 +121,8 @@ fn judge_rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
     for (right, access) in &summary.rights {
         match access {
             Access::Denied(_) => denied.extend(access.problem(*right)),
-            _ => unverified.extend(access.problem(*right)),
+            Access::Unverified(_) => unverified.extend(access.problem(*right)),
+            Access::Granted => {}
         }
     }
     let mut findings = Vec::new();
@@ -156,9 +163,9 @@ fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
 /// example, a total power loss also cuts off the BMC, so a host with no other fence device cannot be confirmed off. The
 /// gaps that apply to every kind of failure are left to [`judge_gaps`].
 fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
-    let all = outcomes(hosts);
+    let outcome_per_kind = outcomes(hosts);
     let mut findings = Vec::new();
-    for outcome in &all {
+    for outcome in &outcome_per_kind {
         for (reason, count) in &outcome.reasons {
             if !outcome.failure.is_stopped_by(*reason) {
                 continue;
@@ -168,7 +175,7 @@ fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
                 "after a {}, {} on {} would wait for a person ({reason})",
                 failure_name(outcome.failure),
                 counted(*count, "instance"),
-                some_of(&names, NAMED)
+                some_of(&names, NAMES_SHOWN)
             );
             findings.push(
                 Code::failure_uncovered
@@ -177,10 +184,11 @@ fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
             );
         }
     }
-    if all
+    // A cloud without instances has none waiting either, but that shows nothing.
+    let is_every_kind_recovered = outcome_per_kind
         .iter()
-        .all(|outcome| outcome.waiting == 0 && outcome.recovered > 0)
-    {
+        .all(|outcome| outcome.waiting == 0 && outcome.recovered > 0);
+    if is_every_kind_recovered {
         let found = "a crash, a storage loss and a total power loss are recovered without a person";
         findings.push(Code::failures_covered.found(found));
     }
@@ -204,7 +212,7 @@ fn cloud_warnings(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
     summary
         .findings
         .iter()
-        .filter(|finding| !matches!(finding.reason, Reason::ObserveMode | Reason::LimitedRights))
+        .filter(|finding| !REPORTED_ELSEWHERE.contains(&finding.reason))
         .map(|finding| {
             let code = finding.reason.as_str();
             Diagnosis::foreign(

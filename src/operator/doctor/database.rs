@@ -65,14 +65,17 @@ async fn check_open_database(
     ));
 
     let history = settings.database.history();
+    // A database that was taken over from Ceilometer has other defaults for its history.
     findings.add(judge_retention(history, info.is_taken_over));
-    // With an interval of zero, every reading is written regardless of the layout.
-    if !history.interval(info.is_taken_over).is_zero() {
+    // The layout decides whether repeated readings can be skipped, which is irrelevant if all of them are kept.
+    let keeps_every_reading = history.interval(info.is_taken_over).is_zero();
+    if !keeps_every_reading {
         findings.extend(judge_layout(database.layout_state().await?));
     }
 
+    let database_ahead_seconds = info.now.seconds_since(clock::utc());
     findings.add(skew::offset(
-        info.now.seconds_since(clock::utc()),
+        database_ahead_seconds,
         "the database's clock",
         "an SQL query",
         settings.collector.trust.clock_tolerance,
@@ -127,26 +130,31 @@ fn judge_sample_ids(free: f64, are_wide: bool) -> Diagnosis {
         "sample.id is a 32-bit INT inherited from Ceilometer, with {:.1} % of its IDs left",
         free * 100.0
     );
-    match free {
-        ..FREE_IDS_FAIL => Code::ids_exhausted.found(found),
-        FREE_IDS_FAIL..FREE_IDS_WARN => Code::ids_low.found(found),
-        _ => Code::ids_ok.found(found),
+    if free < FREE_IDS_FAIL {
+        Code::ids_exhausted.found(found)
+    } else if free < FREE_IDS_WARN {
+        Code::ids_low.found(found)
+    } else {
+        Code::ids_ok.found(found)
     }
 }
 
 /// Reports how much history is kept. `is_taken_over` means that the database was inherited from Ceilometer.
 fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
-    if is_taken_over && (history.interval.is_none() || history.keep.is_none()) {
+    // The fields are the options as configured. The methods of the same names, used below, apply the defaults.
+    let are_both_options_set = history.interval.is_some() && history.keep.is_some();
+    if is_taken_over && !are_both_options_set {
+        // By default, such a database keeps every reading forever, which this notice explains.
         return Code::retention_unset.found(HistorySettings::OF_TAKEN_OVER);
     }
-    let every = match history.interval(is_taken_over).as_secs() {
+    let sampling = match history.interval(is_taken_over).as_secs() {
         0 => "every reading is kept".to_owned(),
         seconds => format!("one reading per {seconds} s is kept"),
     };
     let Some(kept) = history.keep(is_taken_over) else {
-        return Code::retention_ok.found(format!("{every} forever"));
+        return Code::retention_ok.found(format!("{sampling} forever"));
     };
-    let found = format!("{every} for {} s", kept.as_secs());
+    let found = format!("{sampling} for {} s", kept.as_secs());
     // `RETENTION_CALM` is the shortest retention that causes no warning.
     if kept < RETENTION_CALM {
         Code::retention_short
@@ -172,6 +180,7 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagno
         Err(error) => return vec![Code::hosts_unchecked.found(Chain(&error).to_string())],
     };
     let keys_file = trust.host_keys_file.as_deref();
+    // The key checks report a file that cannot be read.
     let key_ring = keys_file.and_then(|path| keys::ring(path).ok());
     let mut findings = diagnose(
         &status,

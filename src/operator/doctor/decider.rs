@@ -23,17 +23,17 @@ use ha_support::text::counted;
 use super::{Controller, fence_checks, refresh};
 
 /// Maximum number of hosts or incidents named in one finding.
-const NAMED: usize = 5;
+const NAMES_SHOWN: usize = 5;
 
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.decider;
-    let has_devices = settings
+    let has_devices_file = settings
         .fence_devices_file
         .as_deref()
         .is_some_and(Path::exists);
     let result = controller.runtime.block_on(async {
         let journal = controller.decider_journal()?;
-        let result = check_stored_state(controller, &journal, has_devices, findings).await;
+        let result = check_stored_state(controller, &journal, has_devices_file, findings).await;
         journal.close().await;
         result
     });
@@ -43,7 +43,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     // Other checks already report a database that is unavailable or lacks the decider's tables. A second finding is
     // useful only if the configuration suggests that a decider is installed.
     let is_reported_elsewhere = matches!(error, JournalError::NotMigrated | JournalError::Store(_));
-    let is_decider_expected = settings.may_act() || has_devices;
+    let is_decider_expected = settings.may_act() || has_devices_file;
     if is_decider_expected || !is_reported_elsewhere {
         findings.add(unchecked(Code::decider_unchecked, &error));
     }
@@ -53,13 +53,14 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 async fn check_stored_state(
     controller: &Controller,
     journal: &Journal,
-    has_devices: bool,
+    has_devices_file: bool,
     findings: &Findings,
 ) -> Result<(), JournalError> {
     let settings = &controller.settings.decider;
     let deciders = journal.deciders().await?;
-    let is_failover_enabled = settings.may_act() || deciders.iter().any(may_act);
-    // The final verdicts of all checks depend on this flag.
+    // A running decider may have another mode than this host's configuration.
+    let is_failover_enabled = settings.may_act() || deciders.iter().any(is_allowed_to_act);
+    // Once all checks have finished, `conclusion::weigh` uses this flag to decide which warnings become failures.
     controller
         .is_failover_enabled
         .store(is_failover_enabled, Ordering::Relaxed);
@@ -70,7 +71,8 @@ async fn check_stored_state(
         Ok(incidents) => !incidents.is_empty(),
         Err(_) => true,
     };
-    let is_decider_in_use = is_running || is_failover_enabled || has_devices || may_have_incidents;
+    let is_decider_in_use =
+        is_running || is_failover_enabled || has_devices_file || may_have_incidents;
     if !is_decider_in_use {
         return Ok(());
     }
@@ -82,10 +84,11 @@ async fn check_stored_state(
         Err(error) => unchecked(Code::incidents_unchecked, &error),
     });
     let has_leader = deciders.iter().any(|decider| decider.is_leader);
+    // Only a leader can make a coverage report, and the stored one is good enough while nothing is failed over.
     let needs_new_report = is_failover_enabled && has_leader;
     let leader_checks = async {
         if is_running {
-            check_device_records(journal, has_devices, findings).await;
+            check_device_records(journal, has_devices_file, findings).await;
             check_coverage(controller, journal, needs_new_report, findings).await;
         }
     };
@@ -94,9 +97,13 @@ async fn check_stored_state(
 }
 
 /// Reports the stored results of the leader's checks of the fence devices.
-async fn check_device_records(journal: &Journal, has_devices: bool, findings: &Findings) {
+async fn check_device_records(journal: &Journal, has_devices_file: bool, findings: &Findings) {
     match journal.host_records().await {
-        Ok(records) => findings.extend(fence_checks::findings(&records, has_devices, clock::utc())),
+        Ok(records) => findings.extend(fence_checks::findings(
+            &records,
+            has_devices_file,
+            clock::utc(),
+        )),
         Err(error) => findings.add(unchecked(Code::device_checks_unchecked, &error)),
     }
 }
@@ -127,7 +134,7 @@ fn unchecked(code: Code, error: &JournalError) -> Diagnosis {
 }
 
 /// Whether a running decider has a mode other than `observe`, in general or for any cluster.
-fn may_act(decider: &RunningDecider) -> bool {
+fn is_allowed_to_act(decider: &RunningDecider) -> bool {
     let Some(status) = &decider.status else {
         return false;
     };
@@ -139,8 +146,8 @@ fn may_act(decider: &RunningDecider) -> bool {
 }
 
 async fn read_guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
-    let is_written = false;
-    let database = Database::new(&controller.settings.database.connection, is_written)?;
+    let is_writable = false;
+    let database = Database::new(&controller.settings.database.connection, is_writable)?;
     let guests = evidence::all_guests(&database).await;
     database.close().await;
     Ok(guests?)
@@ -169,22 +176,18 @@ fn judge_lease(deciders: &[RunningDecider]) -> Diagnosis {
     }
 }
 
-/// Reports stop files. Each decider has its own stop file and publishes whether that file exists.
+/// Reports stop files. Each decider publishes whether its own stop file exists. If none reports one, the file at
+/// `local` on this host is checked too, since this host's decider may not be running.
 fn judge_stop_files(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
     let stopped: Vec<_> = deciders
         .iter()
-        .filter(|decider| {
-            decider
-                .status
-                .as_ref()
-                .is_some_and(|status| status.is_stopped)
-        })
+        .filter(|decider| has_stop_file(decider))
         .collect();
     let hosts: Vec<_> = stopped.iter().map(|decider| decider.host.clone()).collect();
     let found = if !hosts.is_empty() {
         format!(
             "the decider on {} is stopped and changes nothing",
-            some_of(&hosts, NAMED)
+            some_of(&hosts, NAMES_SHOWN)
         )
     } else if local.symlink_metadata().is_ok() {
         format!("{} exists", local.display())
@@ -199,6 +202,11 @@ fn judge_stop_files(deciders: &[RunningDecider], local: &Path) -> Option<Diagnos
     Some(code.found(found))
 }
 
+fn has_stop_file(decider: &RunningDecider) -> bool {
+    let status = decider.status.as_ref();
+    status.is_some_and(|status| status.is_stopped)
+}
+
 /// Warns about guests that libvirt starts when their host boots. After an evacuation, such a guest would start a second
 /// time when its old host is powered on.
 fn judge_autostart(guests: &[Guest]) -> Option<Diagnosis> {
@@ -210,7 +218,7 @@ fn judge_autostart(guests: &[Guest]) -> Option<Diagnosis> {
     if named.is_empty() {
         return None;
     }
-    let found = format!("libvirt starts {} at boot", some_of(&named, NAMED));
+    let found = format!("libvirt starts {} at boot", some_of(&named, NAMES_SHOWN));
     Some(Code::autostart_on.found(found))
 }
 
@@ -219,17 +227,7 @@ fn judge_incidents(open: &[Incident], is_running: bool) -> Diagnosis {
     let mut hosts = Vec::new();
     let mut descriptions = Vec::new();
     for incident in open.iter().filter(|incident| !incident.needs.is_empty()) {
-        let needs: Vec<_> = incident
-            .needs
-            .iter()
-            .map(|need| need.code.as_str())
-            .collect();
-        descriptions.push(format!(
-            "{} on {} ({})",
-            incident.id,
-            incident.host,
-            needs.join(", ")
-        ));
+        descriptions.push(describe_needs(incident));
         hosts.push(incident.host.clone());
     }
     if hosts.is_empty() {
@@ -240,9 +238,24 @@ fn judge_incidents(open: &[Incident], is_running: bool) -> Diagnosis {
     }
     let found = format!(
         "an operator is needed for incident {}",
-        some_of(&descriptions, NAMED)
+        some_of(&descriptions, NAMES_SHOWN)
     );
     // Without a decider, the incidents may be left over from one that has been removed.
     let diagnosis = Code::incident_waiting.found(found).of_hosts(&hosts);
     diagnosis.tolerated_if(!is_running)
+}
+
+/// Names an incident, its host, and the codes of the matters that wait for an operator.
+fn describe_needs(incident: &Incident) -> String {
+    let codes: Vec<_> = incident
+        .needs
+        .iter()
+        .map(|need| need.code.as_str())
+        .collect();
+    format!(
+        "{} on {} ({})",
+        incident.id,
+        incident.host,
+        codes.join(", ")
+    )
 }

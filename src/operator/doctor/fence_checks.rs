@@ -13,14 +13,15 @@ use ha_model::UtcTime;
 use ha_support::text::counted;
 
 /// Maximum number of hosts named in one finding.
-const NAMED: usize = 5;
+const NAMES_SHOWN: usize = 5;
 
 /// Age at which a check result is considered stale. Checks run hourly, so this age means that two checks were missed.
 const STALE_SECONDS: f64 = 3.0 * 3600.0;
 
+/// Derives findings from the records that the decider keeps for each host, by host name.
 pub(super) fn findings(
     records: &BTreeMap<String, HostRecord>,
-    has_devices: bool,
+    has_devices_file: bool,
     now: UtcTime,
 ) -> Vec<Diagnosis> {
     // Ignore old results, because a record remains after its host or its entry in the fence devices file is removed.
@@ -29,21 +30,24 @@ pub(super) fn findings(
         .iter()
         .filter(|(_, record)| record.checked_at.is_some_and(is_current))
         .collect();
-    let mut findings: Vec<_> = current
-        .iter()
-        .flat_map(|(host, record)| judge_device_problems(host, record))
-        .collect();
-    if findings.is_empty() && !current.is_empty() {
-        let found = format!(
-            "the latest checks of {} passed",
-            counted(current.len(), "host")
-        );
-        findings.push(Code::device_checks_ok.found(found));
+    if current.is_empty() {
+        // Without a devices file, there is nothing to check.
+        return if has_devices_file {
+            vec![Code::device_checks_stale.found("none was checked in the last 3 hours")]
+        } else {
+            Vec::new()
+        };
     }
-    if current.is_empty() && has_devices {
-        findings.push(Code::device_checks_stale.found("none was checked in the last 3 hours"));
+
+    let mut findings = Vec::new();
+    for (host, record) in &current {
+        findings.extend(judge_device_problems(host, record));
     }
-    findings.extend(judge_verification(&current));
+    if findings.is_empty() {
+        let hosts = counted(current.len(), "host");
+        findings.push(Code::device_checks_ok.found(format!("the latest checks of {hosts} passed")));
+    }
+    findings.push(judge_verification(&current));
     findings
 }
 
@@ -69,27 +73,26 @@ fn judge_device_problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
     findings.collect()
 }
 
-/// Reports whether every fence level of these hosts is verified. Returns `None` if there are no hosts.
-fn judge_verification(checked: &[(&String, &HostRecord)]) -> Option<Diagnosis> {
-    if checked.is_empty() {
-        return None;
+/// Reports whether every fence level of these hosts is verified.
+fn judge_verification(records: &[(&String, &HostRecord)]) -> Diagnosis {
+    let unverified_hosts: Vec<String> = records
+        .iter()
+        .filter(|(_, record)| has_unverified_level(record))
+        .map(|(host, _)| (*host).clone())
+        .collect();
+    if unverified_hosts.is_empty() {
+        let hosts = counted(records.len(), "host");
+        return Code::levels_verified.found(format!("all levels of {hosts} are verified"));
     }
-    let unverified = checked.iter().filter(|(_, record)| {
-        // `checked` lists the fence level IDs, followed by the host's system UUID. Only the level IDs contain `#`.
-        let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));
-        levels.any(|level| !record.verified.contains_key(level))
-    });
-    let hosts: Vec<_> = unverified.map(|(host, _)| (*host).clone()).collect();
-    if hosts.is_empty() {
-        let found = format!(
-            "all levels of {} are verified",
-            counted(checked.len(), "host")
-        );
-        return Some(Code::levels_verified.found(found));
-    }
-    let found = format!(
-        "unverified levels, which are never used, on {}",
-        some_of(&hosts, NAMED)
-    );
-    Some(Code::levels_unverified.found(found).of_hosts(&hosts))
+    let names = some_of(&unverified_hosts, NAMES_SHOWN);
+    let found = format!("unverified levels, which are never used, on {names}");
+    Code::levels_unverified
+        .found(found)
+        .of_hosts(&unverified_hosts)
+}
+
+fn has_unverified_level(record: &HostRecord) -> bool {
+    // `checked` lists the fence level IDs, followed by the host's system UUID. Only the level IDs contain `#`.
+    let mut level_ids = record.checked.iter().filter(|entry| entry.contains('#'));
+    level_ids.any(|level| !record.verified.contains_key(level))
 }

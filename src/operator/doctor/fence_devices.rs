@@ -66,23 +66,32 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         }
     }
     let deadline = Instant::from_std(controller.started + ASKING_TIME);
-    let (answers, stored_state) = controller.runtime.block_on(async {
-        let read_stored_state =
-            async { tokio::join!(controller.fleet(), read_host_records(controller)) };
+    let (answers, (fleet, records)) = controller.runtime.block_on(async {
         tokio::join!(
             ask_levels(&fencer, &levels, deadline),
-            tokio::time::timeout_at(deadline, read_stored_state)
+            read_stored_state(controller, deadline)
         )
     });
-    // If the database could not be read in time, judge the answers without it.
-    let (fleet, records) = stored_state.unwrap_or_default();
-    let records = records.unwrap_or_default();
-    let outdated = outdated_hosts(&answers, fleet, &records);
+    let outdated = hosts_with_outdated_record(&answers, fleet, &records);
     findings.extend(judge_answers(answers, levels.len(), fleet, &records));
+    // The leader would otherwise keep its outdated results until its next hourly check.
     if !outdated.is_empty() {
         controller
             .runtime
             .block_on(request_check(controller, outdated));
+    }
+}
+
+/// Reads the monitored hosts, and the leader's records of its own device checks. Whatever cannot be read before the
+/// deadline is left empty, and the answers are judged without it.
+async fn read_stored_state(
+    controller: &Controller,
+    deadline: Instant,
+) -> (Option<&FleetStatus>, BTreeMap<String, HostRecord>) {
+    let read = async { tokio::join!(controller.fleet(), read_host_records(controller)) };
+    match tokio::time::timeout_at(deadline, read).await {
+        Ok((fleet, records)) => (fleet, records.unwrap_or_default()),
+        Err(_) => (None, BTreeMap::new()),
     }
 }
 
@@ -108,7 +117,7 @@ async fn ask_levels<'a>(
 }
 
 /// Returns the hosts for which the leader's last check differs from these answers.
-fn outdated_hosts(
+fn hosts_with_outdated_record(
     answers: &[Answer<'_>],
     fleet: Option<&FleetStatus>,
     records: &BTreeMap<String, HostRecord>,
@@ -120,7 +129,8 @@ fn outdated_hosts(
             continue;
         };
         let had_problem = record.device_problems.contains_key(answer.level);
-        if had_problem != answer.error.is_some() {
+        let has_problem_now = answer.error.is_some();
+        if had_problem != has_problem_now {
             outdated.push(host.to_owned());
         }
     }
@@ -236,12 +246,14 @@ struct IdentifiedHost<'a> {
 /// Looks up a name from the devices file among the monitored hosts.
 fn identify_host<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> IdentifiedHost<'a> {
     let Some(fleet) = fleet else {
+        // The hosts could not be read, so assume that this one may need fencing.
         return IdentifiedHost {
             name,
             is_exempt: false,
         };
     };
     let Resolved::Host(host) = fleet.resolve(name) else {
+        // The name matches no agent, or several.
         return IdentifiedHost {
             name,
             is_exempt: true,

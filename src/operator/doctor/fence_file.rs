@@ -19,7 +19,7 @@ use nix::unistd::User;
 use super::Controller;
 
 /// Maximum number of hosts named in one finding.
-const NAMED: usize = 5;
+const NAMES_SHOWN: usize = 5;
 
 /// The permission bit that lets a file's group read it.
 const READ_BY_GROUP: u32 = 0o040;
@@ -50,11 +50,12 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 /// Returns the code for a devices file that cannot be read, or `None` if the file is missing and nothing needs it.
 fn code_for_read_error(controller: &Controller, error: ErrorKind) -> Option<Code> {
     match error {
+        // The file is private, so this only means that the command's user may not check it.
         ErrorKind::PermissionDenied => Some(Code::devices_file_unchecked),
         ErrorKind::NotFound | ErrorKind::NotADirectory => {
             // The configuration may be shared with controllers that run no decider.
             let is_path_configured = controller
-                .texts
+                .raw_values
                 .is_set(&DeciderSettings::fence_devices_file);
             let is_file_needed = is_path_configured || controller.settings.decider.may_act();
             is_file_needed.then_some(Code::devices_file_missing)
@@ -79,7 +80,7 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
     for agent in file.unknown_agents() {
         findings.add(Code::fence_agent_unknown.found(agent));
     }
-    findings.extend(controller.runtime.block_on(check_agents(file)));
+    findings.extend(controller.runtime.block_on(check_fence_agents(file)));
     match controller.runtime.block_on(controller.fleet()) {
         Some(fleet) => findings.extend(check_host_entries(file, fleet)),
         None => findings.add(Code::devices_hosts_unchecked.found("the hosts could not be read")),
@@ -89,26 +90,31 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
 /// Finds files that root can read but the decider's user cannot. Applies only to a directory that belongs to the
 /// decider's group, as in a package installation.
 fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
-    // Skip the check if the lookup fails, or if the user does not exist.
-    let user = User::from_name(DECIDER).ok()??;
-    if directory.metadata().ok()?.gid() != user.gid.as_raw() {
+    let Ok(Some(user)) = User::from_name(DECIDER) else {
+        return None;
+    };
+    let belongs_to_decider_group = directory
+        .metadata()
+        .is_ok_and(|metadata| metadata.gid() == user.gid.as_raw());
+    if !belongs_to_decider_group {
         return None;
     }
-    let mut unreadable_files: Vec<_> = directory
-        .read_dir()
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| path != stop_file && is_unreadable_by(&user, path))
-        .map(|path| path.display().to_string())
-        .collect();
+    let entries = directory.read_dir().ok()?;
+    let mut unreadable_files = Vec::new();
+    for entry in entries.flatten() {
+        let path = entry.path();
+        // Only the existence of the stop file matters, so it need not be readable.
+        if path != stop_file && is_unreadable_by(&user, &path) {
+            unreadable_files.push(path.display().to_string());
+        }
+    }
     if unreadable_files.is_empty() {
         return None;
     }
     unreadable_files.sort();
     let found = format!(
         "the user {DECIDER} cannot read {}",
-        some_of(&unreadable_files, NAMED)
+        some_of(&unreadable_files, NAMES_SHOWN)
     );
     Some(
         Code::decider_file_unreadable
@@ -134,7 +140,7 @@ fn is_unreadable_by(user: &User, path: &Path) -> bool {
 }
 
 /// Checks that the fence agents that the file names are installed and accept their options.
-async fn check_agents(file: &DevicesFile) -> Vec<Diagnosis> {
+async fn check_fence_agents(file: &DevicesFile) -> Vec<Diagnosis> {
     let problems = file.installation_problems().await;
     if problems.is_empty() {
         return vec![Code::fence_agents_ok.found("all are installed and know their options")];
@@ -148,18 +154,23 @@ async fn check_agents(file: &DevicesFile) -> Vec<Diagnosis> {
 
 /// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
 fn check_host_entries(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
-    // An entry may name any machine with an agent, but only compute nodes need one. `observers` are the agents on the
-    // other machines.
-    let nodes = fleet.hosts.iter().filter(|host| host.heartbeat.is_some());
-    let nodes: Vec<_> = nodes.map(|host| host.host.as_str()).collect();
-    let observers = fleet.observers.iter().filter(|observer| !observer.is_host);
-    let agents = observers
-        .map(|observer| observer.observer.as_str())
-        .chain(nodes.iter().copied());
+    let compute_nodes: Vec<&str> = fleet
+        .hosts
+        .iter()
+        .filter(|host| host.heartbeat.is_some())
+        .map(|host| host.host.as_str())
+        .collect();
+    // Other machines that run an agent need no entry, but may have one.
+    let other_machines = fleet
+        .observers
+        .iter()
+        .filter(|observer| !observer.is_host)
+        .map(|observer| observer.observer.as_str());
+    let known_machines = other_machines.chain(compute_nodes.iter().copied());
     // The fencer is used only to match names. It contacts no device, so its timeout can be zero.
-    let fencer = Fencer::new(file, agents, Duration::ZERO);
+    let fencer = Fencer::new(file, known_machines, Duration::ZERO);
     let devices = fencer.devices();
-    let without_devices: Vec<_> = nodes
+    let without_devices: Vec<_> = compute_nodes
         .into_iter()
         .filter(|node| !devices.contains_key(*node))
         .map(str::to_owned)
@@ -168,7 +179,7 @@ fn check_host_entries(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis>
 
     let mut findings = Vec::new();
     if !without_devices.is_empty() {
-        let found = format!("no entry for {}", some_of(&without_devices, NAMED));
+        let found = format!("no entry for {}", some_of(&without_devices, NAMES_SHOWN));
         findings.push(
             Code::devices_entry_missing
                 .found(found)
@@ -176,7 +187,10 @@ fn check_host_entries(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis>
         );
     }
     if !unmatched.is_empty() {
-        let found = format!("no single agent matches {}", some_of(&unmatched, NAMED));
+        let found = format!(
+            "no single agent matches {}",
+            some_of(&unmatched, NAMES_SHOWN)
+        );
         findings.push(
             Code::devices_entry_unmatched
                 .found(found)

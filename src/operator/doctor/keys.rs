@@ -15,7 +15,7 @@ use ha_support::text::counted;
 use super::Controller;
 
 /// Maximum number of hosts named in one finding.
-const NAMED: usize = 5;
+const NAMES_SHOWN: usize = 5;
 
 /// Runs the secret and host key checks.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
@@ -35,13 +35,17 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
             return;
         }
     };
-    let masters = ring.masters().filter(|(_, is_retired)| !is_retired);
-    let masters: Vec<u32> = masters.map(|(number, _)| number).collect();
-    let count = counted(masters.len(), "active master key");
+    let active_numbers: Vec<u32> = ring
+        .masters()
+        .filter(|(_, is_retired)| !is_retired)
+        .map(|(number, _)| number)
+        .collect();
+    let count = counted(active_numbers.len(), "active master key");
+    // `keys::ring` has also checked the permissions.
     let found = format!("contains {count} and is readable only by its owner");
     findings.add(Code::key_file_ok.found(found).about(&name));
     // Several active master keys mean that a rotation is in progress.
-    if let Some((newest, older)) = masters.split_last()
+    if let Some((newest, older)) = active_numbers.split_last()
         && !older.is_empty()
     {
         check_rotation(controller, *newest, older, findings);
@@ -81,6 +85,7 @@ fn judge_secret(controller: &Controller) -> Diagnosis {
     }
 }
 
+/// Reports that no host keys are configured. How serious that is depends on what relies on them.
 fn judge_missing_keys(controller: &Controller) -> Diagnosis {
     if controller.settings.collector.trust.require_proof {
         let found = "require_proof is set without host keys, so all agent readings are rejected";
@@ -102,7 +107,7 @@ fn judge_old_key(number: u32, newest: u32, users: &[String]) -> Diagnosis {
         return Code::old_key_unused.found(found).filling("NUMBER", number);
     }
     let count = counted(users.len(), "host");
-    let names = some_of(users, NAMED);
+    let names = some_of(users, NAMES_SHOWN);
     let found = format!("still used by {count} instead of key {newest}: {names}");
     Code::old_key_in_use.found(found).of_hosts(users)
 }

@@ -69,12 +69,14 @@ struct Controller {
     /// The options that the configuration sets explicitly, with their origins.
     options: Vec<SetOption>,
     /// The configuration's raw values, which show whether an option was set or left at its default.
-    texts: Draft,
+    raw_values: Draft,
     runtime: Handle,
     /// When the command started. The checks' deadlines count from here.
     started: Instant,
-    /// Whether this configuration, or a running decider, has a mode other than `observe`.
+    /// Whether this configuration, or a running decider, has a mode other than `observe`, in which nothing is changed.
+    /// It starts from the configuration, and `decider::check` updates it once it has read the running deciders.
     is_failover_enabled: AtomicBool,
+    /// The cached result of [`Controller::fleet`].
     fleet: OnceCell<Option<FleetStatus>>,
 }
 
@@ -82,12 +84,10 @@ impl Controller {
     /// Opens the journal with the decider's account, if its file is readable. No other account may give the leader an
     /// order, such as to check devices or coverage again.
     fn decider_journal(&self) -> Result<Journal, StoreError> {
-        let decider_url = files::connection_of(&self.args, Account::Decider);
-        Journal::new(
-            decider_url
-                .as_ref()
-                .unwrap_or(&self.settings.database.connection),
-        )
+        match files::connection_of(&self.args, Account::Decider) {
+            Ok(decider_url) => Journal::new(&decider_url),
+            Err(_) => Journal::new(&self.settings.database.connection),
+        }
     }
 
     /// Whether the configuration suggests that a decider is in use: it has a mode other than `observe`, or the file
@@ -125,7 +125,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         is_failover_enabled: settings.decider.may_act().into(),
         settings,
         options: loaded.options,
-        texts: loaded.texts,
+        raw_values: loaded.texts,
         runtime: runtime.handle().clone(),
         started,
         fleet: OnceCell::new(),

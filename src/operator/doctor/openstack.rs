@@ -1,7 +1,7 @@
 //! Asks the OpenStack services that an evacuation needs whether they are up.
 //!
-//! The leader's report cannot name a hung service in time: its requests may take `api_timeout`, and it reaches Neutron,
-//! Cinder and Glance only through Nova.
+//! The decider (the daemon that evacuates instances) reports on OpenStack too, but cannot name a hung service in time:
+//! its requests may take `api_timeout`, and it reaches Neutron, Cinder and Glance only through Nova.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
         return;
     };
     match clouds::load(path, settings.cloud.as_deref()) {
-        Ok((cloud, _)) => {
+        Ok((cloud, _warnings)) => {
             let nova = Client::new(cloud, REQUEST_TIMEOUT.min(settings.api_timeout));
             findings.extend(controller.runtime.block_on(check_services(&nova)));
         }
@@ -71,29 +71,37 @@ async fn check_services(nova: &Client) -> Vec<Diagnosis> {
     // Ask Nova for its compute services and not just for its API version, because only the former shows that its
     // databases work.
     let listing = Call::get(&["os-services"], &[("binary", "nova-compute")]);
-    let others = BEHIND_NOVA
+    let other_probes = BEHIND_NOVA
         .iter()
         .map(|service| probe_service_root(nova, &catalog, service));
-    let (nova_answer, others) = tokio::join!(
+    let (nova_answer, other_answers) = tokio::join!(
         probe_service(nova, &listing, "Nova", Code::nova_unavailable),
-        join_all(others)
+        join_all(other_probes)
     );
-    let mut answering = vec!["Keystone"];
-    let mut diagnoses = Vec::new();
-    let others = others.into_iter().flatten();
-    for result in std::iter::once(nova_answer).chain(others) {
-        match result {
+    let mut answers = vec![nova_answer];
+    // Services that the cloud does not have are left out.
+    answers.extend(other_answers.into_iter().flatten());
+    judge_answers(answers)
+}
+
+/// Returns the failures among `answers`, and one finding that lists the services that answered.
+fn judge_answers(answers: Vec<Answer>) -> Vec<Diagnosis> {
+    let mut answering = Vec::new();
+    let mut diagnoses: Vec<Diagnosis> = Vec::new();
+    for answer in answers {
+        match answer {
             Ok(name) => answering.push(name),
             Err(diagnosis) => diagnoses.push(*diagnosis),
         }
     }
     // Each service has its own login, so Keystone may have failed several times.
     diagnoses.dedup();
-    if diagnoses
+    // Keystone is not probed separately. It counts as answering if no login has failed.
+    let has_login_failed = diagnoses
         .iter()
-        .any(|diagnosis| diagnosis.is(Code::keystone_unavailable))
-    {
-        answering.retain(|name| *name != "Keystone");
+        .any(|diagnosis| diagnosis.is(Code::keystone_unavailable));
+    if !has_login_failed {
+        answering.insert(0, "Keystone");
     }
     if !answering.is_empty() {
         diagnoses.push(Code::openstack_ok.found(format!("answers from {}", answering.join(", "))));
@@ -124,11 +132,16 @@ async fn probe_service(
     name: &'static str,
     unavailable: Code,
 ) -> Answer {
-    match client.call_raw(call, client.deadline()).await {
-        Err(error) if error.status().is_none_or(|status| status.is_server_error()) => {
-            Err(Box::new(diagnose_failure(name, unavailable, &error)))
-        }
-        _ => Ok(name),
+    let Err(error) = client.call_raw(call, client.deadline()).await else {
+        return Ok(name);
+    };
+    let has_answered = error
+        .status()
+        .is_some_and(|status| !status.is_server_error());
+    if has_answered {
+        Ok(name)
+    } else {
+        Err(Box::new(diagnose_failure(name, unavailable, &error)))
     }
 }
 

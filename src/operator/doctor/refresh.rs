@@ -23,7 +23,7 @@ const REFRESH_WAIT: Duration = OVERALL_TIMEOUT.saturating_sub(Duration::from_sec
 const REFRESH_POLL: Duration = Duration::from_millis(100);
 
 /// A cloud with more instances than this may need longer for a report although nothing is wrong.
-const LARGE_INSTANCES: usize = 500;
+const LARGE_CLOUD_INSTANCES: usize = 500;
 /// A report younger than this is recent. The leader makes one at least every five minutes.
 const RECENT_SECONDS: f64 = 600.0;
 
@@ -52,41 +52,55 @@ pub(super) async fn check(
     };
     let latest = read_latest(journal).await?;
     let now = journal.now().await?;
-    let may_be_slow = latest
-        .as_ref()
-        .is_some_and(|latest| is_large_and_recent(latest, now));
-    let late_message = format!(
-        "the leader made no new report within {} s",
-        REFRESH_WAIT.as_secs()
-    );
-    let freshness = match refresh {
+    let freshness = report_refresh(refresh, latest.as_ref(), now, findings);
+    let published = journal.published(HOST_KIND).await?;
+    let host_rows: Vec<_> = published
+        .into_iter()
+        .map(|(_host, _updated_at, row)| row)
+        .collect();
+    findings.extend(coverage::findings(
+        latest.as_ref(),
+        &host_rows,
+        freshness,
+        now,
+    ));
+    findings.extend(check_openstack_blocker(journal).await?);
+    Ok(())
+}
+
+/// Adds a finding if a requested report did not arrive, and returns whether the stored report can still be trusted.
+fn report_refresh(
+    refresh: Refresh,
+    latest: Option<&Latest>,
+    now: UtcTime,
+    findings: &Findings,
+) -> Freshness {
+    match refresh {
         Refresh::NotNeeded | Refresh::Arrived => Freshness::Current,
-        // No new report arrived, but a large cloud can take longer than this command waits. The stored report is
-        // recent, so it is still trusted.
-        Refresh::TimedOut if may_be_slow => {
-            findings.add(Code::coverage_slow.found(late_message));
-            Freshness::Current
-        }
         Refresh::TimedOut => {
-            findings.add(Code::coverage_late.found(late_message));
-            Freshness::Outdated
+            let seconds = REFRESH_WAIT.as_secs();
+            let found = format!("the leader made no new report within {seconds} s");
+            // A large cloud can take longer than this command waits, so a recent report of one is still trusted.
+            if latest.is_some_and(|latest| is_large_and_recent(latest, now)) {
+                findings.add(Code::coverage_slow.found(found));
+                Freshness::Current
+            } else {
+                findings.add(Code::coverage_late.found(found));
+                Freshness::Outdated
+            }
         }
         Refresh::Failed(error) => {
             let why = format!("no new report could be requested: {}", Chain(&error));
             findings.add(Code::coverage_not_requested.found(why));
             Freshness::Outdated
         }
-    };
-    let published = journal.published(HOST_KIND).await?;
-    let rows: Vec<_> = published.into_iter().map(|(_, _, row)| row).collect();
-    findings.extend(coverage::findings(latest.as_ref(), &rows, freshness, now));
-    findings.extend(check_openstack_blocker(journal).await?);
-    Ok(())
+    }
 }
 
+/// Reads the outcome of the leader's latest attempt to make a report. Returns `None` if it has made none.
 async fn read_latest(journal: &Journal) -> Result<Option<Latest>, JournalError> {
     let published = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
-    Ok(published.map(|(_, latest)| latest))
+    Ok(published.map(|(_updated_at, latest)| latest))
 }
 
 /// Whether the latest attempt produced a recent report of a large cloud.
@@ -94,7 +108,7 @@ fn is_large_and_recent(latest: &Latest, now: UtcTime) -> bool {
     let Some(summary) = &latest.summary else {
         return false;
     };
-    let is_large = coverage::instance_count(summary) > LARGE_INSTANCES;
+    let is_large = coverage::instance_count(summary) > LARGE_CLOUD_INSTANCES;
     let is_recent = now.seconds_since(summary.at) < RECENT_SECONDS;
     latest.error.is_none() && is_large && is_recent
 }

@@ -17,18 +17,20 @@ const LARGE_BYTES: f64 = 50e9;
 /// Every server is examined, because by default a Galera node logs only the writes of its own clients.
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     let url = &controller.settings.database.connection;
+    // SQLite has no server to examine.
     let Ok(Connection::Mysql(login)) = Connection::parse(url.expose()) else {
         return;
     };
-    let servers = login.endpoints.iter().map(|endpoint| {
+    let examinations = login.endpoints.iter().map(|endpoint| {
         examine(MysqlConnection {
             endpoints: vec![endpoint.clone()],
             ..login.clone()
         })
     });
-    let results = controller.runtime.block_on(join_all(servers));
+    let results = controller.runtime.block_on(join_all(examinations));
     let mut unsynced = Vec::new();
-    for (server, result) in login.endpoints.iter().map(ToString::to_string).zip(results) {
+    for (endpoint, result) in login.endpoints.iter().zip(results) {
+        let server = endpoint.to_string();
         match result {
             Ok(logs) => {
                 findings.add(judge_binary_log(&server, logs.binary.as_ref()));
@@ -57,16 +59,9 @@ fn judge_binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
     let Some(log) = log else {
         return Code::binary_log_ok.found(format!("{server} keeps none"));
     };
-    // The log grows until its entries expire or it reaches its size limit, whichever comes first.
-    let until_expiry = log
-        .retention_seconds
-        .map(|seconds| seconds * log.bytes_per_second);
-    let projected_bytes = match (until_expiry, log.bytes_max) {
-        (Some(until_expiry), Some(limit)) => Some(until_expiry.min(limit)),
-        (until_expiry, limit) => until_expiry.or(limit),
-    };
+    let projected_bytes = projected_bytes(log);
     let estimated = if log.is_estimate { "an estimated " } else { "" };
-    let rate = log.bytes_per_second / 1e3;
+    let kb_per_second = log.bytes_per_second / 1e3;
     let retention = match log.retention_seconds {
         Some(seconds) => format!("for {}", age(seconds)),
         None => "without expiry".to_owned(),
@@ -75,10 +70,25 @@ fn judge_binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
         Some(bytes) => format!("{:.1} GB", bytes / 1e9),
         None => "unlimited growth".to_owned(),
     };
-    let found = format!("{server} logs {estimated}{rate:.1} kB/s and keeps it {retention}: {size}");
+    let found = format!(
+        "{server} logs {estimated}{kb_per_second:.1} kB/s and keeps it {retention}: {size}"
+    );
     if projected_bytes.is_none_or(|bytes| bytes >= LARGE_BYTES) {
         Code::binary_log_large.found(found)
     } else {
         Code::binary_log_ok.found(found)
+    }
+}
+
+/// Returns the size at which the log stops growing, because its entries expire or it reaches its size limit. Returns
+/// `None` if it grows without bound.
+fn projected_bytes(log: &BinaryLog) -> Option<f64> {
+    let bytes_until_expiry = log
+        .retention_seconds
+        .map(|seconds| seconds * log.bytes_per_second);
+    match (bytes_until_expiry, log.bytes_max) {
+        (Some(until_expiry), Some(limit)) => Some(until_expiry.min(limit)),
+        (Some(bytes), None) | (None, Some(bytes)) => Some(bytes),
+        (None, None) => None,
     }
 }

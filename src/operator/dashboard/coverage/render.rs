@@ -22,7 +22,7 @@ use crate::dashboard::context::Context;
 use crate::dashboard::coverage_cache::Report;
 use crate::dashboard::failover::decider_status;
 use crate::dashboard::failover_cache::Failover;
-use crate::dashboard::fleet::choice;
+use crate::dashboard::fleet::render_dropdown;
 use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
 
 /// Maximum number of rows in the host table and in the instance table. The remaining rows can be found with filters.
@@ -222,8 +222,8 @@ fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
     html! {
         form role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
-            (choice(cx, "column-protection", "protection", protections.into_iter(), &filter.protection))
-            (choice(cx, "column-reason", "reason", reasons.into_iter(), &filter.reason))
+            (render_dropdown(cx, "column-protection", "protection", protections.into_iter(), &filter.protection))
+            (render_dropdown(cx, "column-reason", "reason", reasons.into_iter(), &filter.reason))
             button { (cx.text("page-apply")) }
             @if *filter != CoverageFilter::default() { a href=(cx.url("coverage")) { (cx.text("fleet-clear")) } }
         }

@@ -8,6 +8,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::cmp::Reverse;
+
 use ha_decider::journal::Entry;
 use ha_decider_core::{Assessment, EventKind, Incident, InstanceState, Phase};
 use ha_model::UtcTime;
@@ -33,6 +35,12 @@ const ENTRIES_MAX: usize = 500;
 const UUID_LENGTH: usize = 36;
 const SHORT_UUID_LENGTH: usize = 8;
 
+/// The CSS classes that colour a state. The style sheet names them after the host states of the same colour.
+const SUCCESS_CLASS: &str = "reachable";
+const IN_PROGRESS_CLASS: &str = "silent";
+const NEUTRAL_CLASS: &str = "unknown";
+const PROBLEM_CLASS: &str = "lost";
+
 pub(super) fn page(cx: Context, details: &Details) -> Markup {
     let Details {
         failover, incident, ..
@@ -45,11 +53,12 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
             p .headline { (situation(cx, failover, incident)) }
             (render_facts(cx, details))
         }
-        (render_milestones(cx, incident))
+        (render_steps(cx, incident))
         (render_decisions(cx, incident))
         div .columns {
             div {
                 (render_instance_table(cx, details))
+                // Gates apply only to fencing, and a drain fences nothing.
                 @if !incident.is_drain() {
                     @if let Some((at, assessment)) = &details.assessment {
                         (render_gates(cx, details, *at, assessment))
@@ -72,6 +81,7 @@ pub(super) fn unknown(cx: Context, failover: &Failover, id: &str) -> Markup {
     layout::page_at(cx, failover.now, None, &title, &main)
 }
 
+/// Renders the evidence of the failure, the host, the start time, the grace period and any approval.
 fn render_facts(cx: Context, details: &Details) -> Markup {
     let incident = &details.incident;
     let assessment = details
@@ -126,7 +136,7 @@ fn origin_of(incident: &Incident) -> Origin {
 }
 
 /// Renders the steps from the failure to the closure, with the time of each completed step.
-fn render_milestones(cx: Context, incident: &Incident) -> Markup {
+fn render_steps(cx: Context, incident: &Incident) -> Markup {
     let start_key = match origin_of(incident) {
         Origin::Failure => "step-failed",
         Origin::Drill => "step-drill",
@@ -135,10 +145,10 @@ fn render_milestones(cx: Context, incident: &Incident) -> Markup {
     html! {
         ol .steps aria-label=(cx.text("column-progress")) {
             li .done { strong { (cx.text(start_key)) } (time_of_day(incident.failed_at)) }
-            @for (key, at) in steps(incident) {
-                li .done[at.is_some()] {
-                    strong { (cx.text(key)) }
-                    @match at {
+            @for step in steps_after_start(incident) {
+                li .done[step.completed_at.is_some()] {
+                    strong { (cx.text(step.label_key)) }
+                    @match step.completed_at {
                         Some(at) => (tr!(cx.language, "step-after", age = elapsed(incident, at))),
                         None => (cx.text("step-pending")),
                     }
@@ -148,43 +158,66 @@ fn render_milestones(cx: Context, incident: &Incident) -> Markup {
     }
 }
 
-/// Returns the message key of each step after the start, with its time if the step is complete.
-fn steps(incident: &Incident) -> Vec<(&'static str, Option<UtcTime>)> {
-    let mut steps = Vec::new();
-    if let Some(drain) = &incident.drain
-        && incident.is_drain()
-    {
-        steps.push(("step-draining", drain.started_at));
-        steps.push(("step-drained", drain.drained_at));
-    } else {
-        if incident.drill.is_none() {
-            steps.push(("step-detected", Some(incident.opened_at)));
-        }
-        if is_left_unfenced(incident) {
-            if incident.would_fence_at.is_some() {
-                steps.push(("step-would-fence", incident.would_fence_at));
-            }
-            steps.push(("step-returned", incident.returned_at));
-        } else {
-            steps.push(("step-fenced", incident.fenced_at));
-            steps.push(("step-recovered", recovered_at(incident)));
+/// One entry in the list that shows an incident's progress.
+struct Step {
+    label_key: &'static str,
+    completed_at: Option<UtcTime>,
+}
+
+impl Step {
+    fn new(label_key: &'static str, completed_at: Option<UtcTime>) -> Self {
+        Step {
+            label_key,
+            completed_at,
         }
     }
+}
+
+fn steps_after_start(incident: &Incident) -> Vec<Step> {
+    let mut steps = match &incident.drain {
+        Some(drain) if incident.is_drain() => vec![
+            Step::new("step-draining", drain.started_at),
+            Step::new("step-drained", drain.drained_at),
+        ],
+        _ => failover_steps(incident),
+    };
     let closed_at = incident.closed.as_ref().map(|closure| closure.at);
-    steps.push(("step-closed", closed_at));
+    steps.push(Step::new("step-closed", closed_at));
     if closed_at.is_some() {
         // A closed incident will never complete its remaining steps.
-        steps.retain(|(_, at)| at.is_some());
+        steps.retain(|step| step.completed_at.is_some());
     }
     steps
 }
 
-/// Whether the host is not going to be fenced, either because it returned by itself or because the decider is in
-/// `observe` mode. The page then shows the host's return in place of the steps for fencing and recovery.
-fn is_left_unfenced(incident: &Incident) -> bool {
-    let has_reason = incident.returned_at.is_some() || incident.would_fence_at.is_some();
-    let is_outside_failover = matches!(incident.phase, Phase::Failed | Phase::Releasing);
-    has_reason && is_outside_failover && incident.fenced_at.is_none()
+/// Returns the steps of a failure or a drill, between its start and its closure.
+fn failover_steps(incident: &Incident) -> Vec<Step> {
+    let mut steps = Vec::new();
+    // A drill is ordered by an operator, so there is nothing to detect.
+    if incident.drill.is_none() {
+        steps.push(Step::new("step-detected", Some(incident.opened_at)));
+    }
+    if is_fence_expected_or_done(incident) {
+        steps.push(Step::new("step-fenced", incident.fenced_at));
+        steps.push(Step::new("step-recovered", recovered_at(incident)));
+    } else {
+        if incident.would_fence_at.is_some() {
+            steps.push(Step::new("step-would-fence", incident.would_fence_at));
+        }
+        steps.push(Step::new("step-returned", incident.returned_at));
+    }
+    steps
+}
+
+fn is_fence_expected_or_done(incident: &Incident) -> bool {
+    let is_failover_running = !matches!(incident.phase, Phase::Failed | Phase::Releasing);
+    if is_failover_running || incident.fenced_at.is_some() {
+        return true;
+    }
+    let has_returned_by_itself = incident.returned_at.is_some();
+    // In `observe` mode, the decider only records when it would have fenced the host.
+    let is_only_observed = incident.would_fence_at.is_some();
+    !has_returned_by_itself && !is_only_observed
 }
 
 /// Returns when the last instance was recovered, or `None` unless all evacuable instances are recovered.
@@ -205,10 +238,16 @@ fn recovered_at(incident: &Incident) -> Option<UtcTime> {
 /// Renders the pending operator decisions and their commands.
 fn render_decisions(cx: Context, incident: &Incident) -> Markup {
     let commands = commands::pending(incident);
+    // `needs` lists the matters for which the decider waits for an operator.
+    let heading_key = if incident.needs.is_empty() {
+        "incident-next"
+    } else {
+        "incident-needs"
+    };
     html! {
         @if !commands.is_empty() {
             section .decisions {
-                h2 { (cx.text(if incident.needs.is_empty() { "incident-next" } else { "incident-needs" })) }
+                h2 { (cx.text(heading_key)) }
                 @for need in &incident.needs {
                     p { strong { (label(cx, "need", need.code.as_str())) } " " (sanitize(&need.message)) }
                 }
@@ -225,27 +264,12 @@ fn render_decisions(cx: Context, incident: &Incident) -> Markup {
 
 fn render_instance_table(cx: Context, details: &Details) -> Markup {
     let mut instances: Vec<_> = details.instances.iter().collect();
-    // The class `lost` marks a problem, and `false` sorts first. Such instances therefore stay in the table if it is
-    // truncated.
-    instances.sort_by_key(|instance| instance_class(instance) != "lost");
+    // Instances with a problem come first, so that they stay in the table if it is truncated.
+    instances.sort_by_key(|instance| Reverse(instance_class(instance) == PROBLEM_CLASS));
     let count = instances.len() + details.instances_omitted;
     instances.truncate(INSTANCES_MAX);
     let rows = html! {
-        @for instance in &instances {
-            tr {
-                th scope="row" translate="no" title=(printable(&instance.id)) {
-                    (printable(&instance.name)) " " code .faint { (printable(abbreviate_uuid(&instance.id))) }
-                }
-                td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
-                td .text {
-                    (sanitize(&instance.detail))
-                    @if let Some(seconds) = instance.downtime_seconds {
-                        " (" (tr!(cx.language, "incident-downtime", seconds = format!("{seconds:.0}"))) ")"
-                    }
-                }
-                td { @if let Some(since) = instance.since { (elapsed(&details.incident, since)) } }
-            }
-        }
+        @for instance in &instances { (render_instance_row(cx, &details.incident, instance)) }
     };
     let caption = if instances.len() < count {
         tr!(
@@ -266,22 +290,41 @@ fn render_instance_table(cx: Context, details: &Details) -> Markup {
     html! { @if count > 0 { div #instances { (table(cx, &caption, &columns, &rows)) } } }
 }
 
-/// Returns the CSS class that colours an instance's state. The classes are named after the host states of the same
-/// colour: `reachable` for success, `silent` for work in progress, `unknown` for neutral, and `lost` for a problem.
+fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInstance) -> Markup {
+    html! {
+        tr {
+            th scope="row" translate="no" title=(printable(&instance.id)) {
+                (printable(&instance.name)) " " code .faint { (printable(abbreviate_uuid(&instance.id))) }
+            }
+            td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
+            td .text {
+                (sanitize(&instance.detail))
+                @if let Some(seconds) = instance.downtime_seconds {
+                    " (" (tr!(cx.language, "incident-downtime", seconds = format!("{seconds:.0}"))) ")"
+                }
+            }
+            td { @if let Some(since) = instance.since { (elapsed(incident, since)) } }
+        }
+    }
+}
+
+/// Returns the CSS class that colours an instance's state.
 fn instance_class(instance: &AffectedInstance) -> &'static str {
     use InstanceState::{
         Deleted, Migrated, Moved, Moving, OptedOut, Planned, Recovered, Requested,
     };
     let is_any_of =
         |states: &[InstanceState]| states.iter().any(|state| state.as_str() == instance.state);
+    // The dashboard assigns these two states itself, until the decider has planned the evacuation.
+    let is_unplanned = matches!(instance.state, EVACUABLE | REPORTED);
     if is_any_of(&[Recovered, Migrated]) {
-        "reachable"
+        SUCCESS_CLASS
     } else if is_any_of(&[Planned, Requested, Moving, Moved]) {
-        "silent"
-    } else if is_any_of(&[OptedOut, Deleted]) || matches!(instance.state, EVACUABLE | REPORTED) {
-        "unknown"
+        IN_PROGRESS_CLASS
+    } else if is_any_of(&[OptedOut, Deleted]) || is_unplanned {
+        NEUTRAL_CLASS
     } else {
-        "lost"
+        PROBLEM_CLASS
     }
 }
 
@@ -306,13 +349,12 @@ fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assess
         }
     };
     let incident = &details.incident;
-    let caption = match details.failover.preview(incident) {
-        Some(_) => cx.text("incident-gates-now"),
-        None => tr!(
-            cx.language,
-            "incident-gates-then",
-            age = elapsed(incident, at)
-        ),
+    let is_still_being_assessed = details.failover.preview(incident).is_some();
+    let caption = if is_still_being_assessed {
+        cx.text("incident-gates-now")
+    } else {
+        let age = elapsed(incident, at);
+        tr!(cx.language, "incident-gates-then", age = age)
     };
     html! {
         div #gates { (table(cx, &caption, &["column-gate", "column-state", "column-detail"], &rows)) }
@@ -329,47 +371,46 @@ fn render_timeline(cx: Context, details: &Details) -> Markup {
     // Keep up to `ENTRIES_MAX` entries from the start and as many from the end, and omit those in between.
     let (first, rest) = entries.split_at(entries.len().min(ENTRIES_MAX));
     let (omitted, last) = rest.split_at(rest.len().saturating_sub(ENTRIES_MAX));
-    let row = |at: UtcTime, class: &str, text: &str| {
-        html! {
-            tr .(class) {
-                th scope="row" { (time_of_day(at)) }
-                td .faint { (elapsed(incident, at)) }
-                td .text { (text) }
-            }
-        }
-    };
-    let entry_row = |entry: &Entry| {
-        row(
-            entry.at,
-            entry_class(entry),
-            &entry_message(incident, entry),
-        )
-    };
     let start_key = match origin_of(incident) {
         Origin::Failure => "incident-first-evidence",
         Origin::Drill => "incident-drill-ordered",
         Origin::Drain => "incident-opened",
     };
     let rows = html! {
-        (row(incident.failed_at, "major", &cx.text(start_key)))
-        @for entry in first { (entry_row(entry)) }
+        (render_timeline_row(incident, incident.failed_at, "major", &cx.text(start_key)))
+        @for entry in first { (render_entry(incident, entry)) }
         @if !omitted.is_empty() {
             tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } }
         }
-        @for entry in last { (entry_row(entry)) }
+        @for entry in last { (render_entry(incident, entry)) }
     };
     let columns = ["column-time", "column-after", "column-event"];
     html! { div #journal { (table(cx, &cx.text("incident-timeline"), &columns, &rows)) } }
 }
 
-/// Returns the CSS class of a timeline entry: `lost` for a problem, `major` for a milestone, and otherwise `minor`.
+fn render_entry(incident: &Incident, entry: &Entry) -> Markup {
+    let message = entry_message(incident, entry);
+    render_timeline_row(incident, entry.at, entry_class(entry), &message)
+}
+
+fn render_timeline_row(incident: &Incident, at: UtcTime, class: &str, text: &str) -> Markup {
+    html! {
+        tr .(class) {
+            th scope="row" { (time_of_day(at)) }
+            td .faint { (elapsed(incident, at)) }
+            td .text { (text) }
+        }
+    }
+}
+
+/// Returns the CSS class of a timeline entry, which makes problems and milestones stand out.
 fn entry_class(entry: &Entry) -> &'static str {
     use EventKind::{
         ActionFailed, Closed, Duplicate, NeedsOperator, Opened, Phase, WouldDrain, WouldFence,
     };
     let is_any_of = |kinds: &[EventKind]| kinds.iter().any(|kind| kind.as_str() == entry.kind);
     if is_any_of(&[ActionFailed, Duplicate, NeedsOperator]) {
-        "lost"
+        PROBLEM_CLASS
     } else if is_any_of(&[Opened, Phase, WouldFence, WouldDrain, Closed]) {
         "major"
     } else {
@@ -381,9 +422,11 @@ fn entry_class(entry: &Entry) -> &'static str {
 fn entry_message(incident: &Incident, entry: &Entry) -> String {
     let mut message = sanitize(&entry.message);
     // Only IDs in parentheses are abbreviated, as in `web-1 (UUID)`.
-    let words = entry.message.split(['(', ')']);
-    for id in words.filter(|word| incident.instances.contains_key(*word)) {
-        message = message.replace(id, abbreviate_uuid(id));
+    for part in entry.message.split(['(', ')']) {
+        let is_instance_id = incident.instances.contains_key(part);
+        if is_instance_id {
+            message = message.replace(part, abbreviate_uuid(part));
+        }
     }
     message
 }

@@ -1,4 +1,6 @@
-//! Renders the list of incidents.
+//! Renders the list of incidents: a filter form, a table of the open incidents, and one of the closed ones.
+//!
+//! String literals such as `incident-open` are keys of translated messages.
 //!
 //! Pure: no I/O and no clock.
 
@@ -16,21 +18,23 @@ use crate::dashboard::layout::{self, host_link, table, timestamp};
 /// Maximum number of open incidents in the table. The API returns all of them.
 const OPEN_MAX: usize = 200;
 
+/// Renders the page. If `listing` is an error, its message is shown in place of the tables.
 pub(super) fn page(
     cx: Context,
     failover: &Failover,
     query: &IncidentQuery,
     listing: &Result<Listing, String>,
 ) -> Markup {
-    let missing = failover
+    // The data sources that the leading decider lacks, such as OpenStack credentials.
+    let missing_sources = failover
         .leader_status()
         .map(|status| status.missing.join("; "))
         .unwrap_or_default();
     let main = html! {
         h1 { (tr!(cx.language, "incident-count", count = failover.open.len())) }
         (decider_status(cx, failover))
-        @if !missing.is_empty() {
-            p .decider.faint { (tr!(cx.language, "decider-missing", facts = sanitize(&missing))) }
+        @if !missing_sources.is_empty() {
+            p .decider.faint { (tr!(cx.language, "decider-missing", facts = sanitize(&missing_sources))) }
         }
         form {
             label { (cx.text("incident-closed-since")) " " input name="since" value=(query.since) placeholder="7d"; }
@@ -54,53 +58,60 @@ fn render_tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup 
         incidents.partition(|incident| incident.closed.is_none());
     // Incidents that need an operator come first.
     open.sort_by_key(|incident| incident.needs.is_empty());
-    let open_rows = html! {
+    html! {
+        @if !open.is_empty() { (render_open_table(cx, failover, &open)) }
+        @if closed.is_empty() {
+            p .faint { (cx.text("incident-none-closed")) }
+        } @else {
+            (render_closed_table(cx, &closed, listing.is_truncated))
+        }
+    }
+}
+
+fn render_open_table(cx: Context, failover: &Failover, open: &[&Incident]) -> Markup {
+    let rows = html! {
         @for incident in open.iter().take(OPEN_MAX) {
             tr { (render_common_cells(cx, incident)) td .wide { (situation(cx, failover, incident)) } }
         }
     };
-    let closed_rows = html! {
-        @for incident in &closed {
-            tr { (render_common_cells(cx, incident)) td .wide { (describe_outcome(cx, incident)) } }
-        }
-    };
-    let open_caption = if open.len() <= OPEN_MAX {
-        cx.text("incident-open")
-    } else {
+    let caption = if open.len() > OPEN_MAX {
         tr!(
             cx.language,
             "incident-open-truncated",
             shown = OPEN_MAX,
             count = open.len()
         )
+    } else {
+        cx.text("incident-open")
     };
-    let closed_caption = if listing.is_truncated {
-        tr!(
-            cx.language,
-            "incident-closed-truncated",
-            shown = closed.len()
-        )
+    table(cx, &caption, &columns_ending_with("column-progress"), &rows)
+}
+
+fn render_closed_table(cx: Context, closed: &[&Incident], is_truncated: bool) -> Markup {
+    let rows = html! {
+        @for incident in closed {
+            tr { (render_common_cells(cx, incident)) td .wide { (describe_outcome(cx, incident)) } }
+        }
+    };
+    let caption = if is_truncated {
+        let shown = closed.len();
+        tr!(cx.language, "incident-closed-truncated", shown = shown)
     } else {
         cx.text("incident-closed")
     };
-    let columns = |last| {
-        [
-            "column-incident",
-            "column-host",
-            "column-state",
-            "column-cause",
-            "column-failed-at",
-            last,
-        ]
-    };
-    html! {
-        @if !open.is_empty() { (table(cx, &open_caption, &columns("column-progress"), &open_rows)) }
-        @if closed.is_empty() {
-            p .faint { (cx.text("incident-none-closed")) }
-        } @else {
-            (table(cx, &closed_caption, &columns("column-outcome"), &closed_rows))
-        }
-    }
+    table(cx, &caption, &columns_ending_with("column-outcome"), &rows)
+}
+
+/// Returns the headings of the cells that both tables have, followed by `last`.
+fn columns_ending_with(last: &str) -> [&str; 6] {
+    [
+        "column-incident",
+        "column-host",
+        "column-state",
+        "column-cause",
+        "column-failed-at",
+        last,
+    ]
 }
 
 /// Renders the cells that the tables of open and of closed incidents have in common.
@@ -118,18 +129,18 @@ fn render_common_cells(cx: Context, incident: &Incident) -> Markup {
 
 /// Describes when the host was fenced or would have been, when it returned by itself, and when the incident was closed.
 fn describe_outcome(cx: Context, incident: &Incident) -> String {
-    let facts = [
+    let closed_at = incident.closed.as_ref().map(|closure| closure.at);
+    let milestones = [
         ("outcome-would-fence", incident.would_fence_at),
         ("outcome-fenced", incident.fenced_at),
         ("outcome-returned", incident.returned_at),
-        (
-            "outcome-closed",
-            incident.closed.as_ref().map(|closure| closure.at),
-        ),
+        ("outcome-closed", closed_at),
     ];
-    let texts = facts.into_iter().filter_map(|(key, at)| {
-        let age = elapsed(incident, at?);
-        Some(tr!(cx.language, key, age = age))
-    });
+    let mut texts = Vec::new();
+    for (key, reached_at) in milestones {
+        if let Some(at) = reached_at {
+            texts.push(tr!(cx.language, key, age = elapsed(incident, at)));
+        }
+    }
     cx.language.list(texts)
 }

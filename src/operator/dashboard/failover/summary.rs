@@ -2,7 +2,8 @@
 //!
 //! A *card* is the box that summarizes one open incident. The incident's *symptoms* are the monitoring problems that it
 //! explains, such as its host being silent. The *grace period* is how long a failure must last before the host is
-//! fenced, and *gates* are the safety conditions that must all be open for the fence.
+//! fenced, and *gates* are the safety conditions that must all be open for the fence. String literals such as
+//! `decider-none` are keys of translated messages.
 //!
 //! Pure: no I/O and no clock.
 
@@ -42,8 +43,9 @@ pub(in crate::dashboard) fn overview(
         .iter()
         .filter(|incident| host.is_none_or(|host| incident.host == host))
         .collect();
+    let is_fleet_page = host.is_none();
     html! {
-        @if host.is_none() || !open.is_empty() { (decider_status(cx, failover)) }
+        @if is_fleet_page || !open.is_empty() { (decider_status(cx, failover)) }
         @if !open.is_empty() {
             ul .failovers aria-label=(cx.text("incident-open")) {
                 @for incident in open.iter().take(CARDS_MAX) { (render_card(cx, failover, incident, problems)) }
@@ -110,13 +112,7 @@ pub(in crate::dashboard) fn host_badges(
 /// Renders the decider's mode and leader, or the reason why there is no leader.
 pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
     let Some(leader) = failover.leader() else {
-        return if !failover.has_run {
-            html! { p .decider.faint { (cx.text("decider-never")) } }
-        } else if failover.deciders.is_empty() {
-            html! { p .decider.lost { strong { (cx.text("decider-none")) } } }
-        } else {
-            html! { p .decider.silent { (cx.text("decider-no-leader")) } }
-        };
+        return render_why_no_leader(cx, failover);
     };
     // The leader is the first in the list.
     let standbys = failover.deciders.iter().skip(1);
@@ -139,6 +135,16 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
     }
 }
 
+fn render_why_no_leader(cx: Context, failover: &Failover) -> Markup {
+    if !failover.has_run {
+        html! { p .decider.faint { (cx.text("decider-never")) } }
+    } else if failover.deciders.is_empty() {
+        html! { p .decider.lost { strong { (cx.text("decider-none")) } } }
+    } else {
+        html! { p .decider.silent { (cx.text("decider-no-leader")) } }
+    }
+}
+
 /// Renders the conditions that block a failover, except the stop file, which is shown with the modes.
 fn render_blockers(cx: Context, status: &DeciderStatus) -> Markup {
     let blockers = status
@@ -156,6 +162,7 @@ fn render_blockers(cx: Context, status: &DeciderStatus) -> Markup {
     }
 }
 
+/// Renders the default mode, the clusters that override it, and whether a stop file suspends the decider.
 fn render_modes(cx: Context, status: &DeciderStatus) -> Markup {
     let meaning = |mode: Mode| label(cx, "mode", mode.as_str());
     html! {
@@ -182,11 +189,13 @@ fn render_card(
         .iter()
         .filter(|problem| problem.symptom_of() == Some(&incident.host))
         .collect();
+    // Once the host is powered off, symptoms such as its silence are expected.
+    let shows_symptoms = !symptoms.is_empty() && !incident_summary::is_powered_off(incident);
     html! {
         li .card.(Tone::of(incident).card_class()) {
             a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
             p { (situation(cx, failover, incident)) }
-            @if !symptoms.is_empty() && !incident_summary::is_powered_off(incident) {
+            @if shows_symptoms {
                 ul .symptoms aria-label=(cx.text("incident-symptoms")) {
                     @for symptom in symptoms { li { (symptom.words) } }
                 }
@@ -283,18 +292,26 @@ pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
 
 /// Returns the end of the grace period, or `None` if no grace period is in progress.
 pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
-    let remaining = preview.assessment.grace.as_ref()?.remaining_seconds;
-    if remaining == 0 {
-        return None;
+    match &preview.assessment.grace {
+        Some(grace) if grace.remaining_seconds > 0 => {
+            checked_add_seconds(preview.at, grace.remaining_seconds)
+        }
+        _ => None,
     }
-    let micros = i64::try_from(remaining).ok()?.checked_mul(1_000_000)?;
-    let end = preview.at.unix_micros().checked_add(micros)?;
-    Some(UtcTime::from_unix_micros(end))
+}
+
+/// Returns `None` on overflow.
+fn checked_add_seconds(at: UtcTime, seconds: u64) -> Option<UtcTime> {
+    let micros = i64::try_from(seconds).ok()?.checked_mul(1_000_000)?;
+    let sum = at.unix_micros().checked_add(micros)?;
+    Some(UtcTime::from_unix_micros(sum))
 }
 
 /// Renders one sentence on the incident's progress, with a progress bar during the grace period.
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
-    if incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
+    let awaits_fence = incident.phase == Phase::Failed && incident.closed.is_none();
+    let is_real_failure = incident.drill.is_none();
+    if awaits_fence && is_real_failure {
         situation_before_fence(cx, failover, incident)
     } else {
         html! { (incident_summary::situation(cx.language, incident)) }
@@ -303,10 +320,10 @@ pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -
 
 /// Describes a failed host that is not fenced yet: the countdown of the grace period, or why no fence has begun.
 fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
-    let after = |key, at| html! { (tr!(cx.language, key, age = elapsed(incident, at))) };
     if let Some(at) = incident.returned_at {
-        return after("situation-returned", at);
+        return html! { (tr!(cx.language, "situation-returned", age = elapsed(incident, at))) };
     }
+    // A preview is the leading decider's current assessment of the host.
     let Some(preview) = failover.preview(incident).map(|live| &live.preview) else {
         return html! { (cx.text("situation-unassessed")) };
     };
@@ -321,7 +338,7 @@ fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident)
     if let Some(at) = incident.would_fence_at
         && assessment.mode == Mode::Observe
     {
-        return after("situation-would-fence", at);
+        return html! { (tr!(cx.language, "situation-would-fence", age = elapsed(incident, at))) };
     }
     // The grace period is over, so the fence is due unless a closed gate holds it back.
     let closed = assessment
@@ -358,15 +375,15 @@ fn render_countdown(
     }
 }
 
-/// Selects the message key for the countdown. The message announces a fence only if every closed gate will open by
-/// itself over time.
+/// Selects the message that introduces the countdown, according to what will happen when it ends.
 fn countdown_key(assessment: &Assessment) -> &'static str {
     if assessment.mode == Mode::Observe {
-        "situation-observing-in"
-    } else if assessment
+        return "situation-observing-in";
+    }
+    let will_gates_open_by_themselves = assessment
         .closed_gates()
-        .all(|gate| gate.opened_by == Some(Opener::Waiting))
-    {
+        .all(|gate| gate.opened_by == Some(Opener::Waiting));
+    if will_gates_open_by_themselves {
         "situation-fencing-in"
     } else {
         "situation-held-in"

@@ -79,6 +79,7 @@ pub(super) struct Tracker {
 
 #[derive(Debug, Clone, Copy)]
 struct Times {
+    /// When the last step ended.
     stepped_at: Instant,
     roster_read_at: Instant,
     rebuilt_at: Instant,
@@ -94,18 +95,18 @@ impl Tracker {
     ) -> Result<Option<Overview>, StoreError> {
         let began = clock::now();
         // After a long time without clients, every host is due for a refresh, so start again from scratch.
-        let times = self
+        let is_up_to_date = self
             .times
-            .filter(|times| now - times.stepped_at < REFRESH_PERIOD_MAX);
-        if times.is_none() {
+            .is_some_and(|times| now - times.stepped_at < REFRESH_PERIOD_MAX);
+        if !is_up_to_date {
             *self = Tracker::default();
         }
         let changed = self.feed.poll(database).await?;
-        let (mut times, must_rebuild) = match times {
+        let (mut times, must_rebuild) = match self.times {
             Some(mut times) if !changed.is_reset => {
                 self.schedule.request(changed.urgent, Priority::Urgent);
                 self.schedule.request(changed.others, Priority::Changed);
-                let must_rebuild = self.update(database, now, &mut times).await?;
+                let must_rebuild = self.read_due_hosts(database, now, &mut times).await?;
                 (times, must_rebuild)
             }
             // There is no usable earlier state, or the feed cannot tell what changed, for example after the database
@@ -117,8 +118,10 @@ impl Tracker {
             overview = Some(self.build_overview(database).await?);
             times.rebuilt_at = now;
         }
-        // The budgets accrue only during the pause between steps, so record when this step ended.
-        times.stepped_at = now + (clock::now() - began);
+        // The budgets accrue only during the pause between steps, so record when this step ended. The end is derived
+        // from `now`, which tests set to a virtual time.
+        let step_duration = clock::now() - began;
+        times.stepped_at = now + step_duration;
         self.times = Some(times);
         Ok(overview)
     }
@@ -131,6 +134,7 @@ impl Tracker {
     ) -> Result<Times, StoreError> {
         let roster = self.feed.roster(database).await?;
         self.silent_collectors = silent_collector_names(&roster.collectors);
+        // Known hosts that have left the roster are read too, because a read that finds no rows removes them.
         let scheduled_hosts = self.schedule.hosts().map(str::to_owned);
         let agents = roster.agents.into_iter().map(|agent| agent.observer);
         let all: BTreeSet<String> = agents.chain(scheduled_hosts).collect();
@@ -142,47 +146,54 @@ impl Tracker {
         })
     }
 
-    /// Reads the hosts that the schedule chooses, and returns whether a new overview is due.
-    async fn update(
+    /// Reads the roster if it is due, and as many queued hosts as the budgets allow. Returns whether to rebuild the
+    /// overview.
+    async fn read_due_hosts(
         &mut self,
         database: &Database,
         now: Instant,
         times: &mut Times,
     ) -> Result<bool, StoreError> {
         let host_count = u32::try_from(self.schedule.hosts().len()).unwrap_or(u32::MAX);
-        let roster_pause =
-            (ROSTER_PAUSE_PER_HOST * host_count).clamp(ROSTER_PAUSE_MIN, ROSTER_PAUSE_MAX);
-        let divisor = if self.is_overloaded {
-            OVERLOAD_DIVISOR
-        } else {
-            1
-        };
-        // The schedule grants rows in proportion to this pause, so shortening it shrinks the budgets.
-        let pause = (now - times.stepped_at) / divisor;
+        let budget_time = self.budget_time(now - times.stepped_at);
+
+        let urgent = self.schedule.choose_waiting(Priority::Urgent, budget_time);
+        let has_urgent_changes = !urgent.is_empty();
+
+        // The roster comes before the other two priorities, because it queues hosts for them.
         let since_roster = now - times.roster_read_at;
-        let mut hosts_to_read = self.schedule.choose_waiting(Priority::Urgent, pause);
-        let is_urgent = !hosts_to_read.is_empty();
-        // If a change is urgent, skip the roster read so that it does not delay the change, unless the roster read is
-        // long overdue.
-        let roster_wait = if is_urgent {
-            roster_pause * 2
-        } else {
-            roster_pause
-        };
-        let is_roster_due = since_roster >= roster_wait;
+        let is_roster_due = since_roster >= roster_pause(host_count, has_urgent_changes);
         if is_roster_due {
             times.roster_read_at = now;
             let roster = self.feed.roster(database).await?;
             self.apply_roster(roster);
-            self.request_refresh(since_roster / divisor);
+            self.request_refresh(self.budget_time(since_roster));
         }
-        hosts_to_read.extend(self.schedule.choose_waiting(Priority::Changed, pause));
-        self.has_changes |= !hosts_to_read.is_empty();
-        hosts_to_read.extend(self.schedule.choose_waiting(Priority::Refresh, pause));
+
+        let changed = self.schedule.choose_waiting(Priority::Changed, budget_time);
+        if has_urgent_changes || !changed.is_empty() {
+            self.has_changes = true;
+        }
+        let refreshed = self.schedule.choose_waiting(Priority::Refresh, budget_time);
+
+        let mut hosts_to_read = urgent;
+        hosts_to_read.extend(changed);
+        hosts_to_read.extend(refreshed);
         self.read_hosts(database, hosts_to_read).await?;
+
+        // Urgent changes and a new roster are shown at once. Other changes are batched.
         let is_rebuild_pause_over = now - times.rebuilt_at >= REBUILD_PAUSE_PER_HOST * host_count;
-        let are_changes_due = self.has_changes && is_rebuild_pause_over;
-        Ok(is_urgent || is_roster_due || are_changes_due)
+        let are_batched_changes_due = self.has_changes && is_rebuild_pause_over;
+        Ok(has_urgent_changes || is_roster_due || are_batched_changes_due)
+    }
+
+    /// Returns how much of `elapsed` counts towards the budgets, which grant rows per second.
+    fn budget_time(&self, elapsed: Duration) -> Duration {
+        if self.is_overloaded {
+            elapsed / OVERLOAD_DIVISOR
+        } else {
+            elapsed
+        }
     }
 
     /// Schedules as much of the rolling refresh as the budget for `elapsed` allows.
@@ -199,6 +210,7 @@ impl Tracker {
     fn apply_roster(&mut self, roster: Roster) {
         // Start with the hosts that have an overdue polling round or publisher since the previous roster.
         let mut changed = roster.expired;
+        // Each host that the roster lists is removed from this set below.
         let mut unlisted: BTreeSet<&str> = self.schedule.hosts().collect();
         // When a collector falls silent, the states of its hosts become unknown. Read those hosts again whenever their
         // collector falls silent or recovers.
@@ -210,11 +222,11 @@ impl Tracker {
         self.silent_collectors = silent;
         for agent in roster.agents {
             let name = agent.observer.clone();
-            let is_new = !unlisted.remove(&*name);
+            let was_known = unlisted.remove(name.as_str());
             let has_collector_changed = changed_collectors.contains(&agent.collector);
-            // Store when the agent was last seen.
+            // This stores the time last seen, which needs no read of the host's rows.
             let has_restarted_or_resumed = self.summary.update_contact(roster.now, agent);
-            if has_restarted_or_resumed || is_new || has_collector_changed {
+            if has_restarted_or_resumed || !was_known || has_collector_changed {
                 changed.push(name);
             }
         }
@@ -233,14 +245,16 @@ impl Tracker {
         for names in hosts.chunks(CHUNK_HOSTS) {
             let fleet = database.fleet_of(names).await?;
             self.summary.update(names, &fleet);
-            let mut rows: BTreeMap<&str, usize> = BTreeMap::new();
-            let states = fleet.states.iter().map(|row| &row.observer);
-            for name in states.chain(fleet.observers.iter().map(|row| &row.observer)) {
-                *rows.entry(name).or_default() += 1;
+            let mut row_counts: BTreeMap<&str, usize> = BTreeMap::new();
+            for state in &fleet.states {
+                *row_counts.entry(&state.observer).or_default() += 1;
+            }
+            for agent in &fleet.observers {
+                *row_counts.entry(&agent.observer).or_default() += 1;
             }
             for name in names {
-                let rows = rows.get(name.as_str()).copied();
-                self.schedule.record(name, rows.unwrap_or(0));
+                let row_count = row_counts.get(name.as_str()).copied().unwrap_or(0);
+                self.schedule.record_read(name, row_count);
             }
         }
         Ok(())
@@ -255,10 +269,7 @@ impl Tracker {
         let liveness = database.liveness().await?;
         // With an empty list of hosts, the query returns only the current time and the collectors.
         let current = database.fleet_of(&[]).await?;
-        let is_late = |collector: &CollectorRow| {
-            collector.lag_seconds > OVERLOAD_LAG_SECONDS && collector.age_seconds < 60.0
-        };
-        self.is_overloaded = current.collectors.iter().any(is_late);
+        self.is_overloaded = current.collectors.iter().any(has_slow_writes);
         let status = || {
             self.summary
                 .status(current.now, &current.collectors, liveness)
@@ -269,6 +280,19 @@ impl Tracker {
             contested: self.summary.contested(),
         })
     }
+}
+
+/// Returns the time that must pass between two reads of the roster.
+fn roster_pause(host_count: u32, has_urgent_changes: bool) -> Duration {
+    let pause = (ROSTER_PAUSE_PER_HOST * host_count).clamp(ROSTER_PAUSE_MIN, ROSTER_PAUSE_MAX);
+    // Reading the roster would delay an urgent change, so it is postponed unless it is long overdue.
+    if has_urgent_changes { pause * 2 } else { pause }
+}
+
+/// Whether a collector's last heartbeat is recent, and was slow to be stored.
+fn has_slow_writes(collector: &CollectorRow) -> bool {
+    let is_within_last_minute = collector.age_seconds < 60.0;
+    is_within_last_minute && collector.lag_seconds > OVERLOAD_LAG_SECONDS
 }
 
 /// Returns the names of the collectors whose heartbeat is overdue.

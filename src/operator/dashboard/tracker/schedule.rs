@@ -51,15 +51,17 @@ pub(super) struct Schedule {
     /// The hosts that are queued for a read.
     waiting: BTreeMap<String, Priority>,
     /// The number of reads so far, from which each read gets its sequence number.
-    reads: u64,
-    /// `urgent`, `changed` and `refresh` limit how many queued hosts of each priority are read in one step.
-    urgent: Budget,
-    changed: Budget,
-    refresh: Budget,
-    /// `rolling` and `unsettled` limit how many hosts are queued for a refresh in the first place. The former chooses
-    /// among all hosts, and the latter among the unsettled ones.
-    rolling: Budget,
-    unsettled: Budget,
+    read_count: u64,
+    /// Limits the reads of hosts that wait with [`Priority::Urgent`].
+    urgent_reads: Budget,
+    /// Limits the reads of hosts that wait with [`Priority::Changed`].
+    changed_reads: Budget,
+    /// Limits the reads of hosts that wait with [`Priority::Refresh`].
+    refresh_reads: Budget,
+    /// Sets the pace at which all hosts, in turn, become due for a refresh.
+    rolling_pace: Budget,
+    /// Sets the pace at which unsettled hosts become due for an additional refresh.
+    unsettled_pace: Budget,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -79,10 +81,10 @@ impl Schedule {
     }
 
     /// Records that a host was read. A host without rows is removed.
-    pub(super) fn record(&mut self, host: &str, rows: usize) {
+    pub(super) fn record_read(&mut self, host: &str, rows: usize) {
         self.waiting.remove(host);
-        self.reads += 1;
-        let number = self.reads;
+        self.read_count += 1;
+        let number = self.read_count;
         if rows == 0 {
             self.hosts.remove(host);
         } else {
@@ -97,16 +99,16 @@ impl Schedule {
     }
 
     /// Spends the row budget that accrued during `pause` on hosts that are waiting with this priority, and returns
-    /// them. They stay in the queue until [`Self::record`] is called.
+    /// them. They stay in the queue until [`Self::record_read`] is called.
     pub(super) fn choose_waiting(
         &mut self,
         priority: Priority,
         pause: Duration,
     ) -> BTreeSet<String> {
         let (budget, rate) = match priority {
-            Priority::Urgent => (&mut self.urgent, URGENT_ROWS_PER_SECOND),
-            Priority::Changed => (&mut self.changed, OTHER_ROWS_PER_SECOND),
-            Priority::Refresh => (&mut self.refresh, OTHER_ROWS_PER_SECOND),
+            Priority::Urgent => (&mut self.urgent_reads, URGENT_ROWS_PER_SECOND),
+            Priority::Changed => (&mut self.changed_reads, OTHER_ROWS_PER_SECOND),
+            Priority::Refresh => (&mut self.refresh_reads, OTHER_ROWS_PER_SECOND),
         };
         let waiting = self
             .waiting
@@ -123,14 +125,20 @@ impl Schedule {
         elapsed: Duration,
     ) -> BTreeSet<String> {
         let seconds = elapsed.as_secs_f64();
-        let hosts = &self.hosts;
-        let rows: usize = hosts.values().map(|last| last.rows).sum();
+        let fleet_rows: usize = self.hosts.values().map(|last| last.rows).sum();
         // A large fleet needs a higher rate to read every host within the maximum period.
-        let rate = REFRESH_ROWS_PER_SECOND.max(rows as f64 / REFRESH_PERIOD_MAX.as_secs_f64());
-        let all = hosts.keys().map(String::as_str);
-        let mut due = self.rolling.spend(rate * seconds, all, hosts);
-        let allowance = UNSETTLED_ROWS_PER_SECOND * seconds;
-        due.extend(self.unsettled.spend(allowance, unsettled, hosts));
+        let rate_for_max_period = fleet_rows as f64 / REFRESH_PERIOD_MAX.as_secs_f64();
+        let rolling_rows = REFRESH_ROWS_PER_SECOND.max(rate_for_max_period) * seconds;
+        let all_hosts = self.hosts.keys().map(String::as_str);
+        let mut due = self
+            .rolling_pace
+            .spend(rolling_rows, all_hosts, &self.hosts);
+
+        let unsettled_rows = UNSETTLED_ROWS_PER_SECOND * seconds;
+        due.extend(
+            self.unsettled_pace
+                .spend(unsettled_rows, unsettled, &self.hosts),
+        );
         due
     }
 }
@@ -140,36 +148,52 @@ impl Schedule {
 #[derive(Debug, Default)]
 struct Budget {
     /// The number of rows by which earlier calls exceeded their allowance.
-    debt: f64,
+    excess_rows: f64,
 }
 
 impl Budget {
-    /// Chooses candidates until their rows use up `allowance`. The last host chosen may exceed it.
+    /// Chooses hosts until their rows use up `allowed_rows`. The last host chosen may exceed the allowance.
     fn spend<'a>(
         &mut self,
-        allowance: f64,
-        candidates: impl Iterator<Item = &'a str>,
-        hosts: &BTreeMap<String, LastRead>,
+        allowed_rows: f64,
+        hosts: impl Iterator<Item = &'a str>,
+        last_reads: &BTreeMap<String, LastRead>,
     ) -> BTreeSet<String> {
-        // Sort by the number of the last read, so that new hosts and then the least recently read ones come first.
-        let mut candidates: Vec<_> = candidates
-            .map(|host| match hosts.get(host) {
-                Some(last) => (last.number, host, last.rows),
-                None => (0, host, NEW_HOST_ROWS),
-            })
+        let mut candidates: Vec<Candidate<'a>> = hosts
+            .map(|host| Candidate::new(host, last_reads.get(host)))
             .collect();
-        candidates.sort_unstable();
-        let mut left = allowance - self.debt;
+        // Hosts that were never read come first, and then the least recently read ones.
+        candidates.sort_unstable_by_key(|candidate| (candidate.last_read_number, candidate.host));
+
+        let mut rows_left = allowed_rows - self.excess_rows;
         let mut chosen = BTreeSet::new();
-        for (_, host, rows) in candidates {
-            if left <= 0.0 {
+        for candidate in candidates {
+            if rows_left <= 0.0 {
                 break;
             }
-            left -= rows as f64;
-            chosen.insert(host.to_owned());
+            rows_left -= candidate.expected_rows as f64;
+            chosen.insert(candidate.host.to_owned());
         }
-        self.debt = (-left).max(0.0);
+        self.excess_rows = if rows_left < 0.0 { -rows_left } else { 0.0 };
         chosen
+    }
+}
+
+/// A host on which a budget may be spent.
+struct Candidate<'a> {
+    host: &'a str,
+    /// `None` if the host was never read.
+    last_read_number: Option<u64>,
+    expected_rows: usize,
+}
+
+impl<'a> Candidate<'a> {
+    fn new(host: &'a str, last_read: Option<&LastRead>) -> Self {
+        Candidate {
+            host,
+            last_read_number: last_read.map(|read| read.number),
+            expected_rows: last_read.map_or(NEW_HOST_ROWS, |read| read.rows),
+        }
     }
 }
 
@@ -184,7 +208,7 @@ mod tests {
     fn fleet(hosts: usize, rows: usize) -> Schedule {
         let mut schedule = Schedule::default();
         for host in 0..hosts {
-            schedule.record(&format!("{host:05}"), rows);
+            schedule.record_read(&format!("{host:05}"), rows);
         }
         schedule
     }
@@ -203,7 +227,7 @@ mod tests {
             let due = schedule.choose_for_refresh(iter::once("09999"), 5 * SECOND);
             assert!(due.contains("09999") && due.len() < 170, "{}", due.len());
             for host in &due {
-                schedule.record(host, 60);
+                schedule.record_read(host, 60);
             }
             read.extend(due);
         }
@@ -219,13 +243,13 @@ mod tests {
         schedule.request(all.clone(), Priority::Changed);
         let urgent = schedule.choose_waiting(Priority::Urgent, SECOND);
         assert_eq!(urgent, BTreeSet::from(["00999".to_owned()]));
-        schedule.record("00999", 100);
+        schedule.record_read("00999", 100);
         for _ in 0..5 {
             schedule.request(all.clone(), Priority::Changed);
             let chosen = schedule.choose_waiting(Priority::Changed, SECOND);
             assert_eq!(chosen.len(), 200);
             for host in &chosen {
-                schedule.record(host, 100);
+                schedule.record_read(host, 100);
             }
             read.extend(chosen);
         }

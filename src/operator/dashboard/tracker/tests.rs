@@ -251,7 +251,7 @@ async fn fewer_hosts_are_read_while_a_collector_lags() {
         let mut times = tracker.times.unwrap();
         let now = times.stepped_at + STEP;
         tracker
-            .update(&fixture.database, now, &mut times)
+            .read_due_hosts(&fixture.database, now, &mut times)
             .await
             .unwrap();
         assert_eq!(
