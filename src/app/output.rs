@@ -12,13 +12,14 @@ use crate::workers::within;
 const STDERR_LIMIT: Duration = Duration::from_secs(1);
 
 /// Set once a write to stderr has timed out.
-static IS_STALLED: AtomicBool = AtomicBool::new(false);
+static IS_STDERR_STALLED: AtomicBool = AtomicBool::new(false);
 
 /// Writes text to stdout.
 pub fn write(text: &str) -> Result<(), DaemonError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
+        // The reader has closed the pipe, as `head` does. `Unread` ends the program quietly, with exit code 0.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(DaemonError::Unread),
         Err(error) => Err(DaemonError::failed("writing to stdout", error)),
     }
@@ -51,13 +52,14 @@ pub fn print_to_stderr(text: fmt::Arguments<'_>) {
         let _ = io::stderr().write_all(line.as_bytes());
         return;
     }
-    if IS_STALLED.load(Ordering::Relaxed) {
+    if IS_STDERR_STALLED.load(Ordering::Relaxed) {
         return;
     }
+    // `within` writes in another thread, which is left behind if it blocks.
     let written = within("stderr", STDERR_LIMIT, move || {
         let _ = io::stderr().write_all(line.as_bytes());
     });
     if written.is_err() {
-        IS_STALLED.store(true, Ordering::Relaxed);
+        IS_STDERR_STALLED.store(true, Ordering::Relaxed);
     }
 }

@@ -14,7 +14,15 @@ use roff::{Roff, bold, roman};
 use crate::output;
 
 /// A hidden flag for packagers. It writes the manual pages and completions to the directory given after it, and exits.
-const GENERATE: &str = "--generate";
+const GENERATE_FLAG: &str = "--generate";
+
+/// The manual section for system administration commands.
+const COMMANDS_SECTION: &str = "8";
+
+// Macros of the man(7) markup.
+const TITLE: &str = "TH";
+const HEADING: &str = "SH";
+const LIST_ITEM: &str = "TP";
 
 /// The shells whose completions are written.
 const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
@@ -23,14 +31,14 @@ const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
 pub fn arguments<Arguments: Parser>() -> Arguments {
     let args: Vec<_> = std::env::args_os().skip(1).collect();
     if let [flag, directory] = &args[..]
-        && flag == GENERATE
+        && flag == GENERATE_FLAG
     {
         generate_and_exit(Arguments::command(), Path::new(directory));
     }
     Arguments::parse()
 }
 
-/// Handles the [`GENERATE`] flag.
+/// Handles the [`GENERATE_FLAG`] flag.
 fn generate_and_exit(program: Command, directory: &Path) -> ! {
     if let Err(error) = write_manuals_and_completions(program, directory) {
         let directory = directory.display();
@@ -54,19 +62,19 @@ fn write_manuals_and_completions(program: Command, directory: &Path) -> io::Resu
         render_options_page(),
     )?;
     program.build();
-    write_pages(&program, directory)
+    write_command_pages(&program, directory)
 }
 
 /// Writes a manual page for the command and, recursively, for each subcommand.
-fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
+fn write_command_pages(command: &Command, directory: &Path) -> io::Result<()> {
     let page = Man::new(command.clone())
-        .section("8")
+        .section(COMMANDS_SECTION)
         .manual("ceilometer-ha");
     let mut file = File::create(directory.join(page.get_filename()))?;
     page.render(&mut file)?;
     file.flush()?;
     for subcommand in command.get_subcommands() {
-        write_pages(subcommand, directory)?;
+        write_command_pages(subcommand, directory)?;
     }
     Ok(())
 }
@@ -75,20 +83,20 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 fn render_options_page() -> String {
     let mut page = Roff::new();
     let version = concat!("ceilometer-ha ", env!("CARGO_PKG_VERSION"));
-    page.control("TH", ["ceilometer_ha.conf", "5", "", version, "ceilometer-ha"])
-        .control("SH", ["NAME"])
+    page.control(TITLE, ["ceilometer_ha.conf", "5", "", version, "ceilometer-ha"])
+        .control(HEADING, ["NAME"])
         .text([roman("ceilometer_ha.conf - configuration of ceilometer-ha")])
-        .control("SH", ["DESCRIPTION"])
+        .control(HEADING, ["DESCRIPTION"])
         .text([roman(
             "/etc/ceilometer/ceilometer_ha.conf is an INI file in oslo.config syntax. A # in the first column \
              starts a comment; anywhere else it is part of the value. Run any of the programs with \
              --check-config to validate the file and print the effective settings.",
         )]);
-    let mut section = "";
+    let mut previous_group = None;
     for option in OPTIONS {
-        if option.group != section {
-            section = option.group;
-            page.control("SH", [format!("[{section}]").as_str()]);
+        if previous_group != Some(option.group) {
+            page.control(HEADING, [format!("[{}]", option.group).as_str()]);
+            previous_group = Some(option.group);
         }
         add_option_entry(&mut page, option);
     }
@@ -96,7 +104,7 @@ fn render_options_page() -> String {
 }
 
 fn add_option_entry(page: &mut Roff, option: &OptionSpec) {
-    page.control("TP", []).text([bold(option.name)]);
+    page.control(LIST_ITEM, []).text([bold(option.name)]);
     page.text([roman(format!("Value: {}.", option.allowed_values()))]);
     if !option.default.is_empty() {
         page.text([roman(format!("Default: {}.", option.default))]);

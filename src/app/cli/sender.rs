@@ -24,27 +24,28 @@ use crate::{DaemonError, Stop, files};
 
 /// Maximum number of polls queued for the broker. Unlike the agent, a command blocks when the queue is full, so nothing
 /// is lost.
-const WAITING_MAX: usize = 256;
+const QUEUED_POLLS_MAX: usize = 256;
 /// Interval between checks for free space in a full queue.
-const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for delivering the remaining queued polls to a broker at exit.
-const FINISH_LIMIT: Duration = Duration::from_secs(10);
+const FLUSH_LIMIT: Duration = Duration::from_secs(10);
 
 /// A set of running publishers, each of which receives every reading.
 pub struct CommandPublishers {
-    /// The publishers' URLs, for messages.
-    path: String,
+    /// The publishers' URLs, joined with "and", for messages to the user.
+    joined_urls: String,
     /// The keys with which all publishers sign.
     signing: Shared<Signing>,
     /// The totals so far, shared with the threads of the broker publishers.
-    sent: Arc<Mutex<Sent>>,
+    totals: Arc<Mutex<Sent>>,
     transports: Vec<Transport>,
 }
 
-/// One running publisher. A broker publisher consists of its queue and the thread that empties the queue.
+/// One running publisher.
 enum Transport {
     Udp(UdpPublisher),
-    Notifier { queue: Arc<Queue>, workers: Workers },
+    /// A `notifier://` publisher: its queue, and the thread that delivers the queued polls to RabbitMQ.
+    Broker { queue: Arc<Queue>, workers: Workers },
 }
 
 /// Delivery statistics. Each reading counts once per publisher.
@@ -70,27 +71,27 @@ impl CommandPublishers {
         signing: Signing,
     ) -> Result<Self, DaemonError> {
         let signing = Shared::new(signing);
-        let sent = Arc::<Mutex<Sent>>::default();
+        let totals = Arc::<Mutex<Sent>>::default();
         let mut transports = Vec::new();
         for publisher in publishers {
-            transports.push(Transport::start(publisher, settings, &signing, &sent)?);
+            transports.push(Transport::start(publisher, settings, &signing, &totals)?);
         }
-        let paths: Vec<_> = publishers.iter().map(Publisher::path).collect();
+        let urls: Vec<_> = publishers.iter().map(Publisher::path).collect();
         Ok(CommandPublishers {
-            path: paths.join(" and "),
+            joined_urls: urls.join(" and "),
             signing,
-            sent,
+            totals,
             transports,
         })
     }
 
-    /// Returns the publishers' delivery paths, joined with "and".
+    /// Returns the publishers' URLs, joined with "and".
     pub fn path(&self) -> &str {
-        &self.path
+        &self.joined_urls
     }
 
-    /// Makes all later sends appear to come from another host. Readings are signed with `signing`, and datagrams to a
-    /// loopback destination use `source` as their source address.
+    /// Makes all later sends appear to come from another host, so that one process can simulate a fleet. Readings are
+    /// signed with `signing`, and datagrams to a loopback destination use `source` as their source address.
     pub fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
         self.signing.set(signing.clone());
         for transport in &mut self.transports {
@@ -107,14 +108,15 @@ impl CommandPublishers {
 
     /// Sends several polls together, as an agent does when they finish at the same time.
     pub fn send_together(&mut self, polls: &[Batch], stop: &Stop) {
+        let reading_count: usize = polls.iter().map(|poll| poll.len()).sum();
         for transport in &mut self.transports {
-            self.sent.lock().given += polls.iter().map(|poll| poll.len()).sum::<usize>();
+            self.totals.lock().given += reading_count;
             match transport {
                 Transport::Udp(publisher) => {
                     let outcome = publisher.publish_polls(polls);
-                    self.sent.lock().add(outcome);
+                    self.totals.lock().add_udp_outcome(outcome);
                 }
-                Transport::Notifier { queue, .. } => {
+                Transport::Broker { queue, .. } => {
                     wait_for_room(queue, stop);
                     for poll in polls {
                         queue.push(poll.clone());
@@ -126,43 +128,48 @@ impl CommandPublishers {
 
     /// Encodes the polls without sending them, and returns one list of datagrams per publisher. Returns `None` unless
     /// all publishers use the compact UDP format, whose datagrams are called frames.
+    ///
+    /// The load test `simulate-fleet` uses the result as a template for later polls, instead of encoding each anew.
     pub fn frames(&self, polls: &[Batch]) -> Option<Vec<Vec<Datagram>>> {
-        let frames = |transport: &Transport| match transport {
-            Transport::Udp(publisher) => publisher.frames(polls),
-            Transport::Notifier { .. } => None,
-        };
-        self.transports.iter().map(frames).collect()
+        let mut frames_by_publisher = Vec::with_capacity(self.transports.len());
+        for transport in &self.transports {
+            let Transport::Udp(publisher) = transport else {
+                return None;
+            };
+            frames_by_publisher.push(publisher.frames(polls)?);
+        }
+        Some(frames_by_publisher)
     }
 
-    /// Sends frames that were derived from [`Self::frames`].
-    pub fn send_frames(&mut self, frames: Vec<Vec<Datagram>>) {
-        for (transport, frames) in self.transports.iter_mut().zip(frames) {
+    /// Sends frames that are already encoded: one list per publisher, in the order of [`Self::frames`].
+    pub fn send_frames(&mut self, frames_by_publisher: Vec<Vec<Datagram>>) {
+        for (transport, frames) in self.transports.iter_mut().zip(frames_by_publisher) {
             if let Transport::Udp(publisher) = transport {
-                let given = frames.iter().map(|frame| frame.messages).sum::<usize>();
+                let reading_count: usize = frames.iter().map(|frame| frame.messages).sum();
                 let outcome = publisher.send_all(frames);
-                let mut sent = self.sent.lock();
-                sent.given += given;
-                sent.add(outcome);
+                let mut totals = self.totals.lock();
+                totals.given += reading_count;
+                totals.add_udp_outcome(outcome);
             }
         }
     }
 
-    /// Flushes the broker queues, for at most `FINISH_LIMIT` each, and returns the statistics.
+    /// Flushes the broker queues, for at most `FLUSH_LIMIT` each, and returns the statistics.
     pub fn finish(self) -> Sent {
         for transport in self.transports {
-            if let Transport::Notifier { queue, workers } = transport {
+            if let Transport::Broker { queue, workers } = transport {
                 queue.close();
-                workers.join(FINISH_LIMIT);
+                workers.join(FLUSH_LIMIT);
             }
         }
-        self.sent.lock().clone()
+        self.totals.lock().clone()
     }
 }
 
 /// Blocks until the queue has room for another poll, or shutdown is requested.
 fn wait_for_room(queue: &Queue, stop: &Stop) {
-    while queue.len() >= WAITING_MAX {
-        let is_stopping = stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL);
+    while queue.len() >= QUEUED_POLLS_MAX {
+        let is_stopping = stop.wait_until(clock::now() + QUEUE_CHECK_INTERVAL);
         if is_stopping {
             return;
         }
@@ -170,30 +177,31 @@ fn wait_for_room(queue: &Queue, stop: &Stop) {
 }
 
 impl Transport {
-    /// Starts one publisher. A broker publisher adds the outcome of each delivery to `sent`.
+    /// Starts one publisher. A broker publisher adds the outcome of each delivery to `totals`.
     fn start(
         publisher: &Publisher,
         settings: &Settings,
         signing: &Shared<Signing>,
-        sent: &Arc<Mutex<Sent>>,
+        totals: &Arc<Mutex<Sent>>,
     ) -> Result<Self, DaemonError> {
         match publisher {
             Publisher::Udp(target) => Ok(Transport::Udp(UdpPublisher::to(target, signing))),
             Publisher::Notifier(target) => {
                 let queue = Arc::<Queue>::default();
                 let broker = files::usable_broker(settings)?;
-                let sent = Arc::clone(sent);
+                let totals = Arc::clone(totals);
+                let on_event = move |event: &Delivery<'_>| totals.lock().add_broker_event(event);
                 let publisher = NotifierPublisher::new(
                     target,
                     &settings.host,
                     (&broker, signing),
                     amqp::in_memory(target.policy),
                     Arc::clone(&queue),
-                    Box::new(move |delivery: &Delivery<'_>| sent.lock().add_delivery(delivery)),
+                    Box::new(on_event),
                 );
                 let mut workers = Workers::default();
                 workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
-                Ok(Transport::Notifier { queue, workers })
+                Ok(Transport::Broker { queue, workers })
             }
         }
     }
@@ -201,7 +209,7 @@ impl Transport {
 
 impl Sent {
     /// Adds the outcome of a UDP send.
-    fn add(&mut self, outcome: Outcome) {
+    fn add_udp_outcome(&mut self, outcome: Outcome) {
         self.sent += outcome.sent;
         self.messages += outcome.datagrams;
         self.bytes += outcome.bytes;
@@ -211,8 +219,8 @@ impl Sent {
     }
 
     /// Adds an event that a broker publisher has reported.
-    fn add_delivery(&mut self, delivery: &Delivery<'_>) {
-        match delivery {
+    fn add_broker_event(&mut self, event: &Delivery<'_>) {
+        match event {
             Delivery::Confirmed {
                 readings,
                 messages,

@@ -1,4 +1,7 @@
 //! Loads the host key files, which must be accessible only to their owner.
+//!
+//! An agent authenticates its readings with its own host key. A collector verifies them with a key ring, which covers
+//! all hosts.
 
 use std::fs;
 use std::io;
@@ -35,18 +38,11 @@ impl Keys {
         let mut keys = Keys::default();
         let has_agent = matches!(scope, Scope::Agent | Scope::Everything);
         let has_collector = matches!(scope, Scope::Collector | Scope::Everything);
-        if has_agent && !is_host_name(&settings.host) {
-            let message = format!(
-                "{:?} is not a valid, unique host name, and collectors would reject its readings; \
-                 set it to this host's name in Nova",
-                settings.host
-            );
-            return Err(config_error(
-                Problem::new(Severity::Error, message).about("[DEFAULT] host"),
-            ));
-        }
-        if has_agent && let Some(path) = &settings.publisher.host_key_file {
-            keys.own = Some(load_host_key(path, &settings.host)?);
+        if has_agent {
+            check_host_name(&settings.host)?;
+            if let Some(path) = &settings.publisher.host_key_file {
+                keys.own = Some(load_host_key(path, &settings.host)?);
+            }
         }
         if has_collector && let Some(path) = &settings.collector.trust.host_keys_file {
             keys.ring = ring(path)?;
@@ -55,10 +51,22 @@ impl Keys {
     }
 }
 
+fn check_host_name(host: &str) -> Result<(), DaemonError> {
+    if is_host_name(host) {
+        return Ok(());
+    }
+    let message = format!(
+        "{host:?} is not a valid, unique host name, and collectors would reject its readings; \
+         set it to this host's name in Nova"
+    );
+    let problem = Problem::new(Severity::Error, message);
+    Err(config_error(problem.about("[DEFAULT] host")))
+}
+
 /// Loads a host key and checks that it was issued for `host`.
 fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
     let text = read_key_file(path, HOST_KEY_OPTION, HOST_KEY_BYTES_MAX)?;
-    let key = HostKey::parse(&text).map_err(|error| line_error(path, HOST_KEY_OPTION, error))?;
+    let key = HostKey::parse(&text).map_err(|error| syntax_error(path, HOST_KEY_OPTION, error))?;
     if key.host() != host {
         let message = format!(
             "the key was issued for {:?}, but [DEFAULT] host is {host:?}",
@@ -72,20 +80,20 @@ fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
 /// Loads a collector's key ring.
 pub fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
     let text = read_key_file(path, KEY_RING_OPTION, KEYS_BYTES_MAX)?;
-    KeyRing::parse(&text).map_err(|error| line_error(path, KEY_RING_OPTION, error))
+    KeyRing::parse(&text).map_err(|error| syntax_error(path, KEY_RING_OPTION, error))
 }
 
 /// Reads a key file, and checks its type, permissions, size and format version. `option` is the option that names the
 /// file, for error messages.
 fn read_key_file(path: &Path, option: &str, bytes_max: usize) -> Result<String, DaemonError> {
-    let failed = |error: io::Error| {
+    let read_error = |error: io::Error| {
         file_error(
             path,
             option,
             format!("failed to read the key file: {error}"),
         )
     };
-    let metadata = fs::metadata(path).map_err(failed)?;
+    let metadata = fs::metadata(path).map_err(read_error)?;
     // Reading a FIFO could block forever.
     if !metadata.is_file() {
         return Err(file_error(path, option, "not a regular file"));
@@ -96,18 +104,18 @@ fn read_key_file(path: &Path, option: &str, bytes_max: usize) -> Result<String, 
             format!("mode {mode:o} gives other users access to the key file; run chmod 600");
         return Err(file_error(path, option, message));
     }
-    let bytes = read_bounded(path, bytes_max).map_err(failed)?;
+    let bytes = read_bounded(path, bytes_max).map_err(read_error)?;
     if bytes.len() > bytes_max {
         let message = format!("the key file is too large: more than {bytes_max} bytes");
         return Err(file_error(path, option, message));
     }
-    // Concatenated files have a byte order mark at the start of each part.
+    // Remove byte order marks inside the text: a file made by concatenation can have one at the start of each part.
     let text = decode_text(bytes).replace("\n\u{feff}", "\n");
-    check_version(&text).map_err(|error| line_error(path, option, error))?;
+    check_version(&text).map_err(|error| syntax_error(path, option, error))?;
     Ok(text)
 }
 
-fn line_error(path: &Path, option: &str, error: KeysError) -> DaemonError {
+fn syntax_error(path: &Path, option: &str, error: KeysError) -> DaemonError {
     let problem = Problem::new(Severity::Error, error.message);
     config_error(problem.in_file(path, Some(error.line)).about(option))
 }

@@ -1,5 +1,7 @@
 //! Provides the telemetry secret, generating a local one if none is configured.
 //!
+//! The secret authenticates the readings that agents send to collectors.
+//!
 //! There is no default secret. A generated secret works only if the agent and the collector share a state directory. On
 //! separate hosts their secrets differ, so the collector rejects the agent's readings.
 
@@ -15,14 +17,15 @@ use ha_support::files::decode_text;
 use crate::DaemonError;
 
 /// The name of the file in `state_path` that holds the generated secret.
-const FILE: &str = "telemetry_secret";
+const SECRET_FILE_NAME: &str = "telemetry_secret";
 
+/// The size of a generated secret before it is encoded in hexadecimal.
 const RANDOM_BYTES: usize = 24;
 
 /// Returns the configured secret, or else the locally generated one, creating it if necessary.
 pub fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if settings.publisher.telemetry_secret.is_none() {
-        let path = settings.state_path.join(FILE);
+        let path = settings.state_path.join(SECRET_FILE_NAME);
         let file = path.display();
         create_if_missing(&path).map_err(|error| {
             DaemonError::failed(format!("generating a secret in {file}"), error)
@@ -41,16 +44,16 @@ pub fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if let Some(secret) = &settings.publisher.telemetry_secret {
         return Ok(secret.clone());
     }
-    let path = settings.state_path.join(FILE);
-    let what = || format!("reading the generated secret in {}", path.display());
+    let path = settings.state_path.join(SECRET_FILE_NAME);
+    let action = || format!("reading the generated secret in {}", path.display());
     let text = fs::read(&path).map(decode_text).map_err(|error| {
         let why = format!("{error}; [publisher] telemetry_secret is not set");
-        DaemonError::failed(what(), why)
+        DaemonError::failed(action(), why)
     })?;
     let secret = text.trim();
     if secret.is_empty() {
         let why = "the file is empty; remove it to generate a new secret";
-        return Err(DaemonError::failed(what(), why));
+        return Err(DaemonError::failed(action(), why));
     }
     Ok(Secret::new(secret))
 }
@@ -67,8 +70,8 @@ pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     Ok(random)
 }
 
-/// Creates the secret file unless it exists. It is written under a temporary name and hard-linked into place, so that
-/// an agent and a collector that start together both read the same complete secret.
+/// Creates the secret file unless it exists. It is written under a temporary name and hard-linked into place. Unlike a
+/// rename, a link never replaces a file, so an agent and a collector that start together read the same secret.
 fn create_if_missing(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
@@ -104,7 +107,7 @@ mod tests {
     #[test]
     fn secret_is_generated_once_with_owner_only_permissions() {
         let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(FILE);
+        let path = directory.path().join(SECRET_FILE_NAME);
         create_if_missing(&path).unwrap();
         let first = fs::read_to_string(&path).unwrap();
         assert_eq!(first.trim().len(), RANDOM_BYTES * 2);

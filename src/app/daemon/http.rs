@@ -25,9 +25,19 @@ const CONNECTIONS_MAX: usize = 32;
 /// this limit affects only clients that send or read too slowly.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
 /// Delay after a failed `bind` or `accept`, for example when out of file descriptors.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Binds as soon as the address exists and is free. Monitoring continues meanwhile.
+/// Serves until the runtime shuts down. Does nothing if no address is configured.
+pub async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
+    let Some(address) = address else { return };
+    let listener = bind_with_retries(address).await;
+    if let Ok(address) = listener.local_addr() {
+        tracing::info!(%address, "serving /healthz, /readyz and /metrics");
+    }
+    accept_connections(&listener, &health).await;
+}
+
+/// Binds as soon as the address exists and is free. The rest of the daemon runs meanwhile.
 async fn bind_with_retries(address: SocketAddr) -> TcpListener {
     let mut logged_kind = None;
     loop {
@@ -41,18 +51,8 @@ async fn bind_with_retries(address: SocketAddr) -> TcpListener {
                 }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-}
-
-/// Serves until the runtime shuts down.
-pub async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
-    let Some(address) = address else { return };
-    let listener = bind_with_retries(address).await;
-    if let Ok(address) = listener.local_addr() {
-        tracing::info!(%address, "serving /healthz, /readyz and /metrics");
-    }
-    accept_connections(&listener, &health).await;
 }
 
 /// Accepts connections forever, and serves each in a task of its own.
@@ -61,7 +61,7 @@ async fn accept_connections(listener: &TcpListener, health: &Arc<dyn Health>) ->
     let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
         connections.retain(|connection| !connection.is_finished());

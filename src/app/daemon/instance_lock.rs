@@ -20,7 +20,7 @@ use crate::{DaemonError, Stop};
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 /// How long to wait for the previous daemon process to exit and release the lock, for example during a quick restart.
 const PREDECESSOR_LIMIT: Duration = Duration::from_secs(1);
-const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 closed_list! {
     /// A kind of daemon, of which only one may run per `state_path`.
@@ -41,28 +41,34 @@ enum LockError {
     Unknown(io::Error),
 }
 
-/// Acquires the lock for this role until the process exits. If the disk is hung, full or read-only, logs a warning and
-/// succeeds, because monitoring must continue.
+/// Acquires the lock for this role until the process exits. Fails only if another running daemon holds it. If the disk
+/// is hung, full or read-only, logs a warning and succeeds, because monitoring must continue.
 pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
     let path = state_path.join(format!("{role}.lock"));
-    // Only a running daemon prevents the start. Any other failure is a warning.
-    let cause = match lock_for_process_lifetime(path.clone()) {
-        Ok(()) => return Ok(()),
-        Err(LockError::HeldBy(pid)) if is_exiting(&pid) => io::Error::other(format!(
-            "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
-        )),
+    match lock_for_process_lifetime(path.clone()) {
+        Ok(()) => {}
+        Err(LockError::Unknown(error)) => warn_about_missing_lock(&path, role, &error),
+        // A daemon that has exited can keep its lock for as long as one of its threads hangs on a disk.
+        Err(LockError::HeldBy(pid)) if is_exiting(&pid) => {
+            let error = io::Error::other(format!(
+                "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
+            ));
+            warn_about_missing_lock(&path, role, &error);
+        }
         Err(LockError::HeldBy(pid)) => {
-            let what = format!(
+            let action = format!(
                 "starting the {role} with state_path {}",
                 state_path.display()
             );
             let why = format!("already running as process {pid}");
-            return Err(DaemonError::failed(what, why));
+            return Err(DaemonError::failed(action, why));
         }
-        Err(LockError::Unknown(error)) => error,
-    };
-    tracing::warn!(file = %path.display(), error = %cause, "cannot determine whether another {role} is using this state_path");
+    }
     Ok(())
+}
+
+fn warn_about_missing_lock(path: &Path, role: Role, error: &io::Error) {
+    tracing::warn!(file = %path.display(), %error, "cannot determine whether another {role} is using this state_path");
 }
 
 /// Takes the lock and writes this process's PID to its file. The work is done in another thread, because the disk may
@@ -70,7 +76,7 @@ pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
 fn lock_for_process_lifetime(file: PathBuf) -> Result<(), LockError> {
     let deadline = clock::now() + PREDECESSOR_LIMIT;
     let finished = within("instance", DISK_LIMIT, move || {
-        let guard = lock_until(&file, deadline)?;
+        let guard = lock_with_retries(&file, deadline)?;
         // Leak the guard, so that the lock is held until the process exits.
         std::mem::forget(guard);
         if let Err(error) = fs::write(&file, format!("{}\n", std::process::id())) {
@@ -108,8 +114,8 @@ fn find_holder(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
         return Some(lock.pid);
     }
     let recorded_pid: u32 = recorded_pid.trim().parse().ok()?;
-    let holds_any = held.iter().any(|lock| lock.pid == recorded_pid);
-    holds_any.then_some(recorded_pid)
+    let recorded_lock = held.iter().find(|lock| lock.pid == recorded_pid);
+    recorded_lock.map(|lock| lock.pid)
 }
 
 /// An `flock` that a process holds.
@@ -122,7 +128,7 @@ struct HeldLock {
 /// of locks, and for waiting processes, whose lines have an arrow before the kind.
 fn parse_flock(line: &str) -> Option<HeldLock> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let [_, "FLOCK", _, _, pid, file, ..] = words.as_slice() else {
+    let [_number, "FLOCK", _advisory, _access, pid, file, ..] = words.as_slice() else {
         return None;
     };
     // The file is given as MAJOR:MINOR:INODE.
@@ -134,17 +140,18 @@ fn parse_flock(line: &str) -> Option<HeldLock> {
 }
 
 /// Acquires the lock, retrying until `deadline` while another process holds it.
-fn lock_until(path: &Path, deadline: Instant) -> Result<Flock<File>, LockError> {
-    // This flag is never set; it only provides the timed wait.
-    let pause = Stop::default();
+fn lock_with_retries(path: &Path, deadline: Instant) -> Result<Flock<File>, LockError> {
     loop {
         match try_lock(path) {
-            Err(LockError::HeldBy(_)) if clock::now() < deadline => {
-                pause.wait_until(clock::now() + PREDECESSOR_POLL_INTERVAL);
-            }
+            Err(LockError::HeldBy(_)) if clock::now() < deadline => sleep(LOCK_RETRY_INTERVAL),
             other => return other,
         }
     }
+}
+
+/// Sleeps for the whole duration, by waiting on a shutdown flag that is never set.
+fn sleep(duration: Duration) {
+    Stop::default().wait_until(clock::now() + duration);
 }
 
 fn try_lock(path: &Path) -> Result<Flock<File>, LockError> {
@@ -195,7 +202,7 @@ mod tests {
         let path = directory.path().join("state/agent.lock");
         let first = try_lock(&path).unwrap();
         fs::write(&path, "17\n").unwrap();
-        let Err(LockError::HeldBy(pid)) = lock_until(&path, clock::now()) else {
+        let Err(LockError::HeldBy(pid)) = lock_with_retries(&path, clock::now()) else {
             panic!("the lock was acquired twice");
         };
         assert_eq!(pid, "17");
@@ -228,7 +235,7 @@ mod tests {
         let first = try_lock(&path).unwrap();
         let second = path.clone();
         let waiting = std::thread::spawn(move || {
-            lock_until(&second, clock::now() + Duration::from_secs(60)).is_ok()
+            lock_with_retries(&second, clock::now() + Duration::from_secs(60)).is_ok()
         });
         drop(first);
         assert!(waiting.join().unwrap());

@@ -16,7 +16,7 @@ use crate::logging::{self, LogGuard};
 use crate::{DaemonError, output};
 
 /// The bit of `CAP_IPC_LOCK` in a capability set.
-const IPC_LOCK: u64 = 1 << 14;
+const CAP_IPC_LOCK: u64 = 1 << 14;
 
 /// Sets up the process, starts logging and acquires the instance lock of each role. `instead_of_stderr` is a log file
 /// to use when the terminal is needed for other output.
@@ -25,7 +25,7 @@ pub fn begin(
     instead_of_stderr: Option<&Path>,
     roles: &[Role],
 ) -> Result<LogGuard, DaemonError> {
-    process_metrics::begin();
+    process_metrics::record_startup();
     keep_files_private();
     configure_core_dumps(settings.process.core_dumps);
     let log = logging::start(&settings.log, instead_of_stderr)?;
@@ -43,25 +43,25 @@ pub fn keep_files_private() {
     umask(Mode::S_IWGRP | Mode::S_IRWXO);
 }
 
-/// Unless `is_allowed` is set, disables core dumps and prevents other processes of the same user from inspecting this
-/// process. The reason is that its memory holds secrets. A failure is only a warning, so that monitoring continues.
+/// The process's memory holds secrets. Unless `is_allowed` is set, this therefore disables core dumps and prevents
+/// other processes of the same user from inspecting it. A failure is only a warning, so that monitoring continues.
 fn configure_core_dumps(is_allowed: bool) {
-    let core_limit_result = if is_allowed {
-        Ok(())
+    let result = if is_allowed {
+        prctl::set_dumpable(true)
     } else {
-        setrlimit(Resource::RLIMIT_CORE, 0, 0)
+        // Apply both protections, even if the first one fails.
+        let limited = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+        prctl::set_dumpable(false).and(limited)
     };
-    let dumpable_result = prctl::set_dumpable(is_allowed);
-    if let Err(error) = dumpable_result.and(core_limit_result) {
+    if let Err(error) = result {
         output::print_to_stderr(format_args!(
             "warning: failed to apply [DEFAULT] core_dumps: {error}"
         ));
     }
 }
 
-/// Locks current and future memory pages as they are faulted in. Without `MCL_ONFAULT`, every thread stack and reserved
-/// arena would be committed at once. Locking is skipped if a finite `RLIMIT_MEMLOCK` applies, because later allocations
-/// could then fail.
+/// Keeps the agent's memory from being swapped out. Locking is skipped if a finite `RLIMIT_MEMLOCK` applies, because
+/// later allocations could then fail.
 fn lock_memory() {
     if !may_lock_memory() {
         tracing::info!(
@@ -69,6 +69,7 @@ fn lock_memory() {
         );
         return;
     }
+    // Lock each page only when it is first used. Otherwise every thread stack would be committed in full at once.
     let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     let flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault;
     match mlockall(flags) {
@@ -89,14 +90,15 @@ fn may_lock_memory() -> bool {
         return true;
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    effective_capabilities(&status) & IPC_LOCK != 0
+    effective_capabilities(&status) & CAP_IPC_LOCK != 0
 }
 
 /// Parses the effective capabilities from the text of `/proc/PID/status`. Returns 0 if the line is missing.
 pub fn effective_capabilities(status: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    line.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-        .unwrap_or(0)
+    match status.lines().find_map(|line| line.strip_prefix("CapEff:")) {
+        Some(hex) => u64::from_str_radix(hex.trim(), 16).unwrap_or(0),
+        None => 0,
+    }
 }
 
 #[cfg(test)]
@@ -106,7 +108,7 @@ mod tests {
     #[test]
     fn effective_capabilities_are_parsed_from_proc_status() {
         let status = "Name:\tx\nCapPrm:\tffff\nCapEff:\t0000000000004000\nCapBnd:\t0\n";
-        assert_eq!(effective_capabilities(status), IPC_LOCK);
+        assert_eq!(effective_capabilities(status), CAP_IPC_LOCK);
         assert_eq!(effective_capabilities("Name:\tx\n"), 0);
         assert_eq!(effective_capabilities("CapEff:\tx\n"), 0);
     }

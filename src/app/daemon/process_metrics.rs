@@ -32,7 +32,7 @@ metrics! {
 }
 
 /// Sets the version and start time metrics at daemon startup.
-pub(crate) fn begin() {
+pub(crate) fn record_startup() {
     BUILD.set(&[env!("CARGO_PKG_VERSION")], true);
     STARTED.set(&[], clock::wall());
 }
@@ -43,10 +43,12 @@ pub fn measure(is_ready: bool) {
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let used = to_duration(usage.user_time()) + to_duration(usage.system_time());
         // A counter cannot be set, so add the increase since the last scrape.
-        let grown = used.as_secs_f64() - CPU.one(&[]).get();
-        CPU.add(&[], grown.max(0.0));
+        let exported_seconds = CPU.one(&[]).get();
+        let increase_seconds = used.as_secs_f64() - exported_seconds;
+        CPU.add(&[], increase_seconds.max(0.0));
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    // Unlike `set`, `show` takes an option, and removes the series for `None`.
     let resident = parse_status_field(&status, "VmRSS:");
     RESIDENT.show(&[], resident.map(|kilobytes| kilobytes * 1024));
     THREADS.show(&[], parse_status_field(&status, "Threads:"));

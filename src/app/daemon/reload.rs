@@ -7,6 +7,8 @@
 //! 3. It passes the new configuration to each [`Part`] of the process, such as the agent or the collector.
 //! 4. It reports the outcome to the log, the metrics and systemd. After a failure, `/readyz` reports "not ready" until
 //!    a reload succeeds.
+//!
+//! The pipeline file lists what an agent polls and where it publishes the readings.
 
 use std::error::Error;
 use std::future::Future;
@@ -32,20 +34,20 @@ use crate::workers::{Workers, within};
 
 /// Timeout for reading the files; a healthy disk takes milliseconds. On timeout the reload is reported as failed, and
 /// is retried once the read completes.
-const LOAD_LIMIT: Duration = Duration::from_secs(10);
+const READ_LIMIT: Duration = Duration::from_secs(10);
 
 /// Maximum number of threads blocked reading files. At the limit, a reload fails without starting another thread.
-const LOADERS_MAX: usize = 4;
+const BLOCKED_READS_MAX: usize = 4;
+
+/// Maximum number of problems logged for one rejected configuration, which could have thousands. `--check-config` shows
+/// the rest.
+const PROBLEMS_LOGGED_MAX: usize = 100;
 
 /// A component that accepts a new configuration while running.
 pub trait Part: Send + Sync + 'static {
     /// Applies the configuration. On failure, the component keeps running with the previous one.
     fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError>;
 }
-
-/// Maximum number of problems logged for one rejected configuration, which could have thousands. `--check-config` shows
-/// the rest.
-const PROBLEMS_LOGGED_MAX: usize = 100;
 
 metrics! {
     /// Reload metrics. The log names changed options but omits their values, which may be secrets.
@@ -80,9 +82,9 @@ enum Request {
 struct FailedReload {
     since: Instant,
     /// The number of problems found.
-    problems: usize,
+    problem_count: usize,
     /// The message of the first problem.
-    first: String,
+    first_problem: String,
 }
 
 impl Reloads {
@@ -100,10 +102,9 @@ impl Reloads {
         // With a capacity of one, all requests that arrive during a reload are coalesced into one additional reload.
         let (requests, queue) = sync_channel(1);
         let reloader = Reloader {
-            requests: requests.clone(),
-            loader_token: Arc::default(),
             queue,
-            digest: configuration.digest,
+            read_threads: ReadThreads::new(requests.clone()),
+            last_seen_digest: configuration.pipeline_digest,
             reader,
             configuration,
             log: Arc::downgrade(log),
@@ -138,15 +139,13 @@ impl Reloads {
 /// The state of the reload thread.
 struct Reloader {
     queue: Receiver<Request>,
-    /// The sending end of `queue`, with which a slow file-reading thread requests another reload.
-    requests: SyncSender<Request>,
-    /// Counts the file-reading threads. Each thread holds a clone, so the reference count is their number plus one.
-    loader_token: Arc<()>,
+    read_threads: ReadThreads,
     reader: Reader,
     /// The configuration in effect.
     configuration: Configuration,
-    /// The digest of the pipeline file at the last load.
-    digest: PipelineDigest,
+    /// The digest of the pipeline file at the last reload, even if that reload was rejected. An invalid file is
+    /// therefore not loaded again until it changes.
+    last_seen_digest: PipelineDigest,
     /// The log guard. The reference is weak because the log is flushed at exit, when the daemon drops the last strong
     /// reference.
     log: Weak<LogGuard>,
@@ -155,22 +154,45 @@ struct Reloader {
     failure: Arc<Mutex<Option<FailedReload>>>,
 }
 
-/// The result of reading the configuration files for a reload.
-struct Loaded {
+/// A valid configuration that has been read but not yet applied.
+struct NewConfiguration {
     configuration: Configuration,
+    /// How it differs from the configuration in effect.
     change: Change,
     secret: Secret,
+}
+
+/// The result of reading the configuration files, and the digest that the pipeline file had at the time.
+struct ReadOutcome {
+    result: Result<NewConfiguration, DaemonError>,
+    pipeline_digest: PipelineDigest,
 }
 
 impl Reloader {
     fn run(mut self) {
         while let Some(because) = self.wait_for_trigger() {
             self.announce_start(because);
-            match self.load().and_then(|loaded| self.apply(loaded)) {
+            match self.reload() {
                 Ok(change) => self.report_success(&change),
                 Err(error) => self.report_failure(&error),
             }
         }
+    }
+
+    /// Reads the configuration files with a timeout, and applies them if they are valid.
+    fn reload(&mut self) -> Result<Change, DaemonError> {
+        let reader = self.reader.clone();
+        let running = self.configuration.clone();
+        let read = move || read_files(&reader, &running);
+        let outcome = match self.read_threads.run_with_timeout(read) {
+            Ok(outcome) => outcome,
+            Err(error) => ReadOutcome {
+                result: Err(error),
+                pipeline_digest: None,
+            },
+        };
+        self.last_seen_digest = outcome.pipeline_digest;
+        self.apply(outcome.result?)
     }
 
     /// Blocks until a reload is needed, and returns the reason.
@@ -212,8 +234,8 @@ impl Reloader {
         IS_SUCCESSFUL.set(&[], false);
         let failure = FailedReload {
             since: clock::now(),
-            problems: problems.len(),
-            first: problems.first().cloned().unwrap_or_default(),
+            problem_count: problems.len(),
+            first_problem: problems.first().cloned().unwrap_or_default(),
         };
         let message = failure.message();
         // Record the failure before announcing it, because a client that waits for the reload then queries /readyz for
@@ -230,32 +252,13 @@ impl Reloader {
         self.service.reloaded(&message);
     }
 
-    /// Reads the configuration files with a timeout, and remembers the pipeline file's digest.
-    fn load(&mut self) -> Result<Loaded, DaemonError> {
-        let reader = self.reader.clone();
-        let running = self.configuration.clone();
-        // If the read times out, this function returns early, and the contents of the pipeline file are unknown.
-        self.digest = None;
-        let (digest, loaded) = self.run_with_timeout(move || {
-            // Take the digest before reading, so that the next check detects any later change.
-            let digest = pipeline_digest(&running.settings);
-            (digest, read_files(&reader, &running))
-        })?;
-        self.digest = match &loaded {
-            Ok(loaded) => loaded.configuration.digest,
-            // Remember a rejected file too, so that it is not loaded again until it changes.
-            Err(_) => digest,
-        };
-        loaded
-    }
-
     /// Passes a new configuration to each component, sets the log level, and logs any new warnings.
-    fn apply(&mut self, loaded: Loaded) -> Result<Change, DaemonError> {
-        let Loaded {
+    fn apply(&mut self, new: NewConfiguration) -> Result<Change, DaemonError> {
+        let NewConfiguration {
             configuration,
             change,
             secret,
-        } = loaded;
+        } = new;
         for part in &self.parts {
             part.reload(&configuration, &secret)?;
         }
@@ -275,44 +278,80 @@ impl Reloader {
     /// times out gives no digest, so a file that becomes unreadable or readable again also counts as changed.
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
-        let digest = self.run_with_timeout(move || pipeline_digest(&running.settings));
-        let current_digest = digest.unwrap_or(None);
-        current_digest != self.digest
-    }
-
-    /// Runs `work` in a thread and waits at most `LOAD_LIMIT` for the result. If `work` finishes after that timeout,
-    /// its thread requests another reload.
-    fn run_with_timeout<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, DaemonError> {
-        // A thread that hangs on a dead disk cannot be stopped, so limit how many can pile up.
-        let blocked_loaders = Arc::strong_count(&self.loader_token) - 1;
-        if blocked_loaders >= LOADERS_MAX {
-            return Err(unreadable_error(format!(
-                "{LOADERS_MAX} earlier attempts are still blocked"
-            )));
-        }
-        let requests = self.requests.clone();
-        let loader_token = Arc::clone(&self.loader_token);
-        let begun = clock::now();
-        let answer = within("config-load", LOAD_LIMIT, move || {
-            let done = work();
-            // Drop the token before returning the result, so that this thread is not counted as blocked while it exits.
-            drop(loader_token);
-            if clock::now() - begun >= LOAD_LIMIT {
-                let _ = requests.try_send(Request::SlowReadFinished);
-            }
-            done
-        });
-        answer.map_err(unreadable_error)
+        let read_digest = move || pipeline_digest(&running.settings);
+        let current_digest = self.read_threads.run_with_timeout(read_digest).unwrap_or(None);
+        current_digest != self.last_seen_digest
     }
 }
 
-fn read_files(reader: &Reader, running: &Configuration) -> Result<Loaded, DaemonError> {
-    let (configuration, change) = reader.read_again(running)?;
+/// Runs each file read in a thread of its own. A thread that hangs on a dead disk cannot be stopped, so their number
+/// is limited.
+struct ReadThreads {
+    /// Each thread holds a clone of this token while it reads, so the reference count shows how many are reading.
+    token: Arc<()>,
+    /// The channel on which a thread requests another reload if it finishes after the timeout.
+    requests: SyncSender<Request>,
+}
+
+impl ReadThreads {
+    fn new(requests: SyncSender<Request>) -> Self {
+        ReadThreads {
+            token: Arc::default(),
+            requests,
+        }
+    }
+
+    /// The number of earlier reads that have not finished. One reference to the token is our own.
+    fn blocked_count(&self) -> usize {
+        Arc::strong_count(&self.token) - 1
+    }
+
+    /// Runs `read` in a thread and waits at most `READ_LIMIT` for the result.
+    fn run_with_timeout<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, DaemonError> {
+        if self.blocked_count() >= BLOCKED_READS_MAX {
+            return Err(unreadable_error(format!(
+                "{BLOCKED_READS_MAX} earlier attempts are still blocked"
+            )));
+        }
+        let requests = self.requests.clone();
+        let token = Arc::clone(&self.token);
+        let deadline = clock::now() + READ_LIMIT;
+        let result = within("config-load", READ_LIMIT, move || {
+            let value = read();
+            // Drop the token before returning the value, so that this thread is not counted as blocked while it exits.
+            drop(token);
+            if clock::now() >= deadline {
+                // The caller has stopped waiting, but the disk responds again, so a new reload may succeed.
+                let _ = requests.try_send(Request::SlowReadFinished);
+            }
+            value
+        });
+        result.map_err(unreadable_error)
+    }
+}
+
+fn read_files(reader: &Reader, running: &Configuration) -> ReadOutcome {
+    // Take the digest before reading, so that the next check detects any later change.
+    let digest_before = pipeline_digest(&running.settings);
+    let result = read_new_configuration(reader, running);
+    let digest = match &result {
+        // A valid configuration has its own digest, which is for the pipeline file that it names.
+        Ok(new) => new.configuration.pipeline_digest,
+        Err(_) => digest_before,
+    };
+    ReadOutcome {
+        result,
+        pipeline_digest: digest,
+    }
+}
+
+fn read_new_configuration(reader: &Reader, running: &Configuration) -> Result<NewConfiguration, DaemonError> {
+    let (configuration, change) = reader.read_for_reload(running)?;
     let secret = reader.secret(&configuration.settings)?;
-    Ok(Loaded {
+    Ok(NewConfiguration {
         configuration,
         change,
         secret,
@@ -342,10 +381,10 @@ fn count_and_log_changes(changes: &[String], pending: &[String]) {
     );
 }
 
-fn record_successful_load(pending: usize) {
+fn record_successful_load(pending_restarts: usize) {
     LAST_SUCCESS.set(&[], clock::wall().as_secs());
     IS_SUCCESSFUL.set(&[], true);
-    PENDING.set(&[], pending);
+    PENDING.set(&[], pending_restarts);
 }
 
 fn unreadable_error(why: impl Into<Box<dyn Error + Send + Sync>>) -> DaemonError {
@@ -385,12 +424,13 @@ impl FailedReload {
     fn message(&self) -> String {
         let FailedReload {
             since,
-            problems,
-            first,
+            problem_count,
+            first_problem,
         } = self;
         let seconds = clock::now().saturating_duration_since(*since).as_secs();
         format!(
-            "reload failed {seconds} s ago, still using the previous configuration; problems: {problems}, first: {first}"
+            "reload failed {seconds} s ago, still using the previous configuration; \
+             problems: {problem_count}, first: {first_problem}"
         )
     }
 }

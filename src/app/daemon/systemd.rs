@@ -54,7 +54,7 @@ impl Service {
         };
         let stop = self.stop.clone();
         let spawned = Workers::default().spawn("watchdog".into(), move || {
-            run_watchdog(&notifier, &health, watchdog_interval(), &stop);
+            run_watchdog(&notifier, &health, watchdog_ping_interval(), &stop);
         });
         if let Err(error) = spawned {
             tracing::error!(%error, "failed to start the systemd watchdog thread");
@@ -92,8 +92,8 @@ pub fn keep(socket: &UdpSocket) {
     if let Some(notifier) = Notifier::from_environment() {
         notifier.notify("FDSTOREREMOVE=1\nFDNAME=udp");
         // `FDPOLL=0` tells systemd not to watch the socket for errors, on which it would remove it from the store.
-        let kept = notifier.send_with_fd("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());
-        if let Err(error) = kept {
+        let stored = notifier.send_with_fd("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());
+        if let Err(error) = stored {
             tracing::warn!(%error, "failed to store the UDP socket with systemd; datagrams sent during a restart will be lost");
         }
     }
@@ -136,17 +136,25 @@ fn status_line(stuck: &[String]) -> String {
 }
 
 /// Returns half of systemd's watchdog timeout, or `None` if the watchdog is not enabled for this process.
-fn watchdog_interval() -> Option<Duration> {
-    let numeric_variable = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    // The process ID is optional, but if it is set, it must be this process's.
+fn watchdog_ping_interval() -> Option<Duration> {
+    // `WATCHDOG_PID` is optional, but if it is set, the watchdog applies only to that process.
     let has_pid = std::env::var_os("WATCHDOG_PID").is_some();
-    if has_pid && numeric_variable("WATCHDOG_PID") != Some(std::process::id().into()) {
+    let own_pid = u64::from(std::process::id());
+    if has_pid && numeric_variable("WATCHDOG_PID") != Some(own_pid) {
         return None;
     }
-    let timeout = numeric_variable("WATCHDOG_USEC").filter(|timeout| *timeout > 0)?;
-    Some(Duration::from_micros(timeout / 2).max(PING_INTERVAL_MIN))
+    match numeric_variable("WATCHDOG_USEC") {
+        None | Some(0) => None,
+        Some(timeout_micros) => Some(Duration::from_micros(timeout_micros / 2).max(PING_INTERVAL_MIN)),
+    }
 }
 
+/// The value of an environment variable, if it is set and is a number.
+fn numeric_variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Joins the lines of a text, because in sd_notify a newline would start another variable.
 fn one_line(text: &str) -> String {
     text.lines().collect::<Vec<_>>().join("; ")
 }
@@ -187,6 +195,7 @@ impl Notifier {
         })
     }
 
+    /// Sends a notification with a file descriptor attached.
     fn send_with_fd(&self, message: &str, fd: RawFd) -> io::Result<()> {
         let socket = UnixDatagram::unbound()?;
         socket.set_write_timeout(Some(SEND_LIMIT))?;

@@ -42,6 +42,7 @@ impl ConfigArgs {
     /// override the defaults. `Program` is the clap parser that produced these options.
     pub fn use_defaults<Program: CommandFactory>(&mut self) {
         if !has_config_file_argument::<Program>() {
+            // The list holds only clap's default value, the system-wide file.
             self.config_file.clear();
         }
         self.config_file.insert(0, defaults::CONFIG_NAME.into());
@@ -50,9 +51,9 @@ impl ConfigArgs {
     /// Whether the command line names no file and the system-wide file does not exist. An unreadable file or a
     /// dangling link is a broken configuration, not a missing one.
     pub fn is_unconfigured<Program: CommandFactory>() -> bool {
-        let system = fs::symlink_metadata(SYSTEM_CONFIG);
-        system.is_err_and(|error| error.kind() == ErrorKind::NotFound)
-            && !has_config_file_argument::<Program>()
+        let is_system_config_missing =
+            fs::symlink_metadata(SYSTEM_CONFIG).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        is_system_config_missing && !has_config_file_argument::<Program>()
     }
 }
 

@@ -6,7 +6,7 @@ use super::files;
 use crate::{ConfigArgs, DaemonError, output};
 
 /// Loads the configuration of a command that uses the database. With `--check-config`, prints the report and returns
-/// `None`.
+/// `None`, upon which the command should exit without doing its work.
 pub fn load(args: &ConfigArgs, scope: Scope) -> Result<Option<Loaded>, DaemonError> {
     let loaded = files::load_settings(args, scope)?;
     if args.check_config {
@@ -49,7 +49,7 @@ pub fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
     } else {
         "warning"
     };
-    let form = if settings.use_json { " as JSON" } else { "" };
+    let json_note = if settings.use_json { " as JSON" } else { "" };
     let mut destinations: Vec<String> = Vec::new();
     if settings.use_journal {
         destinations.push("the journal".to_owned());
@@ -58,22 +58,19 @@ pub fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
         destinations.push(format!("syslog as {facility}"));
     }
     if let Some(file) = &settings.file {
-        destinations.push(format!("{}{form}", file.display()));
+        destinations.push(format!("{}{json_note}", file.display()));
     }
     // Logging falls back to stderr if no other destination is configured.
     if settings.use_stderr || destinations.is_empty() {
-        destinations.push(format!("standard error{form}"));
+        destinations.push(format!("standard error{json_note}"));
     }
     output::print_line!("log at level {level} to {}", destinations.join(", "))
 }
 
 /// Prints the options that differ from their default.
 pub fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
-    let mut changed = options
-        .iter()
-        .filter(|option| !option.is_default)
-        .peekable();
-    if changed.peek().is_none() {
+    let changed: Vec<&SetOption> = options.iter().filter(|option| !option.is_default).collect();
+    if changed.is_empty() {
         return output::print_line!("every option has its default");
     }
     output::print_line!("options that differ from their default")?;

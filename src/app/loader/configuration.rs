@@ -1,8 +1,8 @@
 //! Loads the settings, the host keys and any component-specific files together, at startup and on each reload.
 //!
 //! Each program gives its [`Reader`] the functions that load its own files, so this module depends on none of the
-//! programs. [`Reader::read`] loads the [`Configuration`] at startup, and `read_again` on a reload, where it also lists
-//! what has changed.
+//! programs. For example, the agent adds its pipeline, and the decider its fence devices. [`Reader::read`] loads the
+//! [`Configuration`] at startup. `read_for_reload` loads it again, and also lists what has changed.
 //!
 //! The pipeline is the YAML file that tells an agent which meters to poll and where to publish them. Host keys
 //! authenticate the readings of individual hosts.
@@ -20,12 +20,16 @@ use super::files::{self, Environment};
 use crate::keys::Keys;
 use crate::{ConfigArgs, DaemonError, secret};
 
-/// A function that loads the pipeline and appends its warnings to the list. The `bool` argument is the `--strict` flag.
-type PipelineLoader = fn(&AllSettings, bool, &mut Vec<Problem>) -> Result<Pipeline, DaemonError>;
+/// A function that loads the pipeline. `strict` is the `--strict` flag.
+type PipelineLoader =
+    fn(settings: &AllSettings, strict: bool, warnings: &mut Vec<Problem>) -> Result<Pipeline, DaemonError>;
 
-/// A function that loads a component's files and appends their warnings to the list.
-type FilesLoader =
-    fn(&AllSettings, &Draft, &mut Vec<Problem>) -> Result<Arc<dyn ComponentFiles>, DaemonError>;
+/// A function that loads the files of one component.
+type ComponentFilesLoader = fn(
+    settings: &AllSettings,
+    raw_options: &Draft,
+    warnings: &mut Vec<Problem>,
+) -> Result<Arc<dyn ComponentFiles>, DaemonError>;
 
 /// The parsed contents of files that only one component uses. An error in these files invalidates the whole
 /// configuration.
@@ -44,7 +48,7 @@ pub struct Reader {
     /// Changes the settings after every load. See [`Reader::adjusting`].
     adjust: fn(&mut Settings),
     load_pipeline: PipelineLoader,
-    load_files: Option<FilesLoader>,
+    load_component_files: Option<ComponentFilesLoader>,
 }
 
 /// The complete configuration in effect.
@@ -55,21 +59,21 @@ pub struct Configuration {
     pub pipeline: Pipeline,
     /// The explicitly set options and their origins.
     pub options: Vec<SetOption>,
-    /// The merged raw option values.
+    /// The unparsed value of each option, with which a reload compares the new values.
     pub texts: Draft,
     /// The host keys.
     pub keys: Keys,
-    files: Option<Arc<dyn ComponentFiles>>,
+    component_files: Option<Arc<dyn ComponentFiles>>,
     /// The warnings and notes from loading.
     pub(crate) warnings: Vec<Problem>,
     /// The digest of the pipeline file, taken just before it was read.
-    pub(crate) digest: PipelineDigest,
+    pub(crate) pipeline_digest: PipelineDigest,
 }
 
 impl Configuration {
     /// Returns the files loaded by the [`Reader::with_files`] function, if they are of type `F`.
     pub fn files<F: ComponentFiles>(&self) -> Option<&F> {
-        let files: &dyn Any = self.files.as_deref()?;
+        let files: &dyn Any = self.component_files.as_deref()?;
         files.downcast_ref()
     }
 }
@@ -78,6 +82,7 @@ impl Configuration {
 pub(crate) type PipelineDigest = Option<[u8; 32]>;
 
 impl Reader {
+    /// Creates a reader that loads the settings and host keys, but no pipeline and no component files.
     pub fn new(args: &ConfigArgs, scope: Scope) -> Self {
         Reader {
             args: args.clone(),
@@ -85,7 +90,7 @@ impl Reader {
             environment: Environment::Read,
             adjust: |_| {},
             load_pipeline: |_, _, _| Ok(Pipeline::default()),
-            load_files: None,
+            load_component_files: None,
         }
     }
 
@@ -112,18 +117,10 @@ impl Reader {
     }
 
     /// Sets the function that loads a component's own files.
-    pub fn with_files(self, load: FilesLoader) -> Self {
+    pub fn with_files(self, load: ComponentFilesLoader) -> Self {
         Reader {
-            load_files: Some(load),
+            load_component_files: Some(load),
             ..self
-        }
-    }
-
-    /// The telemetry secret; empty for the decider, which neither signs nor verifies.
-    pub(crate) fn secret(&self, settings: &Settings) -> Result<Secret, DaemonError> {
-        match self.scope {
-            Scope::Decider => Ok(Secret::default()),
-            _ => secret::telemetry_secret(settings),
         }
     }
 
@@ -143,24 +140,34 @@ impl Reader {
         Ok(configuration)
     }
 
-    /// Loads the configuration for a reload. Options that need a restart keep their running values. The returned
-    /// changes include those to the pipeline.
-    pub(crate) fn read_again(
+    /// Loads the configuration for a reload, and lists how it differs from `running`.
+    pub(crate) fn read_for_reload(
         &self,
         running: &Configuration,
     ) -> Result<(Configuration, Change), DaemonError> {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
-        let (loaded, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
-        let new = self.load_referenced_files(loaded)?;
+        // `after` compares the new options with the running ones, and restores those that need a restart.
+        let (effective, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
+        let new = self.load_referenced_files(effective)?;
+
+        // `live` lists the changes that apply without a restart, as all changes in the referenced files do.
         let differences = pipeline::differences(&running.pipeline, &new.pipeline);
         change.live.extend(differences);
         if running.keys != new.keys {
             change.live.push("host keys".to_owned());
         }
-        if let Some(files) = &new.files {
-            change.live.extend(files.changes_since(running));
+        if let Some(component_files) = &new.component_files {
+            change.live.extend(component_files.changes_since(running));
         }
         Ok((new, change))
+    }
+
+    /// The telemetry secret; empty for the decider, which neither signs nor verifies.
+    pub(crate) fn secret(&self, settings: &Settings) -> Result<Secret, DaemonError> {
+        match self.scope {
+            Scope::Decider => Ok(Secret::default()),
+            _ => secret::telemetry_secret(settings),
+        }
     }
 
     /// Loads the files that the settings refer to: the host keys, the pipeline and any component-specific files.
@@ -182,19 +189,19 @@ impl Reader {
         let digest = pipeline_digest(&settings);
         let settings = Arc::new(AllSettings::new(settings, &texts));
         let pipeline = (self.load_pipeline)(&settings, self.args.strict, &mut warnings)?;
-        let files = match self.load_files {
+        let component_files = match self.load_component_files {
             Some(load) => Some(load(&settings, &texts, &mut warnings)?),
             None => None,
         };
         Ok(Configuration {
-            files,
+            component_files,
             settings,
             pipeline,
             options,
             texts,
             keys,
             warnings,
-            digest,
+            pipeline_digest: digest,
         })
     }
 }

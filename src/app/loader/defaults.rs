@@ -24,22 +24,30 @@ pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
 
 /// The per-user state directory of the XDG Base Directory Specification, escaped as an option value.
 pub fn user_state_path() -> io::Result<String> {
-    let xdg = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-    let home = env::home_dir().map(|home| home.join(".local/state"));
-    // The specification says to ignore a relative path.
-    let base = xdg.into_iter().chain(home).find(|base| base.is_absolute());
-    let base = base.ok_or_else(|| {
-        io::Error::other("no home directory; set XDG_STATE_HOME to an absolute path")
-    })?;
+    let Some(base) = xdg_state_home() else {
+        return Err(io::Error::other("no home directory; set XDG_STATE_HOME to an absolute path"));
+    };
     let path = base.join("ceilometer-ha");
     // The path also becomes part of the database URL, where `?` starts the parameters.
     let is_special = |c: char| c.is_control() || matches!(c, '?' | '\\');
     match path.to_str() {
+        // In an option value, `$name` refers to another option, and `$$` is a literal dollar sign.
         Some(text) if !text.contains(is_special) => Ok(text.replace('$', "$$")),
         _ => Err(io::Error::other(format!(
             "state directory {path:?} contains an unsupported character; set XDG_STATE_HOME to another path"
         ))),
     }
+}
+
+/// Returns `$XDG_STATE_HOME`, or else `~/.local/state`. The specification says to ignore a relative path.
+fn xdg_state_home() -> Option<PathBuf> {
+    if let Some(path) = env::var_os("XDG_STATE_HOME").map(PathBuf::from)
+        && path.is_absolute()
+    {
+        return Some(path);
+    }
+    let path = env::home_dir()?.join(".local/state");
+    path.is_absolute().then_some(path)
 }
 
 /// Returns the text of the built-in configuration. It restricts the collector's UDP socket to loopback; the HTTP

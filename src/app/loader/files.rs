@@ -1,8 +1,13 @@
 //! Reads configuration files, secret files and the environment for the parsers in `config`, which do no I/O.
 //!
-//! Loading has two rounds of reading. The first gathers the configuration files, systemd's credentials and the
-//! environment, which are merged into a `Draft`. The second reads the files that this draft names: the database URL of
-//! the program's own account, if it has one, and the secrets of `*_file` options. The draft is then validated.
+//! Loading has three steps:
+//!
+//! 1. The configuration files, systemd's credentials and the environment are merged into a `Draft` of unparsed values.
+//! 2. The secret files that the draft names are read.
+//! 3. The draft is validated.
+//!
+//! A `Scope` tells which program the configuration is for. An `Account` is a database login: the collector and the
+//! decider can each have their own, whose URL is in a secret file. Otherwise they share `[database] connection`.
 
 use std::fs;
 use std::io;
@@ -21,7 +26,7 @@ use super::defaults;
 use crate::{ConfigArgs, DaemonError, output};
 
 /// The environment variable in which systemd passes the unit's credentials directory.
-const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
+const CREDENTIALS_VARIABLE: &str = "CREDENTIALS_DIRECTORY";
 /// The world-readable bit of a file mode.
 const READ_BY_OTHERS: u32 = 0o004;
 
@@ -75,32 +80,39 @@ fn load_for_account(
     };
 
     let mut draft = Draft::read(scope, &inputs);
-    if let Some(path) = draft.account_file(account) {
-        let file = read_secret(&path);
-        // Operator tools, such as the dashboard or the CLI of an unprivileged user, may be unable to read the decider's
-        // file, and then keep the shared account. For other programs, `use_account` reports an unreadable file.
-        let keeps_shared_account = scope == Scope::Operator && file.found.is_err();
-        if !keeps_shared_account {
-            draft.use_account(&file);
-        }
-    }
+    select_database_account(&mut draft, account, scope);
     let secrets: Vec<SecretText> = draft
         .secret_files()
         .iter()
-        .map(|path| read_secret(path))
+        .map(|path| read_secret_file(path))
         .collect();
     draft
         .check(&host_name(), &secrets)
         .map_err(DaemonError::Config)
 }
 
+/// Replaces the shared database URL in the draft with that of `account`, if the draft names a file for it.
+fn select_database_account(draft: &mut Draft, account: Account, scope: Scope) {
+    let Some(path) = draft.account_file(account) else {
+        return;
+    };
+    let file = read_secret_file(&path);
+    let is_unreadable = file.found.is_err();
+    // The dashboard or the CLI may run as a user who cannot read the decider's file. They keep the shared account.
+    if is_unreadable && scope == Scope::Operator {
+        return;
+    }
+    // For any other program, `use_account` reports an unreadable file as a problem.
+    draft.use_account(&file);
+}
+
 /// Reads the credentials that systemd has passed to this process, in name order.
 fn read_credentials() -> Result<Vec<SecretText>, DaemonError> {
-    let Some(directory) = std::env::var_os(CREDENTIALS) else {
+    let Some(directory) = std::env::var_os(CREDENTIALS_VARIABLE) else {
         return Ok(Vec::new());
     };
     let paths = sorted_entries(Path::new(&directory))?;
-    Ok(paths.iter().map(|path| read_secret(path)).collect())
+    Ok(paths.iter().map(|path| read_secret_file(path)).collect())
 }
 
 /// The environment variables whose names and values are valid Unicode. `std::env::vars` would panic on the others.
@@ -153,7 +165,7 @@ pub fn read_error(path: &Path, mut source: io::Error) -> DaemonError {
     }
 }
 
-/// Reads a configuration file.
+/// Reads a configuration file, or returns the built-in text if `path` is a name such as `<built-in defaults>`.
 pub fn read(path: &Path) -> Result<ConfigText, DaemonError> {
     if let Some(text) = defaults::text(path) {
         let text = text.map_err(|error| read_error(path, error))?;
@@ -168,23 +180,21 @@ pub fn read(path: &Path) -> Result<ConfigText, DaemonError> {
     Ok(ConfigText { path, text })
 }
 
-/// Reads a file that holds the value of one option.
-fn read_secret(path: &Path) -> SecretText {
+/// Reads a file that holds the value of one option. A failure is part of the result, for validation to report.
+fn read_secret_file(path: &Path) -> SecretText {
     let metadata = fs::metadata(path);
     let is_public = metadata
         .as_ref()
         .is_ok_and(|metadata| metadata.permissions().mode() & READ_BY_OTHERS != 0);
-    let found = metadata.and_then(|metadata| {
+    let contents = match metadata {
+        Ok(metadata) if metadata.is_file() => read_bounded(path, SECRET_BYTES_MAX),
         // Reading a FIFO could block forever.
-        if metadata.is_file() {
-            read_bounded(path, SECRET_BYTES_MAX)
-        } else {
-            Err(io::Error::other("not a regular file"))
-        }
-    });
+        Ok(_) => Err(io::Error::other("not a regular file")),
+        Err(error) => Err(error),
+    };
     SecretText {
         path: path.to_owned(),
-        found: found.map(as_utf8).map_err(|error| error.to_string()),
+        found: contents.map(as_utf8).map_err(|error| error.to_string()),
         is_public,
     }
 }

@@ -32,7 +32,7 @@ impl<S: Subscriber> Layer<S> for CapturedLines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut lines = self.0.lock();
         if lines.len() < LINES_MAX {
-            lines.push(Record::of(event, clock::utc()).text());
+            lines.push(Record::from_event(event, clock::utc()).text());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nix::errno::Errno;
 
-use super::record::{Record, cut};
+use super::record::{Record, truncate};
 use super::socket::{self, program};
 
 /// The path of journald's native socket.
@@ -13,9 +13,9 @@ pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
 /// Maximum size of the `MESSAGE` field, excluding other fields. Longer messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 8192;
 /// The fallback message size, which fits even a minimal socket buffer.
-const SHORT_BYTES: usize = 1024;
+const FALLBACK_MESSAGE_BYTES: usize = 1024;
 /// Journal fields that the writer sets itself and that an event may not override.
-const RESERVED: &[&str] = &["MESSAGE", "PRIORITY", "SYSLOG_IDENTIFIER", "SYSLOG_PID"];
+const RESERVED_FIELDS: &[&str] = &["MESSAGE", "PRIORITY", "SYSLOG_IDENTIFIER", "SYSLOG_PID"];
 
 /// Whether a journal entry has the record's structured fields in addition to its message.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) fn write(record: &Record) -> io::Result<()> {
     let whole = encode_entry(record, &program, MESSAGE_BYTES_MAX, Fields::Included);
     match socket::send(&whole, SOCKET) {
         Err(error) if error.raw_os_error() == Some(Errno::EMSGSIZE as i32) => {
-            let short = encode_entry(record, &program, SHORT_BYTES, Fields::Omitted);
+            let short = encode_entry(record, &program, FALLBACK_MESSAGE_BYTES, Fields::Omitted);
             socket::send(&short, SOCKET)
         }
         other => other,
@@ -45,7 +45,7 @@ pub(super) fn write(record: &Record) -> io::Result<()> {
 /// Encodes a record as a journal entry, with a message of at most `bytes_max` bytes.
 fn encode_entry(record: &Record, program: &str, bytes_max: usize, fields: Fields) -> Vec<u8> {
     let mut entry = Vec::new();
-    append_field(&mut entry, "MESSAGE", &cut(record.text(), bytes_max));
+    append_field(&mut entry, "MESSAGE", &truncate(record.text(), bytes_max));
     append_field(&mut entry, "PRIORITY", &record.severity().to_string());
     append_field(&mut entry, "SYSLOG_IDENTIFIER", program);
     append_field(&mut entry, "SYSLOG_PID", &std::process::id().to_string());
@@ -73,7 +73,7 @@ fn journal_field_name(name: &str) -> Option<String> {
         })
         .collect();
     let starts_with_letter = name.starts_with(|c: char| c.is_ascii_uppercase());
-    if !starts_with_letter || RESERVED.contains(&name.as_str()) {
+    if !starts_with_letter || RESERVED_FIELDS.contains(&name.as_str()) {
         return None;
     }
     Some(name)

@@ -16,8 +16,9 @@ mod stream;
 mod syslog;
 mod writer;
 
+use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,40 +53,20 @@ pub struct LogGuard {
     level: reload::Handle<LevelFilter, Registry>,
 }
 
-/// Starts logging as configured. `instead_of_stderr` is a file that replaces stderr when the terminal is needed for
-/// other output.
+/// Starts logging as configured. A program that needs the terminal for other output passes a file as
+/// `instead_of_stderr`. It then logs only to the configured log file, or else to that one.
 pub(super) fn start(
     settings: &LogSettings,
     instead_of_stderr: Option<&Path>,
 ) -> Result<LogGuard, DaemonError> {
-    let file = settings.file.as_deref().or(instead_of_stderr);
-    let form = if settings.use_json {
-        Form::Json
-    } else {
-        Form::Text
+    let Destinations {
+        queues,
+        has_stderr,
+        open_failure,
+    } = match instead_of_stderr {
+        Some(default_file) => Destinations::start_file_only(settings, default_file)?,
+        None => Destinations::start_configured(settings)?,
     };
-    // A program that needs the terminal for other output logs only to the file.
-    let is_file_only = instead_of_stderr.is_some();
-
-    let mut queues = Vec::new();
-    let has_journal = if is_file_only {
-        false
-    } else {
-        add_syslog(&mut queues, settings)?;
-        try_add_journal(&mut queues, settings)?
-    };
-    let open_error = file.and_then(log_file_open_error);
-    if let Some(path) = file {
-        let mut file = LogFile::new(path, form);
-        add_destination(&mut queues, "file", move |record| file.write(record))?;
-    }
-    // Stderr is also the fallback for a log file that cannot be opened.
-    let wants_stderr = open_error.is_some() || is_stderr_selected(settings, has_journal);
-    let has_stderr = wants_stderr && !is_file_only;
-    if has_stderr {
-        let mut stderr = Stderr::new(form);
-        add_destination(&mut queues, "stderr", move |record| stderr.write(record))?;
-    }
 
     let (filter, level) = reload::Layer::new(level_of(settings));
     let recorder = Recorder {
@@ -95,10 +76,8 @@ pub(super) fn start(
     tracing::subscriber::set_global_default(subscriber)
         .map_err(|error| DaemonError::failed("initializing logging", error))?;
     // The failure can be logged only now that the subscriber is installed.
-    if let Some(path) = file
-        && let Some(why) = open_error
-    {
-        report_open_failure(path, &why, has_stderr);
+    if let Some(failure) = open_failure {
+        report_open_failure(&failure, has_stderr);
     }
     abort_on_panic(queues.clone(), has_stderr);
     Ok(LogGuard { queues, level })
@@ -135,32 +114,87 @@ impl Drop for LogGuard {
     }
 }
 
-/// Starts the syslog destination, if it is configured.
-fn add_syslog(queues: &mut Vec<Arc<Queue>>, settings: &LogSettings) -> Result<(), DaemonError> {
-    let Some(facility) = &settings.syslog_facility else {
-        return Ok(());
-    };
-    let syslog = Syslog::new(facility);
-    add_destination(queues, "syslog", move |record| syslog.write(record))
+/// The log destinations whose writer threads have been started.
+#[derive(Default)]
+struct Destinations {
+    queues: Vec<Arc<Queue>>,
+    has_stderr: bool,
+    /// Set if the log file could not be opened. This is not fatal: its writer thread keeps retrying, and lines are
+    /// queued while there is room.
+    open_failure: Option<OpenFailure>,
 }
 
-/// Starts the journal destination, if it is configured and journald is listening. Returns whether it was started.
-fn try_add_journal(
-    queues: &mut Vec<Arc<Queue>>,
-    settings: &LogSettings,
-) -> Result<bool, DaemonError> {
-    if !settings.use_journal {
-        return Ok(false);
+struct OpenFailure {
+    path: PathBuf,
+    error: io::Error,
+}
+
+impl Destinations {
+    /// Starts every destination that the settings select.
+    fn start_configured(settings: &LogSettings) -> Result<Self, DaemonError> {
+        let mut destinations = Destinations::default();
+        if let Some(facility) = &settings.syslog_facility {
+            let syslog = Syslog::new(facility);
+            destinations.add("syslog", move |record| syslog.write(record))?;
+        }
+
+        let has_journal = settings.use_journal && journal::is_available();
+        if has_journal {
+            destinations.add("journal", journal::write)?;
+        } else if settings.use_journal {
+            output::print_to_stderr(format_args!(
+                "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
+                journal::SOCKET
+            ));
+        }
+
+        if let Some(path) = &settings.file {
+            destinations.add_file(path, line_form(settings))?;
+        }
+
+        // Stderr is also the fallback for a log file that cannot be opened.
+        if destinations.open_failure.is_some() || is_stderr_selected(settings, has_journal) {
+            let mut stderr = Stderr::new(line_form(settings));
+            destinations.add("stderr", move |record| stderr.write(record))?;
+            destinations.has_stderr = true;
+        }
+        Ok(destinations)
     }
-    if !journal::is_available() {
-        output::print_to_stderr(format_args!(
-            "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
-            journal::SOCKET
-        ));
-        return Ok(false);
+
+    /// Starts only the configured log file, or `default_file` if none is configured.
+    fn start_file_only(settings: &LogSettings, default_file: &Path) -> Result<Self, DaemonError> {
+        let path = settings.file.as_deref().unwrap_or(default_file);
+        let mut destinations = Destinations::default();
+        destinations.add_file(path, line_form(settings))?;
+        Ok(destinations)
     }
-    add_destination(queues, "journal", journal::write)?;
-    Ok(true)
+
+    /// Checks that the log file can be opened, and starts its writer thread in either case.
+    fn add_file(&mut self, path: &Path, form: Form) -> Result<(), DaemonError> {
+        if let Err(error) = open_with_timeout(path) {
+            let path = path.to_owned();
+            self.open_failure = Some(OpenFailure { path, error });
+        }
+        let mut file = LogFile::new(path, form);
+        self.add("file", move |record| file.write(record))
+    }
+
+    /// Creates a queue, and starts the thread that passes its records to `write`.
+    fn add(
+        &mut self,
+        name: &'static str,
+        write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), DaemonError> {
+        let queue = Arc::new(Queue::new(name));
+        writer::start(name, write, Arc::clone(&queue))
+            .map_err(|error| DaemonError::failed(format!("starting the {name} log writer"), error))?;
+        self.queues.push(queue);
+        Ok(())
+    }
+}
+
+fn line_form(settings: &LogSettings) -> Form {
+    if settings.use_json { Form::Json } else { Form::Text }
 }
 
 /// Whether the settings select stderr: on request, in place of an unavailable journal, or for lack of any other
@@ -172,19 +206,6 @@ fn is_stderr_selected(settings: &LogSettings, has_journal: bool) -> bool {
     let is_journal_unavailable = settings.use_journal;
     let has_other_destination = settings.file.is_some() || settings.syslog_facility.is_some();
     settings.use_stderr || is_journal_unavailable || !has_other_destination
-}
-
-/// Starts the writer thread of a destination, and adds its queue to `queues`.
-fn add_destination(
-    queues: &mut Vec<Arc<Queue>>,
-    name: &'static str,
-    write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
-) -> Result<(), DaemonError> {
-    let queue = Arc::new(Queue::new(name));
-    writer::start(name, write, Arc::clone(&queue))
-        .map_err(|error| DaemonError::failed(format!("starting the {name} log writer"), error))?;
-    queues.push(queue);
-    Ok(())
 }
 
 /// The target prefix of log events from the AMQP client library.
@@ -202,7 +223,7 @@ impl<S: Subscriber> Layer<S> for Recorder {
         if event.metadata().target().starts_with(BROKER_CLIENT) {
             return;
         }
-        let record = Arc::new(Record::of(event, clock::utc()));
+        let record = Arc::new(Record::from_event(event, clock::utc()));
         for queue in &self.queues {
             queue.push(Arc::clone(&record));
         }
@@ -219,17 +240,15 @@ fn level_of(settings: &LogSettings) -> LevelFilter {
     }
 }
 
-/// Tries to open the log file, and returns the error if that fails. A failure is not fatal: the writer thread keeps
-/// retrying, and lines are queued while there is room.
-fn log_file_open_error(path: &Path) -> Option<String> {
+fn open_with_timeout(path: &Path) -> io::Result<File> {
     let path = path.to_owned();
-    let opened = within("log file", OPEN_LIMIT, move || file::open(&path));
-    opened.flatten().err().map(|error| error.to_string())
+    within("log file", OPEN_LIMIT, move || file::open(&path)).flatten()
 }
 
 /// Logs that the log file cannot be opened. Also prints this to stderr, unless stderr is a log destination.
-fn report_open_failure(path: &Path, why: &str, has_stderr: bool) {
-    let path = path.display();
+fn report_open_failure(failure: &OpenFailure, has_stderr: bool) {
+    let path = failure.path.display();
+    let why = &failure.error;
     tracing::error!("failed to open log file {path}: {why}; retrying");
     if !has_stderr {
         output::print_to_stderr(format_args!(
@@ -280,7 +299,7 @@ mod tests {
         tracing::subscriber::with_default(Registry::default().with(filter).with(recorder), || {
             let logs_debug = || {
                 tracing::debug!("round");
-                queue.next(clock::now()).is_some()
+                queue.take_next(clock::now()).is_some()
             };
             assert!(!logs_debug());
             settings.debug = true;

@@ -1,7 +1,8 @@
 //! The bounded queue of one log destination. When it is full, new lines are dropped and replaced by their count.
 //!
-//! Any thread may `push` a line. The destination's writer thread takes one entry at a time with `next`, and calls
-//! `mark_failing` if it cannot write it. At exit, `flush` waits for that thread to catch up.
+//! Any thread may `push` a line. The destination's writer thread takes one entry at a time with `take_next`. It calls
+//! `mark_failing` after each failed attempt to write the entry, and `mark_written` once it succeeds. At exit, `flush`
+//! waits for that thread to catch up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,10 +45,18 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct Inner {
     entries: VecDeque<Entry>,
-    /// Whether the writer has taken an entry and has not finished writing it.
-    is_writing: bool,
-    /// Whether the writer has failed to write its current entry, and is retrying.
-    is_failing: bool,
+    writer: WriterState,
+}
+
+/// What the destination's writer thread is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum WriterState {
+    #[default]
+    Idle,
+    /// It has taken an entry and has not finished writing it.
+    Writing,
+    /// It has failed to write its entry, and is retrying.
+    Failing,
 }
 
 impl Queue {
@@ -78,45 +87,48 @@ impl Queue {
         LOST.inc(&[self.destination]);
     }
 
-    /// Waits for the next entry, or returns `None` at the deadline `until`. Each call also marks the previous entry as
-    /// written.
-    pub(super) fn next(&self, until: Instant) -> Option<Entry> {
+    /// Waits for the next entry and removes it from the queue. Returns `None` if there is none by `deadline`.
+    pub(super) fn take_next(&self, deadline: Instant) -> Option<Entry> {
         let mut inner = self.inner.lock();
-        if inner.is_writing {
-            // The writer retries an entry until it succeeds, so the destination works again.
-            inner.is_writing = false;
-            inner.is_failing = false;
-        }
-        // Wake any thread that waits in `flush`.
-        self.changed.notify_all();
-        self.wait_while(&mut inner, until, |inner| inner.entries.is_empty());
+        self.wait_while(&mut inner, deadline, |inner| inner.entries.is_empty());
         let entry = inner.entries.pop_front();
-        inner.is_writing = entry.is_some();
+        inner.writer = if entry.is_some() {
+            WriterState::Writing
+        } else {
+            WriterState::Idle
+        };
         entry
     }
 
-    /// Marks the destination as failing. Returns true if it was not failing before.
+    /// Records that the entry last taken has been written, and wakes any thread that waits in `flush`.
+    pub(super) fn mark_written(&self) {
+        self.inner.lock().writer = WriterState::Idle;
+        self.changed.notify_all();
+    }
+
+    /// Records that the entry last taken could not be written. Returns true at its first failure.
     pub(super) fn mark_failing(&self) -> bool {
         self.changed.notify_all();
-        let was_failing = std::mem::replace(&mut self.inner.lock().is_failing, true);
-        !was_failing
+        let previous = std::mem::replace(&mut self.inner.lock().writer, WriterState::Failing);
+        previous != WriterState::Failing
     }
 
     /// Waits until all lines are written, the destination fails, or `deadline` passes.
     pub(super) fn flush(&self, deadline: Instant) {
-        self.wait_while(&mut self.inner.lock(), deadline, |inner| {
-            let has_unwritten_lines = inner.is_writing || !inner.entries.is_empty();
-            has_unwritten_lines && !inner.is_failing
+        self.wait_while(&mut self.inner.lock(), deadline, |inner| match inner.writer {
+            WriterState::Idle => !inner.entries.is_empty(),
+            WriterState::Writing => true,
+            WriterState::Failing => false,
         });
     }
 
     fn wait_while(
         &self,
         inner: &mut MutexGuard<'_, Inner>,
-        until: Instant,
+        deadline: Instant,
         condition: impl Fn(&mut Inner) -> bool,
     ) {
-        let left = until.saturating_duration_since(clock::now());
+        let left = deadline.saturating_duration_since(clock::now());
         self.changed.wait_while_for(inner, condition, left);
     }
 }
@@ -137,7 +149,7 @@ mod tests {
             queue.push(Arc::clone(&line));
         }
         assert_eq!(LOST.one(&["test"]).get(), 5.0);
-        let next = || queue.next(clock::now());
+        let next = || queue.take_next(clock::now());
         assert_eq!(next(), Some(Entry::Line(Arc::clone(&line))));
         assert_eq!(next(), Some(Entry::Line(Arc::clone(&line))));
         queue.push(Arc::clone(&line));

@@ -48,13 +48,14 @@ pub(super) enum FieldValue {
 
 impl Record {
     /// Builds a record from a tracing event.
-    pub(super) fn of(event: &Event<'_>, time: UtcTime) -> Self {
+    pub(super) fn from_event(event: &Event<'_>, time: UtcTime) -> Self {
         let mut record = Record {
             time,
             level: *event.metadata().level(),
             message: String::new(),
             fields: Vec::new(),
         };
+        // This passes each field to the `Visit` methods below.
         event.record(&mut record);
         record
     }
@@ -73,9 +74,11 @@ impl Record {
     pub(super) fn text(&self) -> String {
         let mut text = escape_controls(&self.message);
         for (name, value) in &self.fields {
-            let blank = if text.is_empty() { "" } else { " " };
+            if !text.is_empty() {
+                text.push(' ');
+            }
             // Writing to a `String` cannot fail.
-            let _ = write!(text, "{blank}{name}={}", value.escaped_text());
+            let _ = write!(text, "{name}={}", value.escaped_text());
         }
         text
     }
@@ -147,14 +150,14 @@ impl FieldValue {
 
 impl Visit for Record {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let text = cut(format!("{value:?}"), TEXT_BYTES_MAX);
+        let text = truncate(format!("{value:?}"), TEXT_BYTES_MAX);
         self.add_field(field, FieldValue::Plain(text));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         self.add_field(
             field,
-            FieldValue::Text(cut(value.to_owned(), TEXT_BYTES_MAX)),
+            FieldValue::Text(truncate(value.to_owned(), TEXT_BYTES_MAX)),
         );
     }
 
@@ -176,7 +179,7 @@ impl Visit for Record {
 }
 
 /// Truncates `text` to at most `bytes`, at a character boundary.
-pub(super) fn cut(mut text: String, bytes: usize) -> String {
+pub(super) fn truncate(mut text: String, bytes: usize) -> String {
     text.truncate(text.floor_char_boundary(bytes));
     text
 }
@@ -228,7 +231,7 @@ mod tests {
 
     #[test]
     fn long_text_is_truncated_at_a_character_boundary() {
-        assert_eq!(cut("aé".into(), 2), "a");
-        assert_eq!(cut("aé".into(), 3), "aé");
+        assert_eq!(truncate("aé".into(), 2), "a");
+        assert_eq!(truncate("aé".into(), 3), "aé");
     }
 }

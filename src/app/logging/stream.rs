@@ -5,26 +5,26 @@ use std::io::{self, Write};
 /// Holds the unwritten remainder of a partially written line.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    rest: Vec<u8>,
+    unwritten: Vec<u8>,
 }
 
 impl Stream {
-    /// Writes a line. After an error, the next call resumes where this one stopped, so the caller must retry with the
-    /// same line.
+    /// Writes the line that `format_line` returns. After an error, the caller must retry with the same line. The retry
+    /// writes only the remainder and does not call `format_line`, so no part of the line appears twice.
     pub(super) fn write(
         &mut self,
-        to: &mut impl Write,
-        line: impl FnOnce() -> String,
+        destination: &mut impl Write,
+        format_line: impl FnOnce() -> String,
     ) -> io::Result<()> {
-        if self.rest.is_empty() {
-            self.rest = line().into_bytes();
-            self.rest.push(b'\n');
+        if self.unwritten.is_empty() {
+            self.unwritten = format_line().into_bytes();
+            self.unwritten.push(b'\n');
         }
-        while !self.rest.is_empty() {
-            match to.write(&self.rest) {
+        while !self.unwritten.is_empty() {
+            match destination.write(&self.unwritten) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
-                    self.rest.drain(..written.min(self.rest.len()));
+                    self.unwritten.drain(..written.min(self.unwritten.len()));
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),

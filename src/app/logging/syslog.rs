@@ -4,7 +4,7 @@ use std::io;
 
 use ha_config::FACILITIES;
 
-use super::record::{Record, cut};
+use super::record::{Record, truncate};
 use super::socket::{program, send};
 
 const SOCKET: &str = "/dev/log";
@@ -42,7 +42,7 @@ impl Syslog {
         let pid = std::process::id();
         let text = record.text();
         let message = format!("<{priority}>{program}[{pid}]: {text}");
-        cut(message, MESSAGE_BYTES_MAX)
+        truncate(message, MESSAGE_BYTES_MAX)
     }
 }
 

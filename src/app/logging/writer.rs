@@ -23,7 +23,7 @@ pub(super) fn start(
 ) -> io::Result<()> {
     let serve = move || {
         loop {
-            let record = match queue.next(clock::now() + WAIT_PERIOD) {
+            let record = match queue.take_next(clock::now() + WAIT_PERIOD) {
                 Some(Entry::Line(record)) => record,
                 Some(Entry::Lost(lines)) => Arc::new(Record::lost(lines, clock::utc())),
                 None => continue,
@@ -36,6 +36,7 @@ pub(super) fn start(
                 }
                 std::thread::park_timeout(RETRY);
             }
+            queue.mark_written();
         }
     };
     let thread = std::thread::Builder::new().name(format!("log {name}"));

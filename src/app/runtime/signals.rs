@@ -15,18 +15,15 @@ pub struct ShutdownSignals {
 impl ShutdownSignals {
     /// Installs the handlers on `runtime`. Until then, the signals terminate the process by default.
     pub fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
-        let _inside = runtime.enter();
+        let _runtime_context = runtime.enter();
         ShutdownSignals::here()
     }
 
     /// Installs the handlers on the current runtime.
     pub fn here() -> Result<Self, DaemonError> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
-        };
         Ok(ShutdownSignals {
-            term: listen(SignalKind::terminate())?,
-            interrupt: listen(SignalKind::interrupt())?,
+            term: install_handler(SignalKind::terminate())?,
+            interrupt: install_handler(SignalKind::interrupt())?,
         })
     }
 
@@ -59,16 +56,18 @@ pub struct Hangups(Signal);
 impl Hangups {
     /// Installs the handler on `runtime`.
     pub fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
-        let _inside = runtime.enter();
-        signal(SignalKind::hangup())
-            .map(Hangups)
-            .map_err(|error| DaemonError::failed("installing signal handlers", error))
+        let _runtime_context = runtime.enter();
+        install_handler(SignalKind::hangup()).map(Hangups)
     }
 
     /// Waits for SIGHUP. Returns false if no more signals can arrive.
     pub async fn next(&mut self) -> bool {
         self.0.recv().await.is_some()
     }
+}
+
+fn install_handler(kind: SignalKind) -> Result<Signal, DaemonError> {
+    signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
 }
 
 /// Builds the program's Tokio runtime. Tasks that are still running at shutdown are abandoned.

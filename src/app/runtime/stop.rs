@@ -1,7 +1,7 @@
 //! The shutdown flag that all threads share, and sleep functions that return early on shutdown.
 //!
-//! A thread that should also wake for another event sleeps in [`Stop::wait_until_or`] with a flag of its own. Another
-//! thread then "rings" that flag with [`Stop::ring`].
+//! A thread that should also wake for another event sleeps in [`Stop::wait_until_or`] with a wake flag of its own.
+//! [`Stop::ring`] sets that flag and ends the sleep, without requesting shutdown.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,7 +18,8 @@ pub struct Stop {
 
 #[derive(Debug, Default)]
 struct Inner {
-    flag: Arc<AtomicBool>,
+    /// Whether shutdown was requested.
+    is_stopping: Arc<AtomicBool>,
     /// When shutdown was first requested.
     since: OnceLock<Instant>,
     /// Guards no data. It is held while a flag is set or checked, so that no wake-up is missed.
@@ -43,13 +44,13 @@ impl Stop {
         // Hold the lock, so that no thread misses the wake-up between checking the flag and starting to wait.
         let _guard = self.inner.lock.lock();
         self.inner.since.get_or_init(clock::now);
-        self.inner.flag.store(true, Ordering::SeqCst);
+        self.inner.is_stopping.store(true, Ordering::SeqCst);
         self.inner.changed.notify_all();
     }
 
     /// Whether shutdown was requested.
     pub fn is_set(&self) -> bool {
-        self.inner.flag.load(Ordering::SeqCst)
+        self.inner.is_stopping.load(Ordering::SeqCst)
     }
 
     /// Returns the time at which shutdown was first requested.
@@ -59,13 +60,13 @@ impl Stop {
 
     /// Returns the raw flag, for loops that poll it.
     pub fn flag(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.inner.flag)
+        Arc::clone(&self.inner.is_stopping)
     }
 
     /// Sleeps until `when`. Returns true as soon as shutdown is requested.
     pub fn wait_until(&self, when: Instant) -> bool {
-        let never_rung = AtomicBool::new(false);
-        self.wait_until_or(when, &never_rung) == Woken::Stop
+        let unused_wake_flag = AtomicBool::new(false);
+        self.wait_until_or(when, &unused_wake_flag) == Woken::Stop
     }
 
     /// Sets `wake_flag` and wakes any thread that waits on it in [`Stop::wait_until_or`].

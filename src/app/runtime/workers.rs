@@ -26,21 +26,26 @@ pub fn begin<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Receiver<T>> {
-    let (sender, done) = channel();
+    let (sender, receiver) = channel();
     let thread = std::thread::Builder::new().name(name.to_owned());
-    // The send fails if the caller has stopped waiting, which is harmless.
-    thread.spawn(move || drop(sender.send(work())))?;
-    Ok(done)
+    thread.spawn(move || {
+        let result = work();
+        // The send fails if the caller has stopped waiting, which is harmless.
+        let _ = sender.send(result);
+    })?;
+    Ok(receiver)
 }
 
 /// A set of threads that can be waited for together. The owner must ask them to stop by other means.
 #[derive(Debug, Default)]
-pub struct Workers(Vec<Worker>);
+pub struct Workers {
+    threads: Vec<Worker>,
+}
 
 #[derive(Debug)]
 struct Worker {
     name: String,
-    /// Receives one message when the thread has finished its work.
+    /// Is empty while the thread runs. When the thread ends, it receives one message and is then disconnected.
     exit_signal: Receiver<()>,
 }
 
@@ -58,10 +63,10 @@ impl Workers {
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), DaemonError> {
         // Reloads start and stop threads, so remove those that have exited.
-        self.0.retain(Worker::is_running);
+        self.threads.retain(Worker::is_running);
         let exit_signal = begin(&name, work)
             .map_err(|error| DaemonError::failed(format!("starting thread {name}"), error))?;
-        self.0.push(Worker { name, exit_signal });
+        self.threads.push(Worker { name, exit_signal });
         Ok(())
     }
 
@@ -69,7 +74,7 @@ impl Workers {
     pub fn join(self, limit: Duration) -> Vec<String> {
         let deadline = clock::now() + limit;
         let mut still_running = Vec::new();
-        for Worker { name, exit_signal } in self.0 {
+        for Worker { name, exit_signal } in self.threads {
             let left = deadline.saturating_duration_since(clock::now());
             if exit_signal.recv_timeout(left) == Err(RecvTimeoutError::Timeout) {
                 still_running.push(name);
