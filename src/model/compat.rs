@@ -1,10 +1,13 @@
-//! Public `model` types from earlier releases, and their conversions to and from the internal types. Adding a field or
-//! variant to these types would break the API.
+//! Converts between the types of the released API and the newer internal types.
 //!
-//! The internal types have since gained variants, which the old types encode in their existing fields:
+//! Adding a variant to a released type would break the API, so its existing fields encode the newer variants:
 //!
-//! - `Authentication::Legacy` becomes a `Proof::HostKey` with a reserved key number.
-//! - A `NovaChangeKind` without a `NovaEvent` of its own becomes the closest event, with a marker in `reason`.
+//! | Internal type | Released type | Encoding of the newer variants |
+//! |-|-|-|
+//! | `Authentication` | `Proof` | `Legacy` is a `HostKey` with a reserved key number. |
+//! | `NovaChange` | `NovaNotification` | `event` is the closest older event, and `reason` holds a marker. |
+//!
+//! For example, an unshelve is stored as the event `Migrated` with the marker `instance.unshelve.end`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -97,7 +100,7 @@ pub struct NovaNotification {
 /// those, also returns the marker that is stored in `reason` to tell them apart.
 fn event_and_marker(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
     use NovaChangeKind as Kind;
-    let own_name = Some(kind.as_str());
+    let name_as_marker = Some(kind.as_str());
     match kind {
         Kind::Created => (NovaEvent::Created, None),
         Kind::LiveMigrated => (NovaEvent::LiveMigrated, None),
@@ -114,11 +117,12 @@ fn event_and_marker(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
         Kind::Enabled => (NovaEvent::Enabled, None),
         Kind::ForcedDown => (NovaEvent::ForcedDown, None),
         Kind::ResizeConfirmed | Kind::ResizeReverted | Kind::Offloaded | Kind::Unshelved => {
-            (NovaEvent::Migrated, own_name)
+            (NovaEvent::Migrated, name_as_marker)
         }
-        Kind::ResizeFailed => (NovaEvent::MigrateRefused, own_name),
-        Kind::LiveMigrationAborted => (NovaEvent::LiveMigrationFailed, own_name),
-        Kind::ServiceDeleted => (NovaEvent::Disabled, own_name),
+        Kind::ResizeFailed => (NovaEvent::MigrateRefused, name_as_marker),
+        Kind::LiveMigrationAborted => (NovaEvent::LiveMigrationFailed, name_as_marker),
+        Kind::ServiceDeleted => (NovaEvent::Disabled, name_as_marker),
+        // This kind has the same name as `ForcedDown`, so its marker is the name of its other half.
         Kind::ForcedDownAndDisabled => (NovaEvent::ForcedDown, Some(Kind::Disabled.as_str())),
     }
 }
@@ -133,6 +137,10 @@ fn kind_stored_as(event: NovaEvent, marker: Option<&str>) -> Option<NovaChangeKi
 impl From<NovaChange> for NovaNotification {
     fn from(change: NovaChange) -> Self {
         let (event, marker) = event_and_marker(change.event);
+        let reason = match marker {
+            Some(marker) => Some(marker.to_owned()),
+            None => change.reason,
+        };
         NovaNotification {
             message_id: change.message_id,
             sent_at: change.sent_at,
@@ -141,7 +149,7 @@ impl From<NovaChange> for NovaNotification {
             destination: change.destination,
             instance_id: change.instance_id,
             display_name: change.display_name,
-            reason: marker.map(str::to_owned).or(change.reason),
+            reason,
         }
     }
 }
@@ -156,14 +164,14 @@ impl NovaNotification {
             .reason
             .as_deref()
             .and_then(|reason| kind_stored_as(self.event, Some(reason)));
-        let (event, reason) = match marked_kind {
+        let (kind, reason) = match marked_kind {
             Some(kind) => (kind, None),
             None => (kind_stored_as(self.event, None)?, self.reason),
         };
         Some(NovaChange {
             message_id: self.message_id,
             sent_at: self.sent_at,
-            event,
+            event: kind,
             host: self.host,
             destination: self.destination,
             instance_id: self.instance_id,

@@ -17,15 +17,19 @@ const GENERIC_NAMES: [&str; 7] = [
     "(none)",
 ];
 
-/// Whether `name` is a valid host name for readings. It must be printable ASCII without leading or trailing spaces, so
-/// that a database collation treats two names as equal only if they differ in letter case alone. It must not contain a
-/// slash, which separates the host from the rest of a resource ID. Generic names such as `localhost` are invalid.
+/// Whether `name` is a valid host name for readings: well-formed, and not a generic name such as `localhost`.
 pub fn is_host_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'/';
-    let is_well_formed = (1..=CHARS_MAX).contains(&name.len())
-        && name.trim() == name
-        && name.bytes().all(is_allowed);
-    is_well_formed && !is_generic(name)
+    is_well_formed(name) && !is_generic(name)
+}
+
+fn is_well_formed(name: &str) -> bool {
+    let has_valid_length = (1..=CHARS_MAX).contains(&name.len());
+    // A database collation may ignore accents and trailing spaces, and would then confuse two different hosts.
+    let is_printable_ascii = name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    let is_trimmed = name.trim() == name;
+    // A slash separates the host from the rest of a resource ID.
+    let has_slash = name.contains('/');
+    has_valid_length && is_printable_ascii && is_trimmed && !has_slash
 }
 
 /// Whether a reporting host's name can be that of a real host. `compute-ha send-sample` reports under a name that
@@ -35,11 +39,11 @@ pub fn may_be_host(observer: &str) -> bool {
 }
 
 fn is_generic(name: &str) -> bool {
-    let first = name.split('.').next().unwrap_or_default();
+    let first_label = name.split('.').next().unwrap_or_default();
     let is_loopback = |address: std::net::IpAddr| address.is_loopback();
     GENERIC_NAMES
         .iter()
-        .any(|known| known.eq_ignore_ascii_case(first))
+        .any(|known| known.eq_ignore_ascii_case(first_label))
         || name.parse().is_ok_and(is_loopback)
 }
 

@@ -11,7 +11,9 @@ use std::net::IpAddr;
 /// The names of the hosts that run an agent, grouped by their first label in lower case.
 #[derive(Debug, Default)]
 #[doc(hidden)]
-pub struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
+pub struct HostNames<'a> {
+    agents_by_short_name: BTreeMap<String, Vec<&'a str>>,
+}
 
 /// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +31,8 @@ impl<'a> FromIterator<&'a str> for HostNames<'a> {
     fn from_iter<I: IntoIterator<Item = &'a str>>(agents: I) -> Self {
         let mut names = HostNames::default();
         for agent in agents {
-            names.0.entry(short_name(agent)).or_default().push(agent);
+            let group = names.agents_by_short_name.entry(short_name(agent));
+            group.or_default().push(agent);
         }
         names
     }
@@ -50,35 +53,39 @@ impl<'a> HostNames<'a> {
         }
     }
 
-    /// Resolves all names from one source together. This also detects distinct names, such as `a.east` and `a.west`,
-    /// that both match the agent `a`; they are marked as ambiguous. Names that are unknown or match exactly are omitted
-    /// from the result.
+    /// Resolves all names from one source together. The result omits the names that need no translation: those that
+    /// match an agent exactly, and those that match none.
+    ///
+    /// Unlike [`Self::resolve`], this detects different hosts that match the same agent. `a.east` and `a.west` both
+    /// match the agent `a`, but at most one of them is that agent, so both are ambiguous.
     #[doc(hidden)]
     pub fn resolve_all<'n>(
         &self,
         names: impl IntoIterator<Item = &'n str>,
     ) -> BTreeMap<&'n str, Resolved<'a>> {
         let mut resolved = BTreeMap::new();
-        // For each agent, the names that resolve to it although they differ from its own.
-        let mut spellings: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        // For each agent, the other spellings of its name.
+        let mut aliases_by_agent: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for name in names {
             match self.resolve(name) {
                 Resolved::Host(agent) if agent != name => {
-                    spellings.entry(agent).or_default().push(name);
+                    aliases_by_agent.entry(agent).or_default().push(name);
+                }
+                Resolved::Ambiguous(agents) => {
+                    resolved.insert(name, Resolved::Ambiguous(agents));
                 }
                 Resolved::Host(_) | Resolved::Unknown => {}
-                ambiguous => {
-                    resolved.insert(name, ambiguous);
-                }
             }
         }
-        for (agent, names) in spellings {
-            let result = if are_all_same_host(&names) {
+        for (agent, aliases) in aliases_by_agent {
+            let result = if are_all_same_host(&aliases) {
                 Resolved::Host(agent)
             } else {
                 Resolved::Ambiguous(vec![agent])
             };
-            resolved.extend(names.iter().map(|name| (*name, result.clone())));
+            for alias in aliases {
+                resolved.insert(alias, result.clone());
+            }
         }
         resolved
     }
@@ -86,8 +93,10 @@ impl<'a> HostNames<'a> {
     /// The agents whose names may denote the same host as `name`.
     #[doc(hidden)]
     pub fn similar(&self, name: &str) -> Vec<&'a str> {
-        let agents = self.0.get(&short_name(name)).into_iter().flatten().copied();
-        agents.filter(|agent| is_same_host(agent, name)).collect()
+        let Some(candidates) = self.agents_by_short_name.get(&short_name(name)) else {
+            return Vec::new();
+        };
+        candidates.iter().copied().filter(|agent| is_same_host(agent, name)).collect()
     }
 }
 

@@ -38,10 +38,12 @@ pub fn declared_interval(value: &Value) -> Option<f64> {
 
 /// Returns how long a reading with this declared interval stays fresh.
 pub fn believed_for(declared_seconds: Option<f64>) -> Duration {
-    let interval = declared_seconds.unwrap_or(UNDECLARED_INTERVAL_SECONDS);
-    let intervals = INTERVALS_UNTIL_STALE * interval.min(INTERVAL_SECONDS_MAX);
+    let interval_seconds = declared_seconds
+        .unwrap_or(UNDECLARED_INTERVAL_SECONDS)
+        .min(INTERVAL_SECONDS_MAX);
+    let fresh_seconds = (INTERVALS_UNTIL_STALE * interval_seconds).max(FRESH_SECONDS_MIN);
     // The value is clamped, so the conversion cannot fail.
-    Duration::try_from_secs_f64(intervals.max(FRESH_SECONDS_MIN)).unwrap_or_default()
+    Duration::try_from_secs_f64(fresh_seconds).unwrap_or_default()
 }
 
 #[cfg(test)]

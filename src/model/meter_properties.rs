@@ -12,7 +12,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// What a meter's resource is, which decides who may report it.
+/// What a meter measures, and the form of its resource IDs. This decides which host may report a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
     /// The sending host or a part of it: `HOST` or `HOST/…`.
@@ -21,20 +21,21 @@ pub enum Resource {
     OwnSensor,
     /// An instance on the sending host, which the metadata key `host` names.
     OwnInstance,
-    /// The target of an external probe: `HOST`.
+    /// Another host, which the sender probes from outside: `HOST`.
     ProbedHost,
-    /// One network of such a target: `HOST/NETWORK`.
+    /// One network of a probed host: `HOST/NETWORK`.
     ProbedNetwork,
     /// Anything else. If the metadata has Ceilometer's key `instance_host`, that must be the sending host.
     Other,
 }
 
-/// How often history samples a meter.
+/// How often a meter's readings are copied to history. `history_interval` and `sparse_history` are options of the
+/// collector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum History {
     /// Once per `history_interval`.
     Regular,
-    /// Every ten minutes with `sparse_history`. `ha_change` has all its changes and gaps.
+    /// Only every ten minutes if `sparse_history` is on, because `ha_change` already records its changes and gaps.
     Sparse,
     /// At each change, and every ten minutes.
     OnChange,
@@ -108,7 +109,7 @@ const METERS: &[(&str, Properties)] = {
 };
 
 /// The resources of the other meters, by the prefix of their names.
-const FAMILIES: [(&str, Resource); 3] = [
+const RESOURCE_BY_PREFIX: [(&str, Resource); 3] = [
     ("storage_gateway.", Resource::OwnHost),
     ("host_network.", Resource::ProbedNetwork),
     ("hardware.ipmi.", Resource::OwnSensor),
@@ -117,11 +118,15 @@ const FAMILIES: [(&str, Resource); 3] = [
 /// Returns the properties of any meter. One that is not listed is a plain measurement.
 #[inline]
 pub fn of(name: &str) -> Properties {
-    listed(name).unwrap_or_else(|| {
-        let family = FAMILIES.iter().find(|(prefix, _)| name.starts_with(prefix));
-        let resource = family.map_or(Resource::Other, |(_, resource)| *resource);
-        meter(resource, History::Regular)
-    })
+    if let Some(properties) = listed(name) {
+        return properties;
+    }
+    for (prefix, resource) in RESOURCE_BY_PREFIX {
+        if name.starts_with(prefix) {
+            return meter(resource, History::Regular);
+        }
+    }
+    meter(Resource::Other, History::Regular)
 }
 
 /// Returns the properties of a meter that is listed by name.

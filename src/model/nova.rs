@@ -50,7 +50,8 @@ closed_list! {
         Unshelved = "instance.unshelve.end";
         /// A compute service was deleted.
         ServiceDeleted = "service.delete";
-        /// A compute service is forced down, and also disabled without a reason.
+        /// A compute service is forced down, and also disabled without a reason. With a reason, the kind is
+        /// `ForcedDown`, because the reason already shows that the service is disabled.
         ForcedDownAndDisabled = "service.forced_down";
     }
 }

@@ -32,8 +32,9 @@ impl Identity {
     /// Compact frames omit it, and the receiver computes it.
     #[doc(hidden)]
     pub fn message_id(&self) -> String {
+        let end_of_name = [0];
         let digest = Sha256::new_with_prefix(&self.observer)
-            .chain_update([0])
+            .chain_update(end_of_name)
             .chain_update(self.epoch.to_be_bytes())
             .chain_update(self.seq.to_be_bytes())
             .finalize();
@@ -113,7 +114,8 @@ pub enum Proof {
     HostKey(u32),
 }
 
-/// How a message was authenticated. This type is used internally; [`Proof`] is its equivalent in the public API.
+/// How a message was authenticated. This is the internal form of [`Proof`], which is part of the released API and
+/// therefore could not gain the variant `Legacy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Authentication {
@@ -125,7 +127,7 @@ pub enum Authentication {
     HostKey(u32),
 }
 
-/// Whether a message is current. Other messages are stored only as history and never update current state.
+/// Whether a message is recent enough to update current state. Only `Live` ones are; the others go to history only.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {

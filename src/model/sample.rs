@@ -1,5 +1,8 @@
 //! Defines meters and samples, the output of pollsters.
 //!
+//! The terms are Ceilometer's. A *meter* is a kind of measurement, and a *pollster* is the code that takes it. A
+//! *sample* is one measured value, its *volume*, of one *resource*, such as a host or an instance.
+//!
 //! Pure: no I/O and no clock.
 
 use std::borrow::Cow;
@@ -141,16 +144,16 @@ impl Volume {
         if !value.is_finite() {
             return None;
         }
-        // Formatting and parsing again rounds in decimal: first to twelve digits, then to six places.
+        // Round in decimal, by formatting and parsing again. `.11e` prints one digit before the point and 11 after it.
         let twelve_digits: f64 = format!("{value:.11e}").parse().ok()?;
-        let rounded: f64 = format!("{twelve_digits:.6}").parse().ok()?;
-        // Parsing fails for a whole number beyond the range of `i64`, which stays a float.
-        if rounded.fract() == 0.0
-            && let Ok(whole) = format!("{rounded:.0}").parse()
+        let six_places: f64 = format!("{twelve_digits:.6}").parse().ok()?;
+        // A whole number becomes an integer, unless it is beyond the range of `i64` and therefore fails to parse.
+        if six_places.fract() == 0.0
+            && let Ok(whole) = format!("{six_places:.0}").parse::<i64>()
         {
             return Some(Volume::Int(whole));
         }
-        Some(Volume::Float(rounded))
+        Some(Volume::Float(six_places))
     }
 
     /// Returns the value as a double, as the database stores it.

@@ -73,13 +73,13 @@ pub enum ReadingStatus {
 impl ReadingStatus {
     /// Parses the verdict and reason names used in the database. Returns `None` for an invalid combination.
     pub fn read(verdict: &str, reason: Option<&str>) -> Option<Self> {
-        Some(match (verdict, reason) {
-            ("up", None) => ReadingStatus::Up,
-            ("down", None) => ReadingStatus::Down,
-            ("known", None) => ReadingStatus::Known,
-            ("unknown", Some(reason)) => ReadingStatus::Unknown(named(reason)?),
-            _ => return None,
-        })
+        match (verdict, reason) {
+            ("up", None) => Some(ReadingStatus::Up),
+            ("down", None) => Some(ReadingStatus::Down),
+            ("known", None) => Some(ReadingStatus::Known),
+            ("unknown", Some(reason)) => named(reason).map(ReadingStatus::Unknown),
+            _ => None,
+        }
     }
 
     /// Returns the reason if the verdict is unknown.
@@ -201,7 +201,8 @@ pub struct PathRow {
 }
 
 /// One poll of a host's instances. It is either the host's latest poll, or its latest poll from which all readings have
-/// arrived.
+/// arrived. A poll sends one `instance.state` reading per instance, and then an `instance.round` reading with their
+/// number, which reveals lost readings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoundRow {
     /// The polling host.

@@ -6,6 +6,9 @@
 //! The name of a disk starts with its type of storage, such as `rbd:` or `local:`. When a probe fails, the agent lists
 //! the affected storage in the same notation, and [`depends_on`] tells whether a disk is on it.
 //!
+//! Two metadata lists hold such names. `disks` has the disks of an instance. `nova_storage` has only the storage that
+//! Nova manages itself, without Cinder volumes and swap.
+//!
 //! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
@@ -66,9 +69,12 @@ impl ProbeKind {
     #[doc(hidden)]
     pub fn of(name: &str) -> Self {
         use ProbeKind::{Ceph, Iscsi, Nfs, Path, Ping, Tcp};
-        let mut kinds = [Tcp, Ceph, Nfs, Iscsi, Path].into_iter();
-        let found = kinds.find(|kind| name.starts_with(kind.prefix()));
-        found.unwrap_or(Ping)
+        for kind in [Tcp, Ceph, Nfs, Iscsi, Path] {
+            if name.starts_with(kind.prefix()) {
+                return kind;
+            }
+        }
+        Ping
     }
 
     /// Returns the name prefix of this kind of probe.
@@ -103,8 +109,8 @@ pub fn is_ping(name: &str) -> bool {
     ProbeKind::of(name) == ProbeKind::Ping
 }
 
-/// Returns the name of the probe's backend. `storage_quorum` is evaluated separately for each backend. All pings form
-/// one backend, as do all services with the same scheme; each path is a backend of its own.
+/// Returns the name of the probe's backend: the group of probes within which the option `storage_quorum` counts the
+/// answers. All pings form one backend, as do all services with the same scheme; each path is a backend of its own.
 #[doc(hidden)]
 pub fn backend(name: &str) -> &str {
     match ProbeKind::of(name) {
@@ -168,7 +174,7 @@ pub fn depends_on(disk: &str, lost: &str) -> bool {
     if lost == ANY_STORAGE {
         is_shared(disk)
     } else if lost.ends_with(':') {
-        // The entry names a whole type of storage, or a whole server.
+        // The entry names a whole type of storage, as `rbd:` does, or a whole server, as `nfs:10.0.0.1:` does.
         disk.starts_with(lost)
     } else {
         disk == lost

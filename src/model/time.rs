@@ -21,6 +21,9 @@ pub struct UtcTime {
 /// The earliest year that Python and SQL support. Earlier times could not be formatted and parsed back.
 const YEAR_FIRST: i16 = 1;
 
+/// Maximum length of an invalid text quoted in an error message.
+const QUOTED_CHARS_MAX: usize = 64;
+
 /// The error for text that is not a valid timestamp.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not an ISO 8601 time such as 2016-05-04T03:02:01.123456")]
@@ -50,25 +53,24 @@ impl UtcTime {
 
     /// Subtracts `seconds`. Returns `self` unchanged if `seconds` is NaN or negative.
     pub fn before(self, seconds: f64) -> Self {
-        let earlier = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-        let micros = i64::try_from(earlier.as_micros()).unwrap_or(i64::MAX);
+        let shift = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+        let micros = i64::try_from(shift.as_micros()).unwrap_or(i64::MAX);
         UtcTime::from_unix_micros(self.micros.saturating_sub(micros))
     }
 
     /// Parses ISO 8601 with `T` or a space between date and time, and an optional fraction. An offset is applied;
     /// without one the time is UTC.
     pub fn parse(text: &str) -> Result<Self, ParseTimeError> {
-        let invalid = || ParseTimeError(text.chars().take(64).collect());
+        let invalid = || ParseTimeError(text.chars().take(QUOTED_CHARS_MAX).collect());
         let pieces = Pieces::parse(text).map_err(|_| invalid())?;
         let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
         let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
         let timestamp = offset.to_timestamp(civil).map_err(|_| invalid())?;
         let time = UtcTime::from_unix_micros(timestamp.as_microsecond());
-        let year = time.to_civil().map_or(0, jiff::civil::DateTime::year);
-        if year < YEAR_FIRST {
-            return Err(invalid());
+        match time.to_civil() {
+            Some(utc) if utc.year() >= YEAR_FIRST => Ok(time),
+            _ => Err(invalid()),
         }
-        Ok(time)
     }
 
     /// Returns the date and time of day in UTC, or `None` if the time is outside the calendar's range.

@@ -9,7 +9,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use jiff::civil::{Date, Time};
+use jiff::civil::{Date, Time, Weekday};
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
@@ -19,7 +19,10 @@ use super::UtcTime;
 /// Maximum input length, in bytes. A weekday, nanoseconds and a zone name together take about 80.
 const INPUT_BYTES_MAX: usize = 128;
 
-const DAY: f64 = 86_400.0;
+const SECONDS_PER_DAY: f64 = 86_400.0;
+
+/// jiff reads an offset only as part of a full timestamp. This date completes such a timestamp, and is then ignored.
+const ANY_DATE: &str = "2000-01-01";
 
 /// The units of systemd.time(7) and their length in seconds.
 const UNITS: [(&[&str], f64); 9] = [
@@ -28,20 +31,20 @@ const UNITS: [(&[&str], f64); 9] = [
     (&["s", "sec", "secs", "second", "seconds"], 1.0),
     (&["m", "min", "mins", "minute", "minutes"], 60.0),
     (&["h", "hr", "hrs", "hour", "hours"], 3600.0),
-    (&["d", "day", "days"], DAY),
-    (&["w", "week", "weeks"], 7.0 * DAY),
-    (&["M", "month", "months"], 365.25 / 12.0 * DAY),
-    (&["y", "year", "years"], 365.25 * DAY),
+    (&["d", "day", "days"], SECONDS_PER_DAY),
+    (&["w", "week", "weeks"], 7.0 * SECONDS_PER_DAY),
+    (&["M", "month", "months"], 365.25 / 12.0 * SECONDS_PER_DAY),
+    (&["y", "year", "years"], 365.25 * SECONDS_PER_DAY),
 ];
 
-const WEEKDAYS: [&str; 7] = [
-    "monday",
-    "tuesday",
-    "wednesday",
-    "thursday",
-    "friday",
-    "saturday",
-    "sunday",
+const WEEKDAYS: [(&str, Weekday); 7] = [
+    ("monday", Weekday::Monday),
+    ("tuesday", Weekday::Tuesday),
+    ("wednesday", Weekday::Wednesday),
+    ("thursday", Weekday::Thursday),
+    ("friday", Weekday::Friday),
+    ("saturday", Weekday::Saturday),
+    ("sunday", Weekday::Sunday),
 ];
 
 /// The names of the days around today, with their distance from it in days.
@@ -107,13 +110,13 @@ pub enum TimeError {
 /// Parses an absolute or relative time. Without an offset, times and days such as `tomorrow` are in UTC.
 #[doc(hidden)]
 pub fn parse_time(text: &str, now: UtcTime, direction: Direction) -> Result<UtcTime, TimeError> {
-    parse(text, Some(now), direction)
+    parse_any_form(text, Some(now), direction)
 }
 
 /// Parses a time that does not depend on the current time.
 #[doc(hidden)]
 pub fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
-    parse(text, None, Direction::Past)
+    parse_any_form(text, None, Direction::Past)
 }
 
 /// The error from parsing a time range.
@@ -156,7 +159,7 @@ pub fn parse_time_range(
 }
 
 /// Parses any supported form of a time. Without `now`, relative times are rejected.
-fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTime, TimeError> {
+fn parse_any_form(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTime, TimeError> {
     if text.len() > INPUT_BYTES_MAX {
         return Err(TimeError::Syntax);
     }
@@ -187,11 +190,11 @@ fn require_now(now: Option<UtcTime>) -> Result<Timestamp, TimeError> {
 }
 
 fn add_seconds(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
-    let shift = SignedDuration::try_from_secs_f64(seconds).ok();
     // Round to microseconds to remove floating-point error.
-    let shift = shift.and_then(|shift| shift.round(jiff::Unit::Microsecond).ok());
-    let time = shift.and_then(|shift| time.checked_add(shift).ok());
-    time.ok_or(TimeError::OutOfRange)
+    SignedDuration::try_from_secs_f64(seconds)
+        .and_then(|shift| shift.round(jiff::Unit::Microsecond))
+        .and_then(|shift| time.checked_add(shift))
+        .map_err(|_| TimeError::OutOfRange)
 }
 
 fn is_digit_or_dot(c: char) -> bool {
@@ -210,6 +213,7 @@ fn parse_unsigned_decimal(text: &str) -> Option<f64> {
 impl<'a> RelativeTime<'a> {
     /// Recognises a text such as `-1h`, `2 days ago` or `PT1H`. Returns `None` if it does not look like a duration.
     fn recognise(text: &'a str, default_direction: Direction) -> Option<Self> {
+        // Each of these is the duration without its marker, if the text has a marker of that direction.
         let past = text.strip_prefix('-').or(text.strip_suffix(" ago"));
         let future = text
             .strip_prefix('+')
@@ -297,8 +301,7 @@ fn split_while(text: &str, is_wanted: impl Fn(char) -> bool) -> (&str, &str) {
 
 /// The words of a calendar time, `[WEEKDAY] [DAY] [TIME] [ZONE…]`.
 struct CalendarWords<'a> {
-    /// The weekday, with Monday as 0.
-    weekday: Option<i8>,
+    weekday: Option<Weekday>,
     day: Option<&'a str>,
     time: Option<&'a str>,
     zones: Vec<&'a str>,
@@ -311,17 +314,17 @@ impl<'a> CalendarWords<'a> {
         if weekday.is_some() {
             words.next();
         }
-        let (day, attached_time) = match words.next_if(|word| !is_time_of_day(word)) {
-            Some(word) => {
-                let (day, attached_time) = split_attached_time(word);
-                (Some(day), attached_time)
-            }
-            None => (None, None),
-        };
-        let time = match attached_time {
-            Some(time) => Some(time),
-            None => words.next_if(|word| word.starts_with(is_digit_or_dot)),
-        };
+        let mut day = None;
+        let mut time = None;
+        // The day is optional, as in `14:30`. Its word may include the time, as in `2026-03-01T02:00`.
+        if let Some(word) = words.next_if(|word| !is_time_of_day(word)) {
+            let (date, attached_time) = split_attached_time(word);
+            day = Some(date);
+            time = attached_time;
+        }
+        if time.is_none() {
+            time = words.next_if(|word| word.starts_with(is_digit_or_dot));
+        }
         CalendarWords {
             weekday,
             day,
@@ -347,12 +350,12 @@ fn parse_calendar_time(text: &str, now: Option<UtcTime>) -> Result<Timestamp, Ti
     let date = match day {
         Day::Date(date) => date,
         Day::FromToday(days) => {
-            let time = add_seconds(require_now(now)?, f64::from(days) * DAY)?;
+            let time = add_seconds(require_now(now)?, f64::from(days) * SECONDS_PER_DAY)?;
             offset.to_datetime(time).date()
         }
     };
     if let Some(weekday) = words.weekday
-        && weekday != date.weekday().to_monday_zero_offset()
+        && weekday != date.weekday()
     {
         return Err(TimeError::Weekday);
     }
@@ -394,14 +397,19 @@ fn parse_day(word: &str) -> Result<Day, TimeError> {
     }
 }
 
-/// Parses a weekday name, with Monday as 0.
-fn parse_weekday(word: &str) -> Option<i8> {
+/// Parses the name of a weekday, in full or as its first three letters.
+fn parse_weekday(word: &str) -> Option<Weekday> {
     let word = word.trim_end_matches(',').to_ascii_lowercase();
-    let is_named = |name: &str| name == word || name.get(..3) == Some(&word);
-    let found = (0..).zip(WEEKDAYS).find(|(_, name)| is_named(name));
-    found.map(|(day, _)| day)
+    for (name, weekday) in WEEKDAYS {
+        let is_abbreviation = word.len() == 3 && name.starts_with(word.as_str());
+        if word == name || is_abbreviation {
+            return Some(weekday);
+        }
+    }
+    None
 }
 
+/// Whether the word starts with an hour and a colon, as `14:30` does.
 fn is_time_of_day(word: &str) -> bool {
     let (hour, rest) = split_while(word, |c| c.is_ascii_digit());
     !hour.is_empty() && rest.starts_with(':')
@@ -411,13 +419,13 @@ fn is_time_of_day(word: &str) -> bool {
 fn parse_calendar_date(text: &str) -> Result<Date, TimeError> {
     let invalid = |error: jiff::Error| TimeError::Invalid(format!("invalid date: {error}"));
     let parts = text.split(['-', '/', '.']);
-    let lengths: Vec<usize> = parts.map(str::len).collect();
+    let part_lengths: Vec<usize> = parts.map(str::len).collect();
     let is_numeric = text
         .chars()
         .all(|c| is_digit_or_dot(c) || matches!(c, '-' | '/'));
     // The lengths of the parts identify the format.
-    match lengths[..] {
-        // A compact date: 20260301.
+    match part_lengths[..] {
+        // A compact date: 20260301. Eight digits that are no valid date are reported as a number without a unit.
         [8] if is_numeric => text.parse().map_err(|_| TimeError::BareNumber),
         // A calendar date: 2026-03-01 or 2026/3/1.
         [4, 1 | 2, 1 | 2] if is_numeric => {
@@ -431,25 +439,30 @@ fn parse_calendar_date(text: &str) -> Result<Date, TimeError> {
         [4, 3, 1] if !is_numeric => Date::strptime("%G-W%V-%u", text).map_err(invalid),
         // Any other three numbers, such as 01/03/2026, could have the day or the month first.
         [_, _, _] if is_numeric => Err(TimeError::AmbiguousDate),
-        _ if parse_unsigned_decimal(text.trim_start_matches(['-', '+'])).is_some() => {
-            Err(TimeError::BareNumber)
-        }
+        _ if is_bare_number(text) => Err(TimeError::BareNumber),
         _ => Err(TimeError::Syntax),
     }
 }
 
+/// Whether the text is only a number, such as `3600` or `-60`.
+fn is_bare_number(text: &str) -> bool {
+    parse_unsigned_decimal(text.trim_start_matches(['-', '+'])).is_some()
+}
+
 /// Parses an ISO 8601 time of day, and its offset if it has one.
 fn parse_time_of_day(text: &str) -> Result<(Time, Option<Offset>), TimeError> {
-    // jiff needs a two-digit hour, and reads an offset only as part of a full timestamp.
+    // jiff needs a two-digit hour, so `2:00` becomes `02:00`.
     let padding = if text.find(':') == Some(1) { "0" } else { "" };
-    let dated = format!("2000-01-01T{padding}{text}");
+    let timestamp = format!("{ANY_DATE}T{padding}{text}");
     let expected = "invalid time of day; expected HH:MM[:SS] from 00:00 to 23:59:59";
-    let pieces = Pieces::parse(&dated).map_err(|_| TimeError::Invalid(expected.to_owned()))?;
+    let pieces = Pieces::parse(&timestamp).map_err(|_| TimeError::Invalid(expected.to_owned()))?;
+    let mut offset = pieces.to_numeric_offset();
     // Without a numeric offset, the zone may be named in brackets, as in `02:00[UTC]`.
-    let offset = match (pieces.to_numeric_offset(), text.split_once('[')) {
-        (None, Some((_, name))) => Some(parse_zone(name.trim_end_matches(']'))?),
-        (offset, _) => offset,
-    };
+    if offset.is_none()
+        && let Some((_, zone_name)) = text.split_once('[')
+    {
+        offset = Some(parse_zone(zone_name.trim_end_matches(']'))?);
+    }
     Ok((pieces.time().unwrap_or_default(), offset))
 }
 
@@ -459,15 +472,15 @@ fn parse_zone(word: &str) -> Result<Offset, TimeError> {
     if matches!(upper.as_str(), "UTC" | "GMT" | "Z" | "ETC/UTC") {
         return Ok(Offset::UTC);
     }
+    // In a URL, the `+` of `02:00+02:00` is decoded as a space, which leaves an offset without a sign.
     if word.starts_with(is_digit_or_dot) {
         return Err(TimeError::UnsignedOffset);
     }
     if matches!(upper.as_str(), "AM" | "PM") {
         return Err(TimeError::Invalid("use the 24-hour clock".to_owned()));
     }
-    // jiff reads an offset only as part of a full timestamp, so put an arbitrary date and time in front of it.
-    let dated = format!("2000-01-01T00:00{word}");
-    let pieces = Pieces::parse(&dated).ok();
+    let timestamp = format!("{ANY_DATE}T00:00{word}");
+    let pieces = Pieces::parse(&timestamp).ok();
     let offset = pieces.and_then(|pieces| pieces.to_numeric_offset());
     offset.ok_or_else(|| TimeError::Zone(word.to_owned()))
 }

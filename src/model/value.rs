@@ -90,5 +90,7 @@ pub fn as_count(number: f64) -> Option<u32> {
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     // The next lines verify that the cast was exact.
     let count = number as u32;
-    f64::from(count).total_cmp(&number).is_eq().then_some(count)
+    // Unlike `==`, `total_cmp` tells -0.0 from 0.0.
+    let is_exact = f64::from(count).total_cmp(&number).is_eq();
+    is_exact.then_some(count)
 }

@@ -35,9 +35,22 @@ const METADATA_PREFIXES: [&str; 2] = ["resource_metadata.", "metadata."];
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("at character {at}, {found:?}: {expected}")]
 pub struct QueryError {
+    /// The position of the invalid condition in the query, in characters and counted from 1.
     at: usize,
     found: String,
     expected: String,
+}
+
+impl QueryError {
+    /// Creates the error for `part`, a text between semicolons that follows `chars_before` characters of the query.
+    fn new(part: &str, chars_before: usize, expected: String) -> Self {
+        let leading_spaces = part.chars().take_while(|c| c.is_whitespace()).count();
+        QueryError {
+            at: chars_before + leading_spaces + 1,
+            found: part.trim().chars().take(SHOWN_CHARS_MAX).collect(),
+            expected,
+        }
+    }
 }
 
 /// The type that a value's prefix states, as in `integer::8`.
@@ -64,24 +77,21 @@ impl Filter {
     #[doc(hidden)]
     pub fn parse_at(text: &str, now: Option<UtcTime>) -> Result<Self, QueryError> {
         let mut conditions = Vec::new();
-        // The position of the current part, in characters and counted from 1.
-        let mut at = 1;
+        let mut chars_before = 0;
         for part in text.split(';') {
-            let blanks = part.chars().take_while(|c| c.is_whitespace()).count();
-            let fail = |expected: String| QueryError {
-                at: at + blanks,
-                found: part.trim().chars().take(SHOWN_CHARS_MAX).collect(),
-                expected,
-            };
-            if !part.trim().is_empty() {
-                if conditions.len() == CONDITIONS_MAX {
-                    return Err(fail(format!(
-                        "expected at most {CONDITIONS_MAX} conditions"
-                    )));
+            let condition_text = part.trim();
+            if !condition_text.is_empty() {
+                let parsed = if conditions.len() == CONDITIONS_MAX {
+                    Err(format!("expected at most {CONDITIONS_MAX} conditions"))
+                } else {
+                    parse_condition(condition_text, now)
+                };
+                match parsed {
+                    Ok(condition) => conditions.push(condition),
+                    Err(expected) => return Err(QueryError::new(part, chars_before, expected)),
                 }
-                conditions.push(parse_condition(part.trim(), now).map_err(fail)?);
             }
-            at += part.chars().count() + 1;
+            chars_before += part.chars().count() + ";".len();
         }
         Ok(Filter { conditions })
     }
@@ -149,10 +159,8 @@ impl Comparison {
 
 /// Splits a condition at its first operator.
 fn split_at_operator(text: &str) -> Result<(&str, Comparison, &str), String> {
-    for (at, _) in text.char_indices() {
-        let Some((field, rest)) = text.split_at_checked(at) else {
-            continue;
-        };
+    for (index, _) in text.char_indices() {
+        let (field, rest) = text.split_at(index);
         for (operator, comparison) in OPERATORS {
             if let Some(value) = rest.strip_prefix(operator) {
                 return Ok((field.trim(), comparison, value.trim()));
@@ -258,48 +266,44 @@ fn infer_literal(value: &str) -> Literal {
         "True" => Literal::Truth(true),
         "False" => Literal::Truth(false),
         "None" => Literal::None,
-        _ => parse_quoted_string(value)
-            .or_else(|| parse_number(value))
-            .unwrap_or_else(|| Literal::Text(value.to_owned())),
+        _ => match unquote(value) {
+            Some(text) => Literal::Text(text.to_owned()),
+            None => parse_number(value).unwrap_or_else(|| Literal::Text(value.to_owned())),
+        },
     }
 }
 
-/// Parses a string in single or double quotes. Escape sequences are not interpreted, so a value with a backslash or an
-/// inner quote does not count, and keeps its quotes.
-fn parse_quoted_string(value: &str) -> Option<Literal> {
-    let quote = value
-        .chars()
-        .next()
-        .filter(|first| matches!(first, '\'' | '"'))?;
-    let inner = value.strip_prefix(quote)?.strip_suffix(quote)?;
-    if inner.contains([quote, '\\']) {
-        return None;
+/// Returns the text between single or double quotes. Escape sequences are not supported, so this returns `None` for a
+/// value with a backslash or an inner quote.
+fn unquote(value: &str) -> Option<&str> {
+    for quote in ['\'', '"'] {
+        if let Some(rest) = value.strip_prefix(quote)
+            && let Some(inner) = rest.strip_suffix(quote)
+            && !inner.contains([quote, '\\'])
+        {
+            return Some(inner);
+        }
     }
-    Some(Literal::Text(inner.to_owned()))
+    None
 }
 
-/// Parses a Python integer or float. An integer beyond 64 bits does not count, since no numeric column can hold it.
+/// Parses a Python integer or float. Returns `None` for an integer beyond 64 bits, which no numeric column can hold.
 fn parse_number(value: &str) -> Option<Literal> {
-    if !starts_like_number(value) {
-        return None;
+    let unsigned = value.strip_prefix(['-', '+']).unwrap_or(value);
+    let is_integer = unsigned.bytes().all(|byte| byte.is_ascii_digit());
+    if is_integer {
+        // In Python, `000` is a number but `007` is not.
+        let is_zero = unsigned.bytes().all(|byte| byte == b'0');
+        if unsigned.starts_with('0') && !is_zero {
+            return None;
+        }
+        return value.parse().ok().map(Literal::Int);
     }
-    if let Ok(number) = value.parse() {
-        return Some(Literal::Int(number));
+    // Rust also parses `inf` and `nan`, which are not Python literals.
+    match value.parse::<f64>() {
+        Ok(number) if number.is_finite() => Some(Literal::Float(number)),
+        _ => None,
     }
-    let number: f64 = value.parse().ok()?;
-    let is_written_as_float = value.contains(['.', 'e', 'E']);
-    (is_written_as_float && number.is_finite()).then_some(Literal::Float(number))
-}
-
-/// Whether the value starts like a Python number. `007`, `inf` and `nan` do not count.
-fn starts_like_number(value: &str) -> bool {
-    let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let is_integer = digits.bytes().all(|byte| byte.is_ascii_digit());
-    // Python allows leading zeros only in the integer zero itself.
-    let has_leading_zero =
-        is_integer && digits.starts_with('0') && digits.bytes().any(|byte| byte != b'0');
-    let has_numeric_start = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
-    has_numeric_start && !has_leading_zero
 }
 
 #[cfg(test)]
