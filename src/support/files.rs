@@ -8,6 +8,8 @@ use std::path::Path;
 /// The mode of a file that only its owner can read and write.
 pub const OWNER_ONLY: u32 = 0o600;
 
+const MIB: u64 = 1 << 20;
+
 /// Reads a whole file, or fails if it has more than `bytes_max` bytes. The error gives that limit in whole MiB.
 pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
@@ -16,13 +18,14 @@ pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     limited.read_to_end(&mut bytes)?;
     let is_too_large = limited.limit() == 0;
     if is_too_large {
-        let message = format!("the file exceeds {} MiB", bytes_max >> 20);
+        let message = format!("the file exceeds {} MiB", bytes_max / MIB);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
 }
 
-/// Reads at most `bytes_max` + 1 bytes of a file, so that the caller can detect an oversized one.
+/// Reads at most `bytes_max` + 1 bytes of a file. Unlike [`read_whole`], it does not fail for a larger file, so that
+/// the caller can check the length and report its own error.
 pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let limit = u64::try_from(bytes_max)
         .unwrap_or(u64::MAX)
@@ -54,16 +57,19 @@ pub fn replace(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) ->
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let temporary = path.with_file_name(name);
-    let written =
-        write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
-    if written.is_err() {
+    let replaced = write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
+    if let Err(error) = replaced {
         let _ = fs::remove_file(&temporary);
+        return Err(error);
     }
-    written?;
-
     // The rename survives a crash only once the directory is synced.
+    sync_parent_directory(path)
+}
+
+fn sync_parent_directory(path: &Path) -> io::Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
+        // A bare file name has an empty parent.
         _ => Path::new("."),
     };
     File::open(directory)?.sync_all()

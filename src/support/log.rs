@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// The state of each limit, by kind and subject. Keys come from enums or the configuration, so the map stays small.
-type Limits = HashMap<(&'static str, String), Limit>;
+type RateLimits = HashMap<(&'static str, String), RateLimit>;
 
-struct Limit {
+struct RateLimit {
     logged_at: Instant,
     /// The number of lines suppressed since then.
     suppressed: u64,
@@ -25,13 +25,13 @@ struct Limit {
 /// `kind` names the message, such as `"store_failed"`, and is not logged. `subject` gives each subject of that message,
 /// such as each RabbitMQ virtual host, a limit of its own. It is `""` if one limit applies to all.
 pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u64> {
-    static LIMITS: LazyLock<Mutex<Limits>> = LazyLock::new(Mutex::default);
+    static LIMITS: LazyLock<Mutex<RateLimits>> = LazyLock::new(Mutex::default);
     let mut limits = LIMITS.lock();
     let key = (kind, subject.to_owned());
     let Some(limit) = limits.get_mut(&key) else {
         limits.insert(
             key,
-            Limit {
+            RateLimit {
                 logged_at: now,
                 suppressed: 0,
             },
@@ -52,15 +52,15 @@ pub struct Chain<'a>(pub &'a dyn std::error::Error);
 
 impl std::fmt::Display for Chain<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut last = self.0.to_string();
-        f.write_str(&last)?;
+        let mut previous = self.0.to_string();
+        f.write_str(&previous)?;
         let mut cause = self.0.source();
         while let Some(error) = cause {
             let text = error.to_string();
-            if !last.ends_with(&text) {
+            if !previous.ends_with(&text) {
                 write!(f, ": {text}")?;
             }
-            last = text;
+            previous = text;
             cause = error.source();
         }
         Ok(())

@@ -29,15 +29,19 @@ pub enum Tone {
 
 /// Makes each span in backticks unbreakable, so that a command stays on one line and can be copied.
 pub fn tie_code(text: &str) -> String {
-    let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
-    let last = parts.len() - 1;
-    for (index, part) in parts.iter_mut().enumerate() {
-        // Every second part follows an opening backtick, but the last part has no closing one.
-        if index % 2 == 1 && index != last {
-            *part = unbreakable(part);
-        }
+    let mut output = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((before, after_opening)) = rest.split_once('`')
+        && let Some((code, after_closing)) = after_opening.split_once('`')
+    {
+        output.push_str(before);
+        output.push('`');
+        output.push_str(&unbreakable(code));
+        output.push('`');
+        rest = after_closing;
     }
-    parts.join("`")
+    output.push_str(rest);
+    output
 }
 
 /// A builder for wrapped, coloured terminal output.
@@ -73,6 +77,7 @@ impl Printer {
 
     /// Like [`Self::paragraph`], with continuation lines indented by `indent` columns.
     pub fn hanging(&mut self, prefix: &str, indent: usize, words: &str, tone: Option<Tone>) {
+        // The first line starts with the prefix, and the others with spaces.
         let mut margin = prefix.to_owned();
         let available = self.width.saturating_sub(indent.max(columns(prefix)));
         for line in wrap(words, available) {

@@ -13,10 +13,14 @@ use textwrap::{WordSeparator, WordSplitter};
 /// truncated with an ellipsis.
 pub(super) const TEXT_CHARS_MAX: usize = 256;
 
+/// Maximum displayed age, in days (about 27 years). Longer ages are capped so that they fit their column.
+const AGE_DAYS_MAX: f64 = 9999.0;
+
 /// Sanitises untrusted text for display and truncates it to `TEXT_CHARS_MAX`. Control characters, bidirectional
 /// controls and invisible characters each become U+FFFD, so that a tampered name is recognizable.
 pub fn printable(text: &str) -> String {
-    if text.chars().nth(TEXT_CHARS_MAX).is_none() {
+    let fits = text.chars().nth(TEXT_CHARS_MAX).is_none();
+    if fits {
         return sanitize(text);
     }
     let start: String = text.chars().take(TEXT_CHARS_MAX - 1).collect();
@@ -27,9 +31,6 @@ pub fn printable(text: &str) -> String {
 pub fn sanitize(text: &str) -> String {
     text.replace(is_unprintable, "\u{fffd}")
 }
-
-/// Maximum displayed age, in days (about 27 years). Longer ages are capped so that they fit their column.
-const AGE_DAYS_MAX: f64 = 9999.0;
 
 /// Pads the text with spaces to `width` columns.
 pub fn pad_right(text: &str, width: usize) -> String {
@@ -82,7 +83,8 @@ pub fn age(seconds: f64) -> String {
     let minutes = seconds / 60.0;
     let hours = seconds / 3600.0;
     let days = seconds / 86_400.0;
-    // Each threshold is just below a round number, so that a value that would round up to it uses the next format.
+    // The format changes at 10 s, 120 s, 120 min and 48 h. Each threshold is lower by half of the last printed digit,
+    // so that 119.6 s prints as `2 min` and not as `120 s`.
     let amount = if seconds < 9.95 {
         format!("{seconds:.1} s")
     } else if seconds < 119.5 {
@@ -121,20 +123,17 @@ pub fn paste_hint(file: &str) -> String {
     let fence_line = find_line(file, "```", |line| line.starts_with("```"));
     let space_line = find_line(file, "\u{a0}", |_| true);
     // Name only the artefact that comes first.
-    if let Some(line) = fence_line
-        && space_line.is_none_or(|space_line| line <= space_line)
-    {
-        format!("; line {line} has a Markdown code fence")
-    } else if let Some(line) = space_line {
-        format!("; line {line} has a no-break space")
-    } else {
-        String::new()
+    match (fence_line, space_line) {
+        (Some(fence), Some(line)) if line < fence => format!("; line {line} has a no-break space"),
+        (Some(line), _) => format!("; line {line} has a Markdown code fence"),
+        (None, Some(line)) => format!("; line {line} has a no-break space"),
+        (None, None) => String::new(),
     }
 }
 
-/// The number of the first line that contains `part` and meets the condition. Most files lack `part`, and are then not
-/// split into lines, which is slow for millions of them.
+/// Returns the number, counted from 1, of the first line that contains `part` and meets the condition.
 pub fn find_line(file: &str, part: &str, condition: impl Fn(&str) -> bool) -> Option<usize> {
+    // Most files lack `part`, and one search is much faster than splitting a huge file into lines.
     if !file.contains(part) {
         return None;
     }
