@@ -199,26 +199,34 @@ const TASKS: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// Builds the `--help` template, with one heading per task. clap supports only one heading for subcommands, so each
-/// task's section is rendered from a separate `clap::Command`.
+/// Builds the `--help` template, with one heading per task.
 fn help_template() -> String {
-    let all = Command::augment_subcommands(clap::Command::new(""));
-    let section = |(heading, names): (&'static str, &[&str])| {
-        let commands = names.iter().filter_map(|name| all.find_subcommand(name));
-        let commands = commands.map(|command| command.clone().display_order(None));
-        let mut task = clap::Command::new("")
-            .subcommands(commands)
-            .subcommand_help_heading(heading)
-            .disable_help_flag(true)
-            .disable_help_subcommand(true)
-            .help_template("{all-args}");
-        format!("{}\n", task.render_help().ansi())
-    };
-    let tasks = TASKS.map(section).concat();
-    let header = all.get_styles().get_header();
+    let all_commands = Command::augment_subcommands(clap::Command::new(""));
+    let tasks = TASKS
+        .map(|(heading, names)| render_task_help(&all_commands, heading, names))
+        .concat();
+    // `{style}` starts the style of a heading, and `{style:#}` ends it. Doubled braces are placeholders for clap.
+    let style = all_commands.get_styles().get_header();
     format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{tasks}{header}Options:{header:#}\n{{options}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{tasks}{style}Options:{style:#}\n{{options}}"
     )
+}
+
+/// Renders a heading and the named subcommands. clap supports only one heading for subcommands, so this renders the
+/// help of a temporary command that has no others.
+fn render_task_help(all_commands: &clap::Command, heading: &'static str, names: &[&str]) -> String {
+    let subcommands = names
+        .iter()
+        .filter_map(|name| all_commands.find_subcommand(name))
+        // Forget the position in `Command`, so that the order of `names` applies.
+        .map(|command| command.clone().display_order(None));
+    let mut task = clap::Command::new("")
+        .subcommands(subcommands)
+        .subcommand_help_heading(heading)
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .help_template("{all-args}");
+    format!("{}\n", task.render_help().ansi())
 }
 
 fn main() -> ExitCode {

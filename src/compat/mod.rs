@@ -1,7 +1,8 @@
 //! The released Rust API, as re-exports from the workspace's crates.
 //!
 //! Each item is named, because those crates also export internal ones. Nothing new is added here, and
-//! `tests/quick/released_api.rs` guards every path.
+//! `tests/quick/released_api.rs` guards every path. An item that was renamed keeps its released name too, as in
+//! `CollectorHeartbeat as SignOfLife`.
 #![allow(missing_docs)]
 
 #[cfg(feature = "agent")]

@@ -1,4 +1,7 @@
 //! The released paths of `ha_agent::pollsters`.
+//!
+//! This file only re-exports items under the paths that releases have published, so that code written against them
+//! still compiles. An item that was renamed or moved keeps its old path too: `New as Old` is such an old name.
 
 pub use ha_agent::pollsters::{
     Bell, BuiltInPollster, Context, Pollster, PollsterEntry as Listed, PollsterEntry, TABLE,

@@ -14,6 +14,7 @@ use ha_agent::Agent;
 use ha_agent::pipeline_file;
 use ha_agent::privileges::RawSockets;
 use ha_app::format::table_options;
+use ha_app::health::Health;
 use ha_app::instance_lock::Role;
 use ha_app::reload::{Part, Reader, Reloads};
 use ha_app::signals::{Hangups, ShutdownSignals};
@@ -23,17 +24,19 @@ use ha_app::{
     signals,
 };
 use ha_collector::Collector;
-use ha_config::{LibvirtSettings, Scope, Settings};
+use ha_config::{AllSettings, LibvirtSettings, Scope, Settings};
 use ha_decider::daemon::{self, Decider, DeciderFiles};
+use ha_model::Secret;
 use ha_operator::cli::status;
 use ha_operator::dashboard::Dashboard;
 use ha_status::table::render_status;
 use ha_support::log::Chain;
 
-const LOG: &str = "standalone.log";
-const REFRESH: Duration = Duration::from_secs(1);
+const LOG_FILE_NAME: &str = "standalone.log";
+/// How often the status table is redrawn on a terminal.
+const TERMINAL_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The refresh interval if stdout is not a terminal. It is longer because each table is appended to a log.
-const REFRESH_LOG: Duration = Duration::from_secs(10);
+const PIPE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The directory of libvirt's sockets.
 const LIBVIRT_SOCKETS: &str = "/run/libvirt";
@@ -58,16 +61,16 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let reader = Reader::new(args, Scope::Everything)
         .with_pipeline(pipeline_file::load)
         .with_files(DeciderFiles::load)
-        .adjusting(|settings| choose_libvirt(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS)));
+        .adjusting(|settings| fall_back_to_test_driver(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS)));
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        return print_plan(&configuration);
+        return print_effective_configuration(&configuration);
     }
 
     let shutdown = ShutdownSignals::listen(&runtime)?;
     // On a terminal, log to a file so that log lines do not disturb the status table.
-    let log_file = is_terminal.then(|| settings.state_path.join(LOG));
+    let log_file = is_terminal.then(|| settings.state_path.join(LOG_FILE_NAME));
     let log = process::begin(
         &settings,
         log_file.as_deref(),
@@ -78,47 +81,33 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let secret = secret::telemetry_secret(&settings)?;
 
     runtime.block_on(async {
-        let collector = Collector::start(&configuration, &secret).await?;
-        let agent = Agent::start(&configuration, &secret)?;
-        let decider = Decider::start(&configuration)?;
-        let decider_address = settings.decider.http_listen;
-        // Report readiness only after all components have started, because starting can fail.
-        let parts: Vec<Arc<dyn Part>> = vec![agent.clone(), collector.part(), decider.part()];
-        let health = vec![agent.health(), collector.health(), decider.health()];
-        let service = Arc::new(Service::ready(health));
+        let components = Components::start(&configuration, &secret).await?;
+        // Report readiness to systemd only after all components have started, because starting can fail.
+        let parts = components.reloadable_parts();
+        let service = Arc::new(Service::ready(components.health()));
         let reloads = Reloads::start(reader, configuration, &log, &service, parts)?;
-        tokio::spawn(http::serve(
-            settings.agent.http_listen,
-            reloads.watch(agent.health()),
-        ));
-        tokio::spawn(http::serve(
-            settings.collector.http_listen,
-            reloads.watch(collector.health()),
-        ));
-        tokio::spawn(http::serve(
-            decider_address,
-            reloads.watch(decider.health()),
-        ));
+        components.serve_health_and_metrics(&settings, &reloads);
         let dashboard = serve_dashboard(&settings).await;
         if let Some(hangups) = hangups {
+            // Reload the configuration at each SIGHUP.
             tokio::spawn(reloads.at(hangups));
         }
 
-        let hints = format_hints(args, &settings, dashboard, decider_address);
+        let footer = format_footer(args, &settings, dashboard);
         tokio::select! {
             () = shutdown.wait() => {}
             // `show_status` never returns, so only a signal ends this wait.
-            never = show_status(&settings, hints, is_terminal) => match never {},
+            never = show_status(&settings, footer, is_terminal) => match never {},
         }
         service.stopping();
-        stop_all(agent, collector, decider).await
+        components.stop().await
     })?;
     runtime.shutdown_background();
     Ok(())
 }
 
 /// Prints the effective configuration of all components, for `--check-config`.
-fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
+fn print_effective_configuration(configuration: &Configuration) -> Result<(), DaemonError> {
     let settings = &configuration.settings;
     ha_agent::plan::print_part(settings, &configuration.pipeline)?;
     ha_collector::plan::print_part(&settings.collector)?;
@@ -127,22 +116,63 @@ fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
     check_config::print_daemon(settings, &configuration.options)
 }
 
-/// Stops all components, and waits for them.
-async fn stop_all(
+/// The three daemons, which are separate processes in production.
+struct Components {
+    decider: Decider,
     agent: Arc<Agent>,
     collector: Collector,
-    decider: Decider,
-) -> Result<(), DaemonError> {
-    // Stop the decider concurrently with the other components, so that their shutdown timeouts do not add up on a slow
-    // disk.
-    let decider_ended = tokio::spawn(decider.stop());
-    // Stop the agent before the collector, so that its final readings are stored.
-    let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
-    collector.stop().await;
-    decider_ended
-        .await
-        .map_err(|error| DaemonError::failed("stopping the decider", error))?;
-    agent_ended.map_err(|error| DaemonError::failed("stopping the agent", error))
+}
+
+impl Components {
+    async fn start(configuration: &Configuration, secret: &Secret) -> Result<Self, DaemonError> {
+        let collector = Collector::start(configuration, secret).await?;
+        let agent = Agent::start(configuration, secret)?;
+        let decider = Decider::start(configuration)?;
+        Ok(Components {
+            decider,
+            agent,
+            collector,
+        })
+    }
+
+    /// Returns the handles to which a reload passes the new configuration.
+    fn reloadable_parts(&self) -> Vec<Arc<dyn Part>> {
+        vec![self.agent.clone(), self.collector.part(), self.decider.part()]
+    }
+
+    fn health(&self) -> Vec<Arc<dyn Health>> {
+        vec![self.agent.health(), self.collector.health(), self.decider.health()]
+    }
+
+    /// Serves each component's HTTP endpoints at its own address. All report "not ready" after a failed reload.
+    fn serve_health_and_metrics(&self, settings: &AllSettings, reloads: &Reloads) {
+        for (address, health) in [
+            (settings.agent.http_listen, self.agent.health()),
+            (settings.collector.http_listen, self.collector.health()),
+            (settings.decider.http_listen, self.decider.health()),
+        ] {
+            tokio::spawn(http::serve(address, reloads.watch(health)));
+        }
+    }
+
+    /// Stops all components, and waits for them.
+    async fn stop(self) -> Result<(), DaemonError> {
+        let Components {
+            decider,
+            agent,
+            collector,
+        } = self;
+        // Stop the decider concurrently with the other components, so that their shutdown timeouts do not add up on a
+        // slow disk.
+        let decider_ended = tokio::spawn(decider.stop());
+        // Stop the agent before the collector, so that its final readings are stored.
+        let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;
+        collector.stop().await;
+        decider_ended
+            .await
+            .map_err(|error| DaemonError::failed("stopping the decider", error))?;
+        agent_ended.map_err(|error| DaemonError::failed("stopping the agent", error))
+    }
 }
 
 /// Serves the dashboard until the runtime shuts down, and returns its address. A failure to bind is only logged.
@@ -162,7 +192,7 @@ async fn serve_dashboard(settings: &Settings) -> Option<SocketAddr> {
 
 /// Falls back to libvirt's test driver if no URI is configured and no libvirt socket exists, so that there is an
 /// instance to display.
-fn choose_libvirt(settings: &mut LibvirtSettings, sockets: &Path) {
+fn fall_back_to_test_driver(settings: &mut LibvirtSettings, sockets: &Path) {
     let has_socket = SOCKET_NAMES.iter().any(|name| sockets.join(name).exists());
     if settings.libvirt_uri.is_none() && !has_socket {
         settings.libvirt_uri = Some(TEST_DRIVER.to_owned());
@@ -171,8 +201,8 @@ fn choose_libvirt(settings: &mut LibvirtSettings, sockets: &Path) {
 
 /// Redraws the status table periodically. Errors are reported but never end the program, because monitoring must
 /// continue without the display.
-async fn show_status(settings: &Settings, hints: String, is_terminal: bool) -> Infallible {
-    let mut ticks = tokio::time::interval(if is_terminal { REFRESH } else { REFRESH_LOG });
+async fn show_status(settings: &Settings, footer: String, is_terminal: bool) -> Infallible {
+    let mut ticks = tokio::time::interval(if is_terminal { TERMINAL_REFRESH_INTERVAL } else { PIPE_REFRESH_INTERVAL });
     // Skip the immediate first tick, because there are no readings yet.
     ticks.reset();
     loop {
@@ -181,7 +211,7 @@ async fn show_status(settings: &Settings, hints: String, is_terminal: bool) -> I
             Ok(view) => render_status(&view, &[], &table_options()),
             Err(error) => format!("{}\n", Chain(&error)),
         };
-        let mut text = format!("{table}\n{hints}\n");
+        let mut text = format!("{table}\n{footer}\n");
         if is_terminal {
             text = status::on_clear_screen(&text);
         }
@@ -200,33 +230,33 @@ async fn write_to_stdout(text: String) -> Result<(), DaemonError> {
 }
 
 /// Returns the footer that lists the dashboard, state directory and metrics URLs.
-fn format_hints(
+fn format_footer(
     args: &ConfigArgs,
-    settings: &Settings,
+    settings: &AllSettings,
     dashboard: Option<SocketAddr>,
-    decider: Option<SocketAddr>,
 ) -> String {
-    let mut hints = Vec::new();
+    let mut footer = Vec::new();
     if let Some(address) = dashboard {
-        hints.push(format!("dashboard http://{address}/"));
+        footer.push(format!("dashboard http://{address}/"));
     }
-    if args.config_file == [Path::new(defaults::CONFIG_NAME)] {
-        hints.push("CLI       compute-ha status --standalone".to_owned());
+    let uses_only_defaults = args.config_file == [Path::new(defaults::CONFIG_NAME)];
+    if uses_only_defaults {
+        footer.push("CLI       compute-ha status --standalone".to_owned());
     }
-    hints.push(format!("state     {}", settings.state_path.display()));
+    footer.push(format!("state     {}", settings.state_path.display()));
     for (what, address) in [
         ("agent    ", settings.agent.http_listen),
         ("collector", settings.collector.http_listen),
-        ("decider  ", decider),
+        ("decider  ", settings.decider.http_listen),
     ] {
         if let Some(address) = address {
-            hints.push(format!(
+            footer.push(format!(
                 "{what} http://{address}/metrics  http://{address}/healthz"
             ));
         }
     }
-    hints.push("Press Ctrl-C to stop".to_owned());
-    hints.join("\n")
+    footer.push("Press Ctrl-C to stop".to_owned());
+    footer.join("\n")
 }
 
 #[cfg(test)]
@@ -238,7 +268,7 @@ mod tests {
             libvirt_uri: is_chosen.then(|| "qemu:///system".to_owned()),
             ..LibvirtSettings::default()
         };
-        choose_libvirt(&mut settings, sockets);
+        fall_back_to_test_driver(&mut settings, sockets);
         settings.uri().to_owned()
     }
 

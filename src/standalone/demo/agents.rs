@@ -62,6 +62,7 @@ fn liveness_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let boot_id = stable_uuid(&format!("{} {}", host.name, host.booted_at.unix_micros()));
     let addresses =
         [MANAGEMENT, STORAGE].map(|network| format!("{}/24", address_on(network, host)).into());
+    // The 0 is a placeholder: a heartbeat's volume is its sequence number, which is assigned when it is sent.
     let mut heartbeat = sample(meters::HEARTBEAT, 0);
     let mut info = sample(meters::HOST, 1);
     heartbeat.metadata.extend(metadata([
@@ -87,8 +88,8 @@ fn storage_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
     let name = host.name.as_str();
     let now = cloud.now;
     let is_up = status == GatewayStatus::Answered;
-    let verdict = Sample::of_host(meters::STORAGE_CONNECTIVITY, is_up.into(), name, now);
-    let mut samples = vec![verdict];
+    let connectivity = Sample::of_host(meters::STORAGE_CONNECTIVITY, is_up.into(), name, now);
+    let mut samples = vec![connectivity];
     for gateway in GATEWAYS {
         let sample = |meter, volume| {
             let details = metadata([("node", name.into()), ("gateway", gateway.into())]);
@@ -98,7 +99,7 @@ fn storage_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
         samples.push(sample(meters::GATEWAY_STATUS, Volume::Int(status.code())));
         samples.push(sample(meters::GATEWAY_LOSS_RATIO, loss));
         if is_up {
-            // A round-trip time between 150 and 210. The current time's remainder stands in for random jitter.
+            // A round-trip time of 150 to 210 µs. The current time's remainder stands in for random jitter.
             let rtt = Volume::Int(150 + now.unix_micros() % 61);
             samples.push(sample(meters::GATEWAY_RTT, rtt));
         }
@@ -108,32 +109,39 @@ fn storage_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
 
 /// The state of each instance on the host, and the number of instances.
 fn instance_samples(cloud: &Cloud, host: &Host) -> Vec<Sample> {
-    let sample = |instance: &Instance| {
-        let (state, reason) = match instance.vm_state {
-            "active" => (DOMAIN_RUNNING, "booted"),
-            _ => (DOMAIN_SHUT_OFF, "shutdown"),
-        };
-        let details = metadata([
-            ("node", host.name.as_str().into()),
-            ("host", host.name.as_str().into()),
-            ("name", instance.name.as_str().into()),
-            ("project", "demo".into()),
-            ("reason", reason.into()),
-            ("disks", Value::List(vec![instance.disk.into()])),
-            ("nova_storage", Value::List(vec![instance.disk.into()])),
-        ]);
-        let meter = meters::INSTANCE_STATE;
-        let id = instance.id.as_str();
-        Sample::new(meter, Volume::Int(state), id, cloud.now, details)
-    };
-    let mut samples: Vec<Sample> = cloud.instances_on(host).map(sample).collect();
-    let count = i64::try_from(samples.len()).unwrap_or(i64::MAX);
-    let meter = meters::INSTANCE_ROUND;
-    let mut round = Sample::of_host(meter, count, &host.name, cloud.now);
-    let storage = Value::List(vec![SHARED_DISK.into()]);
-    round.metadata.insert("nova_storage".to_owned(), storage);
-    samples.push(round);
+    let mut samples: Vec<Sample> = cloud
+        .instances_on(host)
+        .map(|instance| instance_state_sample(cloud, host, instance))
+        .collect();
+    samples.push(instance_count_sample(cloud, host, samples.len()));
     samples
+}
+
+fn instance_state_sample(cloud: &Cloud, host: &Host, instance: &Instance) -> Sample {
+    let (state, reason) = match instance.vm_state {
+        "active" => (DOMAIN_RUNNING, "booted"),
+        _ => (DOMAIN_SHUT_OFF, "shutdown"),
+    };
+    let details = metadata([
+        ("node", host.name.as_str().into()),
+        ("host", host.name.as_str().into()),
+        ("name", instance.name.as_str().into()),
+        ("project", "demo".into()),
+        ("reason", reason.into()),
+        ("disks", Value::List(vec![instance.disk.into()])),
+        ("nova_storage", Value::List(vec![instance.disk.into()])),
+    ]);
+    let id = instance.id.as_str();
+    Sample::new(meters::INSTANCE_STATE, Volume::Int(state), id, cloud.now, details)
+}
+
+/// The sample that ends a list of instances. Its count lets the collector check that the whole list has arrived.
+fn instance_count_sample(cloud: &Cloud, host: &Host, count: usize) -> Sample {
+    let count = i64::try_from(count).unwrap_or(i64::MAX);
+    let mut sample = Sample::of_host(meters::INSTANCE_ROUND, count, &host.name, cloud.now);
+    let storage = Value::List(vec![SHARED_DISK.into()]);
+    sample.metadata.insert("nova_storage".to_owned(), storage);
+    sample
 }
 
 /// The results of probing all other hosts. The list is empty unless this host is an observer.
@@ -148,7 +156,8 @@ fn external_probe_samples(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
         .filter(|host| host.number != observer.number)
     {
         let is_up = host.is_running();
-        // An observer without its storage link has no result on that network, so it cannot report a host as down.
+        // A host is up if it answers on any network, but down only if it is silent on all. An observer without its
+        // storage link cannot probe that network, so it can report the first but not the second.
         if is_up || observer.has_storage_link {
             let meter = meters::HOST_CONNECTIVITY;
             samples.push(Sample::of_host(meter, is_up.into(), &host.name, cloud.now));

@@ -11,15 +11,16 @@ use sha2::{Digest, Sha256};
 pub(super) const SHARED_DISK: &str = "rbd:vms";
 
 /// Nova's default `report_interval`.
-const REPORT_SECONDS: f64 = 10.0;
+const REPORT_INTERVAL_SECONDS: f64 = 10.0;
 
 /// Nova's default `service_down_time`.
-const DOWN_SECONDS: f64 = 60.0;
+const SERVICE_DOWN_SECONDS: f64 = 60.0;
 
+/// Time from powering a host on until it runs, in seconds.
 const BOOT_SECONDS: f64 = 5.0;
 
-/// Duration of one evacuation, in seconds. Evacuations run sequentially.
-const REBUILD_SECONDS: f64 = 2.0;
+/// Duration of one evacuation or live migration, in seconds. They run one after another.
+const MIGRATION_SECONDS: f64 = 2.0;
 
 /// The simulated hosts and instances.
 #[derive(Debug)]
@@ -82,13 +83,41 @@ pub(super) struct Migration {
     pub(super) instance: String,
     pub(super) source: String,
     pub(super) destination: Option<String>,
-    /// Nova's status of the migration: `accepted` while it runs, and then `completed` or `error`. A successful
-    /// evacuation is first only `done`, and becomes `completed` once its source host has started again and cleaned up.
-    pub(super) status: &'static str,
+    pub(super) kind: MigrationKind,
+    pub(super) status: MigrationStatus,
     pub(super) started_at: UtcTime,
-    pub(super) is_live: bool,
-    /// The duration from request to completion, including the wait for earlier evacuations.
+    /// The duration from request to completion, including the wait for earlier migrations.
     duration_seconds: f64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MigrationKind {
+    /// Rebuilds an instance elsewhere because its host is down.
+    Evacuation,
+    /// Moves a running instance from a running host.
+    Live,
+}
+
+/// The status of a migration, named as in Nova.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MigrationStatus {
+    /// The migration is in progress.
+    Accepted,
+    /// An evacuation has succeeded, but its source host has not yet started again and cleaned up.
+    Done,
+    Completed,
+    Error,
+}
+
+impl MigrationStatus {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            MigrationStatus::Accepted => "accepted",
+            MigrationStatus::Done => "done",
+            MigrationStatus::Completed => "completed",
+            MigrationStatus::Error => "error",
+        }
+    }
 }
 
 /// Why Nova rejects a request.
@@ -178,9 +207,13 @@ impl Cloud {
         instance.ok_or_else(|| Refusal::NotFound(format!("Instance {id} could not be found.")))
     }
 
+    fn instance_mut(&mut self, id: &str) -> Option<&mut Instance> {
+        self.instances.iter_mut().find(|instance| instance.id == id)
+    }
+
     /// Whether Nova considers the service up: it is not forced down, and has reported recently.
-    pub(super) fn is_up(&self, service: &Service) -> bool {
-        !service.is_forced_down && self.now.seconds_since(service.updated_at) < DOWN_SECONDS
+    pub(super) fn is_service_up(&self, service: &Service) -> bool {
+        !service.is_forced_down && self.now.seconds_since(service.updated_at) < SERVICE_DOWN_SECONDS
     }
 
     /// Clears all injected faults. Powered-off hosts stay off, because powering them on is the decider's job.
@@ -196,7 +229,7 @@ impl Cloud {
     pub(super) fn advance(&mut self, now: UtcTime) {
         self.now = now;
         for host in self.finish_boots() {
-            self.start_compute(&host);
+            self.start_nova_compute(&host);
         }
         self.report_services();
         self.finish_due_migrations();
@@ -223,7 +256,7 @@ impl Cloud {
     /// Lets each running nova-compute report to Nova, if its report is due.
     fn report_services(&mut self) {
         for host in &mut self.hosts {
-            let is_due = self.now.seconds_since(host.service.updated_at) >= REPORT_SECONDS;
+            let is_due = self.now.seconds_since(host.service.updated_at) >= REPORT_INTERVAL_SECONDS;
             if host.is_running() && is_due {
                 host.service.updated_at = self.now;
             }
@@ -235,14 +268,14 @@ impl Cloud {
         let mut migrations = std::mem::take(&mut self.migrations);
         for migration in &mut migrations {
             let is_due = self.now.seconds_since(migration.started_at) >= migration.duration_seconds;
-            if migration.is_open() && is_due {
+            if migration.is_in_progress() && is_due {
                 self.finish_migration(migration);
             }
         }
         self.migrations = migrations;
     }
 
-    /// Accepts an evacuation.
+    /// Accepts an evacuation. `target` is only validated; the simulation chooses the destination itself.
     pub(super) fn evacuate(&mut self, id: &str, target: Option<&str>) -> Result<(), Refusal> {
         let source = self.instance(id)?.host.clone();
         if target == Some(&source) {
@@ -251,67 +284,63 @@ impl Cloud {
         }
         if self
             .host(&source)
-            .is_some_and(|host| self.is_up(&host.service))
+            .is_some_and(|host| self.is_service_up(&host.service))
         {
             let message = format!("Compute service of {source} is still in use.");
             return Err(Refusal::BadRequest(message));
         }
-        let is_live = false;
-        self.add_migration(id, source, is_live);
+        self.add_migration(id, source, MigrationKind::Evacuation);
         Ok(())
     }
 
     /// Accepts a live migration.
-    pub(super) fn migrate(&mut self, id: &str) -> Result<(), Refusal> {
+    pub(super) fn live_migrate(&mut self, id: &str) -> Result<(), Refusal> {
         let instance = self.instance(id)?;
-        if instance.vm_state != "active" || self.migrations_of(id).any(Migration::is_open) {
+        if instance.vm_state != "active" || self.migrations_of(id).any(Migration::is_in_progress) {
             return Err(Refusal::Conflict(format!(
                 "Cannot 'os-migrateLive' instance {id} in its state"
             )));
         }
-        let is_live = true;
-        self.add_migration(id, instance.host.clone(), is_live);
+        self.add_migration(id, instance.host.clone(), MigrationKind::Live);
         Ok(())
     }
 
-    fn add_migration(&mut self, id: &str, source: String, is_live: bool) {
+    fn add_migration(&mut self, id: &str, source: String, kind: MigrationKind) {
         let queued = self
             .migrations
             .iter()
-            .filter(|migration| migration.is_open())
+            .filter(|migration| migration.is_in_progress())
             .count();
         self.migrations.push(Migration {
             instance: id.to_owned(),
             source,
             destination: None,
-            status: "accepted",
+            kind,
+            status: MigrationStatus::Accepted,
             started_at: self.now,
-            is_live,
-            duration_seconds: REBUILD_SECONDS * (queued + 1) as f64,
+            duration_seconds: MIGRATION_SECONDS * (queued + 1) as f64,
         });
     }
 
     /// Starts a stopped instance.
-    pub(super) fn start(&mut self, id: &str) -> Result<(), Refusal> {
+    pub(super) fn start_instance(&mut self, id: &str) -> Result<(), Refusal> {
         let state = self.instance(id)?.vm_state;
         if state != "stopped" {
             let message = format!("Cannot 'start' instance {id} while it is in vm_state {state}");
             return Err(Refusal::Conflict(message));
         }
-        for instance in &mut self.instances {
-            if instance.id == id {
-                instance.vm_state = "active";
-            }
+        if let Some(instance) = self.instance_mut(id) {
+            instance.vm_state = "active";
         }
         Ok(())
     }
 
     /// Simulates the start of nova-compute on a host. It cleans up the guests that were evacuated, and marks the host's
     /// remaining guests as stopped.
-    fn start_compute(&mut self, host: &str) {
+    fn start_nova_compute(&mut self, host: &str) {
         for migration in &mut self.migrations {
-            if migration.source == host && migration.status == "done" {
-                migration.status = "completed";
+            if migration.source == host && migration.status == MigrationStatus::Done {
+                migration.status = MigrationStatus::Completed;
             }
         }
         for instance in &mut self.instances {
@@ -321,42 +350,47 @@ impl Cloud {
         }
     }
 
-    /// Ends a migration, and moves its instance if there is a destination.
+    /// Moves the instance of a migration to another host, or fails the migration if there is none.
     fn finish_migration(&mut self, migration: &mut Migration) {
-        migration.destination = self.destination_of(migration).map(|host| host.name.clone());
-        migration.status = if migration.destination.is_none() {
-            "error"
-        } else if migration.is_live {
-            "completed"
-        } else {
-            // An evacuation is completed only when its source host has started again.
-            "done"
+        let Some(destination) = self.choose_destination(migration) else {
+            self.fail_migration(migration);
+            return;
         };
-        for instance in &mut self.instances {
-            if instance.id != migration.instance {
-                continue;
-            }
-            if let Some(destination) = &migration.destination {
-                instance.host = destination.clone();
-                if instance.vm_state == "error" {
-                    instance.vm_state = "active";
-                }
-            } else if !migration.is_live {
-                instance.vm_state = "error";
+        let destination = destination.name.clone();
+        migration.destination = Some(destination.clone());
+        migration.status = match migration.kind {
+            MigrationKind::Evacuation => MigrationStatus::Done,
+            MigrationKind::Live => MigrationStatus::Completed,
+        };
+        if let Some(instance) = self.instance_mut(&migration.instance) {
+            instance.host = destination;
+            // A successful retry repairs an instance whose earlier evacuation failed.
+            if instance.vm_state == "error" {
+                instance.vm_state = "active";
             }
         }
     }
 
+    /// A failed evacuation leaves its instance in `error`. A failed live migration leaves it as it was.
+    fn fail_migration(&mut self, migration: &mut Migration) {
+        migration.status = MigrationStatus::Error;
+        if migration.kind == MigrationKind::Evacuation
+            && let Some(instance) = self.instance_mut(&migration.instance)
+        {
+            instance.vm_state = "error";
+        }
+    }
+
     /// The available host with the fewest instances. A live migration also needs its source host to be running.
-    fn destination_of(&self, migration: &Migration) -> Option<&Host> {
+    fn choose_destination(&self, migration: &Migration) -> Option<&Host> {
         let is_source_running = self.host(&migration.source).is_some_and(Host::is_running);
-        if migration.is_live && !is_source_running {
+        if migration.kind == MigrationKind::Live && !is_source_running {
             return None;
         }
         self.hosts
             .iter()
             .filter(|host| {
-                host.is_running() && host.service.is_enabled && self.is_up(&host.service)
+                host.is_running() && host.service.is_enabled && self.is_service_up(&host.service)
             })
             .min_by_key(|host| self.instances_on(host).count())
     }
@@ -369,9 +403,8 @@ impl Host {
 }
 
 impl Migration {
-    /// Whether the migration is still in progress.
-    pub(super) fn is_open(&self) -> bool {
-        self.status == "accepted"
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.status == MigrationStatus::Accepted
     }
 }
 

@@ -71,9 +71,7 @@ async fn handle_button(
     headers: HeaderMap,
     form: String,
 ) -> Response {
-    // Browsers set this header, so a page of another site cannot press the buttons. Other clients omit it.
-    let site = headers.get("sec-fetch-site");
-    if site.is_some_and(|site| site != "same-origin") {
+    if is_cross_site(&headers) {
         return (StatusCode::FORBIDDEN, "Cross-site request rejected.\n").into_response();
     }
     let action = form_field(&form, "action");
@@ -106,6 +104,12 @@ async fn handle_button(
         }
     }
     Redirect::to("./").into_response()
+}
+
+/// Whether a page of another site sent the request. Browsers set this header; other clients omit it and are accepted.
+fn is_cross_site(headers: &HeaderMap) -> bool {
+    let site = headers.get("sec-fetch-site");
+    site.is_some_and(|site| site != "same-origin")
 }
 
 /// Returns the value of a field of a URL-encoded form, or an empty string if the form lacks it.

@@ -12,7 +12,11 @@ use ha_app::secret;
 use super::agents::OBSERVERS;
 use super::scenario::HOSTS;
 
-/// The demo's fence agent. A host is powered off while the file `off/HOST` exists in the script's directory.
+/// The demo's fence agent: the program that the decider runs to switch a host's power. A host is powered off while the
+/// file `off/HOST` exists in the script's directory, `${0%/*}`.
+///
+/// Like any fence agent, it reads lines such as `action=off` and `plug=compute-1` from stdin, and answers `status` with
+/// exit code 2 if the host is off.
 const FENCE_AGENT: &str = r#"#!/bin/sh
 while IFS== read -r name value; do
     case $name in action) action=$value ;; plug) switch=${0%/*}/off/$value ;; esac
@@ -43,12 +47,12 @@ impl Directory {
         let suffix = base16ct::lower::encode_string(&secret::random::<3>()?);
         let path = path::absolute(env::temp_dir())?.join(format!("ha-demo-{suffix}"));
         // A JSON string is also a quoted YAML value, whatever characters the path has.
-        let agent = serde_json::to_string(&path.join("fence_demo"))?;
+        let quoted_agent = serde_json::to_string(&path.join("fence_demo"))?;
         DirBuilder::new().mode(0o700).create(&path)?;
         let directory = Directory { path };
         fs::create_dir(directory.switches().off_directory)?;
         directory.write("fence_demo", 0o700, FENCE_AGENT)?;
-        directory.write("fence_devices.yaml", 0o600, &generate_devices(&agent))?;
+        directory.write("fence_devices.yaml", 0o600, &generate_devices(&quoted_agent))?;
         directory.write("clouds.yaml", 0o600, clouds_yaml)?;
         directory.write("demo.conf", 0o600, &generate_configuration(listen)?)?;
         Ok(directory)
@@ -101,6 +105,7 @@ fn generate_devices(quoted_agent: &str) -> String {
 /// Generates the demo's configuration. It keeps the default grace period, but shortens the startup period and the
 /// delays for a host's recovery.
 fn generate_configuration(listen: SocketAddr) -> io::Result<String> {
+    // Let the kernel choose a port. The socket is closed at once, so that the collector can bind it.
     let free_port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?
         .port();

@@ -63,22 +63,25 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
     let shutdown = ShutdownSignals::listen(&runtime)?;
     let mut hangups = Hangups::listen(&runtime)?;
-    let cloud = SharedCloud::new(scenario::cloud(clock::utc()));
+
+    // The simulated Nova starts first, because the generated configuration needs its address.
+    let cloud = SharedCloud::new(scenario::initial_cloud(clock::utc()));
     let clouds_yaml = runtime
         .block_on(nova::serve(cloud.clone()))
         .map_err(|error| DaemonError::failed("starting the simulated Nova", error))?;
     let directory = Directory::create(listen, &clouds_yaml)
         .map_err(|error| DaemonError::failed("creating the demo's files in TMPDIR", error))?;
-    let reader = |scope| Reader::for_file_only(directory.config_file(), scope);
-    let collector_config = reader(Scope::Collector).read()?;
-    let decider_config = reader(Scope::Decider)
+
+    let collector_config = Reader::for_file_only(directory.config_file(), Scope::Collector).read()?;
+    let decider_config = Reader::for_file_only(directory.config_file(), Scope::Decider)
         .with_files(DeciderFiles::load)
         .read()?;
     let settings = Arc::clone(&collector_config.settings);
     let _log = process::begin(&settings, None, &[])?;
     let secret = secret::telemetry_secret(&settings)?;
+
     runtime.block_on(async {
-        let routes = controls::routes(
+        let button_routes = controls::routes(
             cloud.clone(),
             directory.switches(),
             open_journal(&decider_config)?,
@@ -86,19 +89,20 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
         let dashboard = Dashboard::bind(&settings, listen).await?;
         let collector = Collector::start(&collector_config, &secret).await?;
         let decider = Decider::start(&decider_config)?;
-        let (hosts_thread, stop_hosts) =
-            start_hosts(&settings, secret, &cloud, directory.switches())?;
-        tokio::spawn(dashboard.extended(routes, controls::banner).serve());
+        let hosts = start_hosts(&settings, secret, &cloud, directory.switches())?;
+        tokio::spawn(dashboard.extended(button_routes, controls::banner).serve());
         tokio::spawn(scenario::play(open_journal(&decider_config)?, cloud));
         print_hints(listen, &directory)?;
+
         tokio::select! {
             () = shutdown.wait() => {}
             _ = hangups.next() => {}
         }
-        stop_hosts.stop();
+
+        hosts.stop_flag.stop();
         decider.stop().await;
         collector.stop().await;
-        hosts_thread.join(DRAIN_LIMIT);
+        hosts.thread.join(DRAIN_LIMIT);
         Ok(())
     })?;
     runtime.shutdown_background();
@@ -117,7 +121,7 @@ fn start_hosts(
     secret: Secret,
     cloud: &SharedCloud,
     switches: Switches,
-) -> Result<(Workers, Stop), DaemonError> {
+) -> Result<HostsHandle, DaemonError> {
     let url = format!("udp://127.0.0.1:{}", settings.collector.udp_port);
     let publisher = Publisher::read(&url, &settings.publisher_notifier.metering_topic)
         .map_err(|error| DaemonError::failed("starting the simulated hosts", error))?;
@@ -132,9 +136,18 @@ fn start_hosts(
         emitters: BTreeMap::new(),
         stop: stop.clone(),
     };
-    let mut workers = Workers::default();
-    workers.spawn("simulated hosts".to_owned(), move || hosts.run())?;
-    Ok((workers, stop))
+    let mut thread = Workers::default();
+    thread.spawn("simulated hosts".to_owned(), move || hosts.run())?;
+    Ok(HostsHandle {
+        thread,
+        stop_flag: stop,
+    })
+}
+
+/// A handle to the thread that simulates the hosts.
+struct HostsHandle {
+    thread: Workers,
+    stop_flag: Stop,
 }
 
 /// The state of the thread that simulates the hosts.
@@ -151,9 +164,14 @@ struct SimulatedHosts {
 impl SimulatedHosts {
     /// Polls once per interval until the thread is told to stop.
     fn run(mut self) {
-        let mut due = clock::now();
-        while !self.stop.wait_until(due) {
-            due = clock::now().max(due + agents::INTERVAL);
+        let mut next_poll_at = clock::now();
+        loop {
+            let is_stopping = self.stop.wait_until(next_poll_at);
+            if is_stopping {
+                return;
+            }
+            // After a delay, continue from now instead of making up for every missed poll.
+            next_poll_at = clock::now().max(next_poll_at + agents::INTERVAL);
             self.poll();
         }
     }
@@ -168,7 +186,7 @@ impl SimulatedHosts {
             let Some(started_at) = host.agent_started_at else {
                 continue;
             };
-            // An agent that was restarted begins a new epoch.
+            // An epoch identifies one run of an agent, so a restarted agent begins a new one.
             let epoch = started_at.unix_millis();
             let emitter = self
                 .emitters

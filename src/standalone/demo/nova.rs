@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::SharedCloud;
-use super::cloud::{Cloud, Host, Instance, Migration, Refusal};
+use super::cloud::{Cloud, Host, Instance, Migration, MigrationKind, MigrationStatus, Refusal};
 
 /// The size of each instance, and the number of instances that fit on a host.
 const VCPUS: usize = 4;
@@ -105,7 +105,7 @@ async fn list_services(State(cloud): State<SharedCloud>) -> Json {
             "id": service.id,
             "host": host.name,
             "status": if service.is_enabled { "enabled" } else { "disabled" },
-            "state": if cloud.is_up(service) { "up" } else { "down" },
+            "state": if cloud.is_service_up(service) { "up" } else { "down" },
             "disabled_reason": service.disabled_reason,
             "forced_down": service.is_forced_down,
             "updated_at": format_time(service.updated_at),
@@ -120,42 +120,48 @@ async fn update_service(
     Path(id): Path<String>,
     body: String,
 ) -> Result<Json, Refusal> {
-    let delay = apply_service_update(&mut cloud.lock(), &id, &parse_body(&body)?)?;
+    let delay = {
+        let mut cloud = cloud.lock();
+        let update: ServiceUpdate = parse_body(&body)?;
+        let delay = response_delay(&cloud, &id, &update);
+        apply_service_update(&mut cloud, &id, &update)?;
+        delay
+    };
     if let Some(delay) = delay {
         tokio::time::sleep(delay).await;
     }
     Ok(Json(json!({"service": {"id": id}})))
 }
 
-/// Applies a service update. Returns how long a real Nova would block on this request, if at all. It waits for a
-/// nova-compute that is dead but still considered up.
-fn apply_service_update(
-    cloud: &mut Cloud,
-    id: &str,
-    update: &ServiceUpdate,
-) -> Result<Option<Duration>, Refusal> {
-    let host = cloud.hosts.iter().find(|host| host.service.id == id);
-    let host = host.ok_or_else(|| Refusal::NotFound(format!("Service {id} not found.")))?;
-    let is_unanswered = update.status.is_some() && !host.is_running() && cloud.is_up(&host.service);
-    let has_done_evacuation = cloud
+/// Returns how long a real Nova would block on this update, if at all. To enable or disable a service that it considers
+/// up, Nova calls its nova-compute. If the host has just died, that call times out.
+fn response_delay(cloud: &Cloud, id: &str, update: &ServiceUpdate) -> Option<Duration> {
+    let host = cloud.hosts.iter().find(|host| host.service.id == id)?;
+    let calls_nova_compute = update.status.is_some() && cloud.is_service_up(&host.service);
+    (calls_nova_compute && !host.is_running()).then_some(RPC_TIMEOUT)
+}
+
+fn apply_service_update(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<(), Refusal> {
+    let Some(host) = cloud.hosts.iter_mut().find(|host| host.service.id == id) else {
+        return Err(Refusal::NotFound(format!("Service {id} not found.")));
+    };
+    // Nova keeps a host forced down until it has cleaned up the guests that were evacuated from it.
+    let needs_cleanup = cloud
         .migrations
         .iter()
-        .any(|migration| migration.source == host.name && migration.status == "done");
-    if update.forced_down == Some(false) && has_done_evacuation {
+        .any(|migration| migration.source == host.name && migration.status == MigrationStatus::Done);
+    if update.forced_down == Some(false) && needs_cleanup {
         let message = "Unable to force up the host as `done` evacuation migration records remain.";
         return Err(Refusal::BadRequest(message.to_owned()));
     }
-    let services = cloud.hosts.iter_mut().map(|host| &mut host.service);
-    for service in services.filter(|service| service.id == id) {
-        if let Some(status) = &update.status {
-            service.is_enabled = status == "enabled";
-            service.disabled_reason = update.disabled_reason.clone();
-        }
-        if let Some(is_forced_down) = update.forced_down {
-            service.is_forced_down = is_forced_down;
-        }
+    if let Some(status) = &update.status {
+        host.service.is_enabled = status == "enabled";
+        host.service.disabled_reason = update.disabled_reason.clone();
     }
-    Ok(is_unanswered.then_some(RPC_TIMEOUT))
+    if let Some(is_forced_down) = update.forced_down {
+        host.service.is_forced_down = is_forced_down;
+    }
+    Ok(())
 }
 
 async fn list_migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -> Json {
@@ -165,11 +171,15 @@ async fn list_migrations(State(cloud): State<SharedCloud>, Query(filters): Filte
         if !matches_filters(migration, &filters) {
             continue;
         }
+        let migration_type = match migration.kind {
+            MigrationKind::Evacuation => "evacuation",
+            MigrationKind::Live => "live-migration",
+        };
         rows.push(json!({
             "id": id,
             "instance_uuid": migration.instance,
-            "migration_type": if migration.is_live { "live-migration" } else { "evacuation" },
-            "status": migration.status,
+            "migration_type": migration_type,
+            "status": migration.status.as_str(),
             "source_compute": migration.source,
             "dest_compute": migration.destination,
         }));
@@ -187,7 +197,7 @@ fn matches_filters(migration: &Migration, filters: &BTreeMap<String, String>) ->
         .is_none_or(|id| *id == migration.instance);
     let has_status = filters
         .get("status")
-        .is_none_or(|status| status == migration.status);
+        .is_none_or(|status| status == migration.status.as_str());
     involves_host && has_instance && has_status
 }
 
@@ -215,13 +225,10 @@ async fn show_server(
 fn describe_server(cloud: &Cloud, instance: &Instance) -> Value {
     let task_state = cloud
         .migrations_of(&instance.id)
-        .find(|migration| migration.is_open())
-        .map(|migration| {
-            if migration.is_live {
-                "migrating"
-            } else {
-                "rebuilding"
-            }
+        .find(|migration| migration.is_in_progress())
+        .map(|migration| match migration.kind {
+            MigrationKind::Evacuation => "rebuilding",
+            MigrationKind::Live => "migrating",
         });
     json!({
         "id": instance.id,
@@ -252,14 +259,14 @@ async fn run_server_action(
     }
 
     if live_migration.is_some() {
-        cloud.migrate(&id)?;
+        cloud.live_migrate(&id)?;
         Ok(StatusCode::ACCEPTED)
     } else if let Some(options) = evacuation {
         let target = options.get("host").and_then(Value::as_str);
         cloud.evacuate(&id, target)?;
         Ok(StatusCode::OK)
     } else if action.get("os-start").is_some() {
-        cloud.start(&id)?;
+        cloud.start_instance(&id)?;
         Ok(StatusCode::ACCEPTED)
     } else {
         Err(Refusal::BadRequest("Unsupported action.".to_owned()))
@@ -270,7 +277,7 @@ async fn list_instance_actions(State(cloud): State<SharedCloud>, Path(id): Path<
     let actions: Vec<Value> = cloud
         .lock()
         .migrations_of(&id)
-        .filter(|migration| !migration.is_live)
+        .filter(|migration| migration.kind == MigrationKind::Evacuation)
         .map(|evacuation| json!({"action": "evacuate", "start_time": format_time(evacuation.started_at)}))
         .collect();
     Json(json!({"instanceActions": actions}))

@@ -1,4 +1,7 @@
 //! Defines the demo's fleet, confirms each host's fence device as an operator would, and injects a failure on one host.
+//!
+//! Like the CLI, it gives the decider an order by writing it to the journal, which is in the database. It then polls
+//! the journal for the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,16 +28,17 @@ pub(super) const FAILING_HOST: &str = "compute-4";
 /// How long the fleet stays healthy before the automatic failure.
 pub(super) const FAIL_AFTER: Duration = Duration::from_secs(15);
 
-/// The pause between two attempts to reach the decider.
-const RETRY: Duration = Duration::from_millis(250);
+/// The pause before an order is resent, and between checks for its response.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Builds the demo's cloud. It has three instances on each host, plus one instance that its owner has excluded from
 /// failover.
-pub(super) fn cloud(now: UtcTime) -> Cloud {
+pub(super) fn initial_cloud(now: UtcTime) -> Cloud {
     let mut instances = Vec::new();
     for (number, host) in (1..).zip(HOSTS) {
         for role in ["db", "web", "worker"] {
             let mut instance = Instance::new(&format!("{role}-{number}"), host);
+            // Databases get a higher priority, so that they are evacuated first.
             if role == "db" {
                 instance
                     .metadata
@@ -58,6 +62,7 @@ pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
         }
         submit_until_done(&journal, Order::RefreshCoverage).await;
     };
+    // Wait for both, so that the decider is ready to fence when the host fails.
     tokio::join!(confirm_devices, tokio::time::sleep(FAIL_AFTER));
     if let Some(host) = cloud.lock().host_mut(FAILING_HOST) {
         host.has_storage_link = false;
@@ -90,7 +95,7 @@ async fn submit_until_done(journal: &Journal, order: Order) {
         if let Ok(Response::Done(_)) = submit_order(journal, order.clone()).await {
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -102,7 +107,7 @@ async fn submit_order(journal: &Journal, order: Order) -> Result<Response, Journ
     journal.submit(ticket, operator, no_reason, order).await?;
     let answered = async {
         loop {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(response) = journal.response(ticket).await? {
                 return Ok(response);
             }
