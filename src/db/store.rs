@@ -13,7 +13,9 @@ use ha_support::clock;
 use super::database::{Database, with_reader, with_writer};
 use super::error::StoreError;
 use super::write::liveness::cross_check;
-use super::write::liveness::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
+use super::write::liveness::heartbeat::{
+    self, CollectorHeartbeat, HeartbeatInputs, Listened, ListeningCollector,
+};
 use super::write::quiet::{QuietRoute, WatermarkReport};
 use super::write::report::StoreReport;
 
@@ -31,7 +33,8 @@ impl Database {
         self.writer()?.await.store(&messages).await
     }
 
-    /// Returns the entry to the quiet route. Its user must call [`Database::advance_watermarks`] every second.
+    /// Returns the handle to which a receiver offers its frames. The caller must then call
+    /// [`Database::advance_watermarks`] every second.
     #[doc(hidden)]
     pub fn quiet_route(&self) -> QuietRoute {
         QuietRoute(Arc::clone(&self.quiet_frames))
@@ -43,7 +46,7 @@ impl Database {
         self.quiet_frames.lock().has_work()
     }
 
-    /// The number of readings that only this process holds.
+    /// The number of readings that are kept in memory, and whose arrival the database does not show yet.
     #[doc(hidden)]
     pub fn kept_readings(&self) -> usize {
         self.quiet_frames.lock().pending_readings()
@@ -74,28 +77,37 @@ impl Database {
         heartbeat: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
         self.receptions.lock().start(&listener.host);
-        let reception = {
-            let (connection, renew_at) = &mut *self.heartbeat_reader.lock().await;
-            if clock::now() >= *renew_at {
-                connection.close().await;
-                *renew_at = clock::now() + RECONNECT_INTERVAL;
-            }
-            let (mut session, _) = connection.take().await?;
-            let reception = heartbeat::read_reception(&mut session, listener).await;
-            connection.put_back(session, reception).await?
-        };
-        if !reception.is_from_database_of(listener) {
+        let inputs = self.read_heartbeat_inputs(listener).await?;
+        if !inputs.is_from_database_of(listener) {
             self.close().await;
             listener.forget_last_heartbeat();
             return Err(StoreError::Elsewhere);
         }
         with_writer!(self, |transaction| {
-            transaction.prove_listening(listener, reception, heartbeat)
+            transaction.prove_listening(listener, inputs, heartbeat)
         })
     }
 
-    /// Compares external probe results with the agents' own reports, and stores the resulting corrections. Returns
-    /// whether that must be repeated even if no state changes.
+    /// Reads what a heartbeat needs, over a connection that is at most [`RECONNECT_INTERVAL`] old.
+    async fn read_heartbeat_inputs(
+        &self,
+        listener: &mut ListeningCollector,
+    ) -> Result<HeartbeatInputs, StoreError> {
+        let mut reader = self.heartbeat_reader.lock().await;
+        let (connection, reconnect_at) = &mut *reader;
+        if clock::now() >= *reconnect_at {
+            connection.close().await;
+            *reconnect_at = clock::now() + RECONNECT_INTERVAL;
+        }
+        let (mut session, _is_reused) = connection.take().await?;
+        let result = heartbeat::read_inputs(&mut session, listener).await;
+        connection.put_back(session, result).await
+    }
+
+    /// Compares external probe results with the agents' own reports, and stores the resulting corrections.
+    ///
+    /// Returns true if the caller must repeat the check even if no state changes: something was corrected, or a host
+    /// that fails its probes may yet turn out to be reporting.
     #[doc(hidden)]
     pub async fn cross_check(&self) -> Result<bool, StoreError> {
         let corrections = with_reader!(self, |session| cross_check::find(session))?;

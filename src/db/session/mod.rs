@@ -29,7 +29,7 @@ use self::sqlite::SqliteSession;
 pub(crate) use self::statements::UpdateClauses;
 pub use self::statements::{OnConflict, SqlColumn, SqlTable, table};
 use self::statements::{
-    Padding, REPEAT_ROW, ROWS_PER_STATEMENT, change, insert, lookup, statements,
+    Padding, REPEAT_ROW, ROWS_PER_STATEMENT, insert, lookup, statements, update,
 };
 pub(crate) use self::value::intact;
 use self::value::{EngineRow, arguments};
@@ -448,7 +448,7 @@ impl DbSession {
         keys: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
         let engine = self.engine();
-        let build_sql = |key: &[SqlColumn], count| change(engine, table, clauses, key, count);
+        let build_sql = |key: &[SqlColumn], count| update(engine, table, clauses, key, count);
         let updates = statements(keys, ROWS_PER_STATEMENT, REPEAT_ROW, build_sql);
         self.run_statements(table.operation, updates).await
     }

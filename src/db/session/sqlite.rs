@@ -51,8 +51,28 @@ pub struct SqliteSession {
     log_sync: Option<JoinHandle<std::io::Result<()>>>,
     /// The session's ID in [`WriteMarks`].
     id: u64,
-    /// SQLite's `data_version` and the file's write marks, as of the last transaction.
-    last_observed: Option<(i64, WriteMarks)>,
+    /// The file's version as of the session's last write transaction.
+    last_version: Option<FileVersion>,
+}
+
+/// The values that show whether other connections have written to the file.
+#[derive(Debug, Clone, Copy)]
+struct FileVersion {
+    /// SQLite's counter, which changes only when another connection commits.
+    data_version: i64,
+    marks: WriteMarks,
+}
+
+impl FileVersion {
+    /// Who may have changed cached rows between the version `before` and this one.
+    fn writers_since(self, before: FileVersion) -> OtherWriters {
+        let is_unchanged = self.data_version == before.data_version;
+        if is_unchanged || self.marks.shows_only_journal_since(before.marks) {
+            OtherWriters::Nobody
+        } else {
+            OtherWriters::Unknown
+        }
+    }
 }
 
 /// Creates the database file if it is missing. Returns a message for the operator if the file was created.
@@ -69,6 +89,30 @@ pub(super) async fn create(path: &Path) -> Result<Option<String>, StoreError> {
     }
 }
 
+fn connect_options(path: &Path, access: Access) -> SqliteConnectOptions {
+    let options = SqliteConnectOptions::new()
+        .filename(path)
+        .create_if_missing(false)
+        .busy_timeout(BUSY_TIMEOUT)
+        // Meter and resource IDs are cached, so a dangling ID must fail rather than be stored.
+        .foreign_keys(true)
+        .statement_cache_capacity(STATEMENTS_MAX)
+        .pragma("journal_size_limit", checkpoints::LOG_BYTES_KEPT)
+        .disable_statement_logging();
+    let temp_store = match access {
+        Access::Read => return options.read_only(true),
+        // The temporary store holds a copy of each page that a running statement changes.
+        Access::Write => "MEMORY",
+        // A migration also uses it to sort a large table for a new index.
+        Access::Migrate => "FILE",
+    };
+    options
+        .synchronous(SqliteSynchronous::Full)
+        .pragma("wal_autocheckpoint", checkpoints::AUTOMATIC_PAGES)
+        .pragma("cache_size", CACHE_KIB)
+        .pragma("temp_store", temp_store)
+}
+
 impl SqliteSession {
     pub(super) async fn connect(path: &Path, access: Access) -> Result<Self, StoreError> {
         let found = tokio::fs::metadata(path).await;
@@ -76,29 +120,7 @@ impl SqliteSession {
             // SQLite would only report "unable to open".
             return Err(StoreError::NoDatabase(path.display().to_string()));
         }
-        let options = SqliteConnectOptions::new()
-            .filename(path)
-            .create_if_missing(false)
-            .busy_timeout(BUSY_TIMEOUT)
-            // Meter and resource IDs are cached, so a dangling ID must fail rather than be stored.
-            .foreign_keys(true)
-            .statement_cache_capacity(STATEMENTS_MAX)
-            .pragma("journal_size_limit", checkpoints::LOG_BYTES_KEPT)
-            .disable_statement_logging();
-        let options = match access {
-            Access::Read => options.read_only(true),
-            Access::Migrate | Access::Write => {
-                // The temporary store holds a copy of each page that a running statement changes. A migration also uses
-                // it to sort a large table for a new index.
-                let is_writer = access == Access::Write;
-                let temp_store = if is_writer { "MEMORY" } else { "FILE" };
-                options
-                    .synchronous(SqliteSynchronous::Full)
-                    .pragma("wal_autocheckpoint", checkpoints::AUTOMATIC_PAGES)
-                    .pragma("cache_size", CACHE_KIB)
-                    .pragma("temp_store", temp_store)
-            }
-        };
+        let options = connect_options(path, access);
         let file = OpenFile::at(path).await;
         let connecting = options.connect().await;
         Ok(SqliteSession {
@@ -108,7 +130,7 @@ impl SqliteSession {
             durability: Durability::Synchronous,
             log_sync: None,
             id: RandomState::new().hash_one(std::process::id()),
-            last_observed: None,
+            last_version: None,
         })
     }
 
@@ -130,6 +152,7 @@ impl SqliteSession {
         }
     }
 
+    /// Whether the database's path still leads to the file that this session has open.
     pub(super) async fn is_in_place(&mut self) -> bool {
         self.file.check_not_replaced().await
     }
@@ -151,26 +174,20 @@ impl SqliteSession {
     pub(super) async fn begin_write(&mut self) -> Result<OtherWriters, sqlx::Error> {
         // `IMMEDIATE` takes the write lock before any read, so the rows read cannot change.
         self.run_all("BEGIN IMMEDIATE").await?;
-        let data_version: i64 = sqlx::query_scalar("PRAGMA data_version")
-            .fetch_one(&mut self.conn)
-            .await?;
-        let stored_marks = self.read_marks().await?;
-        let new_marks = stored_marks.after_write_by(self.id);
-        if new_marks != stored_marks {
-            self.set_marks(new_marks).await?;
-        }
-        let previous = self.last_observed.replace((data_version, new_marks));
-        let Some((last_version, last_marks)) = previous else {
+        let found = self.read_version().await?;
+        let others = match self.last_version {
+            Some(before) => found.writers_since(before),
             // This is the session's first transaction.
-            return Ok(OtherWriters::Unknown);
+            None => OtherWriters::Unknown,
         };
-        // `data_version` changes only when another connection commits.
-        let is_file_unchanged = last_version == data_version;
-        if is_file_unchanged || stored_marks.shows_only_journal_since(last_marks) {
-            Ok(OtherWriters::Nobody)
-        } else {
-            Ok(OtherWriters::Unknown)
+
+        // Mark this session as the last writer, so that other collectors do not mistake its commit for the decider's.
+        let marks = found.marks.after_write_by(self.id);
+        if marks != found.marks {
+            self.set_marks(marks).await?;
         }
+        self.last_version = Some(FileVersion { marks, ..found });
+        Ok(others)
     }
 
     /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
@@ -178,6 +195,17 @@ impl SqliteSession {
         self.run_all("BEGIN IMMEDIATE").await?;
         let marks = self.read_marks().await?;
         self.set_marks(marks.after_journal_commit()).await
+    }
+
+    async fn read_version(&mut self) -> Result<FileVersion, sqlx::Error> {
+        let data_version: i64 = sqlx::query_scalar("PRAGMA data_version")
+            .fetch_one(&mut self.conn)
+            .await?;
+        let marks = self.read_marks().await?;
+        Ok(FileVersion {
+            data_version,
+            marks,
+        })
     }
 
     async fn read_marks(&mut self) -> Result<WriteMarks, sqlx::Error> {
@@ -192,22 +220,25 @@ impl SqliteSession {
         self.run_all(&text).await
     }
 
+    /// Commits. Fails if the file was replaced meanwhile, as by a restore, because the new file lacks the commit.
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         self.run_all("COMMIT").await?;
         if !self.file.check_not_replaced().await {
             return Err(file_replaced_error());
         }
-        let is_syncing = self
-            .log_sync
-            .as_ref()
-            .is_some_and(|task| !task.is_finished());
-        if self.durability == Durability::Deferred && !is_syncing {
+        if self.durability == Durability::Deferred && !self.is_syncing_log() {
             self.log_sync = Some(self.file.start_log_sync());
         }
         if let Some(checkpoints) = &mut self.checkpoints {
             checkpoints.after_commit(&mut self.conn).await;
         }
         Ok(())
+    }
+
+    fn is_syncing_log(&self) -> bool {
+        self.log_sync
+            .as_ref()
+            .is_some_and(|task| !task.is_finished())
     }
 
     pub(super) async fn rollback(&mut self) -> Result<(), sqlx::Error> {

@@ -95,46 +95,57 @@ impl SqlTable {
     }
 }
 
-/// Splits rows into statements with their parameters. `text` builds the SQL from a template row and a row count.
-/// `rows_max` must be a power of two.
+/// Splits rows into statements with their parameters. `build_sql` receives a statement's first row, for its columns,
+/// and the number of its rows. `rows_max` must be a power of two.
 pub(super) fn statements(
     mut rows: Vec<Vec<SqlColumn>>,
     rows_max: usize,
     padding: Padding,
-    text: impl Fn(&[SqlColumn], usize) -> String,
+    build_sql: impl Fn(&[SqlColumn], usize) -> String,
 ) -> Vec<(String, Vec<SqlValue>)> {
-    // The `tail` is what remains after the full statements. Pad it to a power of two if that takes few filler rows.
-    // Otherwise the loop below splits it into smaller powers of two.
-    let tail = rows.len() % rows_max;
-    let padded_tail = tail.next_power_of_two();
-    let missing = padded_tail - tail;
-    if let Some(last) = rows.last()
-        && missing * PADDING_DIVISOR <= padded_tail
-        && let Some(filler) = padding(last)
-    {
-        rows.extend(iter::repeat_n(filler, missing));
-    }
-
-    // `rows_max`, half of it, and so on down to 1. Each statement takes the largest size for which enough rows remain,
-    // and whose parameters stay within the byte limit.
-    let sizes_descending = (0..=rows_max.ilog2()).rev().map(|power| 1 << power);
+    pad_last_statement(&mut rows, rows_max, padding);
     let mut statements = Vec::new();
-    let mut rows = rows.into_iter();
-    while let Some(first) = rows.as_slice().first() {
-        let fits = |size: &usize| {
-            let rows = rows.as_slice().get(..*size);
-            rows.is_some_and(|rows| parameter_bytes(rows) <= STATEMENT_BYTES_MAX)
-        };
-        // A row that exceeds the byte limit by itself gets a statement of its own.
-        let size = sizes_descending.clone().find(fits).unwrap_or(1);
-        let text = text(first, size);
-        let mut values = Vec::with_capacity(size * first.len());
-        for row in rows.by_ref().take(size) {
+    let mut remaining = rows.into_iter();
+    while let Some(first) = remaining.as_slice().first() {
+        let row_count = next_row_count(remaining.as_slice(), rows_max);
+        let sql = build_sql(first, row_count);
+        let mut values = Vec::with_capacity(row_count * first.len());
+        for row in remaining.by_ref().take(row_count) {
             values.extend(row.into_iter().map(|(_, value)| value));
         }
-        statements.push((text, values));
+        statements.push((sql, values));
     }
     statements
+}
+
+/// Pads the rows that are left over after the full statements to a power of two, if that takes few filler rows.
+fn pad_last_statement(rows: &mut Vec<Vec<SqlColumn>>, rows_max: usize, padding: Padding) {
+    let leftover_count = rows.len() % rows_max;
+    let padded_count = leftover_count.next_power_of_two();
+    let filler_count = padded_count - leftover_count;
+    if filler_count > padded_count / PADDING_DIVISOR {
+        return;
+    }
+    if let Some(last) = rows.last()
+        && let Some(filler) = padding(last)
+    {
+        rows.extend(iter::repeat_n(filler, filler_count));
+    }
+}
+
+/// How many of the remaining rows the next statement takes: the largest power of two that stays within the limits.
+fn next_row_count(remaining: &[Vec<SqlColumn>], rows_max: usize) -> usize {
+    let mut count = rows_max;
+    while count > 1 {
+        if let Some(rows) = remaining.get(..count)
+            && parameter_bytes(rows) <= STATEMENT_BYTES_MAX
+        {
+            return count;
+        }
+        count /= 2;
+    }
+    // A single row cannot be split, even if it exceeds the byte limit.
+    1
 }
 
 /// The total size of the string and binary values in these rows.
@@ -151,14 +162,17 @@ fn parameter_bytes(rows: &[Vec<SqlColumn>]) -> usize {
 pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count: usize) -> String {
     let columns: Vec<&str> = row.iter().map(|(column, _)| *column).collect();
     let rows = placeholder_rows(row.len(), count);
-    let existing = on_conflict(engine, table.name, table.existing, &columns);
+    let conflict_clause = match engine {
+        Engine::Sqlite => sqlite_conflict_clause(table, &columns),
+        Engine::Mysql => mysql_conflict_clause(table, &columns),
+    };
     let columns = columns.join(", ");
     let insert = match (engine, table.existing) {
         (Engine::Sqlite, OnConflict::Replace(_)) => "INSERT OR REPLACE",
         _ => "INSERT",
     };
     let text = format!(
-        "{insert} INTO {} ({columns}) VALUES {rows}{existing}",
+        "{insert} INTO {} ({columns}) VALUES {rows}{conflict_clause}",
         table.name
     );
     // Remove optional spaces, because MariaDB copies the text into its binary log, where it takes as much room as the
@@ -172,56 +186,71 @@ fn placeholder_rows(columns: usize, count: usize) -> String {
     vec![row.as_str(); count].join(",")
 }
 
-/// Builds the clause of an `INSERT` that handles an existing key.
-fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
-    // Builds the list after `SET`, with `change(column)` for each column that is not in `kept`.
-    let assignments = |kept: &[&str], change: &dyn Fn(&str) -> String| {
-        let changed = columns.iter().filter(|column| !kept.contains(column));
-        let changes: Vec<String> = changed.map(|column| change(column)).collect();
-        changes.join(", ")
-    };
-    match (engine, existing) {
-        (_, OnConflict::Fail) | (Engine::Sqlite, OnConflict::Replace(_)) => String::new(),
-        (Engine::Sqlite, OnConflict::Ignore) => " ON CONFLICT DO NOTHING".to_owned(),
-        (Engine::Sqlite, OnConflict::Update(kept)) => {
-            let changes = assignments(kept, &|column| format!("{column} = excluded.{column}"));
+/// Builds the clause of an SQLite `INSERT` that handles an existing key. `excluded` is SQLite's name for the new row.
+fn sqlite_conflict_clause(table: &SqlTable, columns: &[&str]) -> String {
+    let overwrite = |column: &str| format!("{column} = excluded.{column}");
+    match table.existing {
+        // For `Replace`, the statement begins with `INSERT OR REPLACE` instead.
+        OnConflict::Fail | OnConflict::Replace(_) => String::new(),
+        OnConflict::Ignore => " ON CONFLICT DO NOTHING".to_owned(),
+        OnConflict::Update(kept) => {
+            let changes = assignments(columns, kept, overwrite);
             format!(" ON CONFLICT DO UPDATE SET {changes}")
         }
-        (Engine::Sqlite, OnConflict::UpdateIf(operator, kept)) => {
-            let changes = on_conflict(engine, table, OnConflict::Update(kept), columns);
-            let is_newer_condition =
-                format!("(excluded.epoch, excluded.seq) {operator} ({table}.epoch, {table}.seq)");
-            format!("{changes} WHERE {is_newer_condition}")
-        }
-        (Engine::Mysql, OnConflict::Ignore) => {
-            // Assigning a column to itself leaves the row as it is. `INSERT IGNORE` would hide other errors too.
-            let first = columns.first().copied().unwrap_or_default();
-            format!(" ON DUPLICATE KEY UPDATE {first} = {first}")
-        }
-        (Engine::Mysql, OnConflict::Update(kept) | OnConflict::Replace(kept)) => {
-            let changes = assignments(kept, &|column| format!("{column} = VALUES({column})"));
-            format!(" ON DUPLICATE KEY UPDATE {changes}")
-        }
-        (Engine::Mysql, OnConflict::UpdateIf(operator, kept)) => {
-            let change = |column: &str| {
-                let is_newer = format!("(VALUES(epoch), VALUES(seq)) {operator} (epoch, seq)");
-                format!("{column} = IF({is_newer}, VALUES({column}), {column})")
-            };
-            // MySQL has no `WHERE` here, so each assignment repeats the comparison. It assigns from left to right, and
-            // later assignments see the new values. The compared columns therefore come last: `seq`, then `epoch`.
-            let changes = assignments(&[kept, &["epoch", "seq"]].concat(), &change);
-            let order_assignments =
-                format!("{}, epoch = GREATEST(VALUES(epoch), epoch)", change("seq"));
-            format!(" ON DUPLICATE KEY UPDATE {changes}, {order_assignments}")
+        OnConflict::UpdateIf(operator, kept) => {
+            let changes = assignments(columns, kept, overwrite);
+            let name = table.name;
+            let is_newer =
+                format!("(excluded.epoch, excluded.seq) {operator} ({name}.epoch, {name}.seq)");
+            format!(" ON CONFLICT DO UPDATE SET {changes} WHERE {is_newer}")
         }
     }
 }
 
-/// Builds a query that looks up rows by key. The first column of each key is its index in the list of keys. The query
-/// uses a join because neither MySQL nor MariaDB does a range scan over a list of composite keys.
+/// Builds the clause of a MySQL `INSERT` that handles an existing key. `VALUES(column)` is the value in the new row.
+fn mysql_conflict_clause(table: &SqlTable, columns: &[&str]) -> String {
+    let changes = match table.existing {
+        OnConflict::Fail => return String::new(),
+        OnConflict::Ignore => {
+            // Assigning a column to itself leaves the row as it is. `INSERT IGNORE` would hide other errors too.
+            let first = columns.first().copied().unwrap_or_default();
+            format!("{first} = {first}")
+        }
+        OnConflict::Update(kept) | OnConflict::Replace(kept) => {
+            let overwrite = |column: &str| format!("{column} = VALUES({column})");
+            assignments(columns, kept, overwrite)
+        }
+        OnConflict::UpdateIf(operator, kept) => mysql_assignments_if_newer(columns, kept, operator),
+    };
+    format!(" ON DUPLICATE KEY UPDATE {changes}")
+}
+
+/// Builds assignments that take effect only if the new row is newer. MySQL allows no `WHERE` here, so each assignment
+/// repeats the comparison.
+fn mysql_assignments_if_newer(columns: &[&str], kept: &[&str], operator: &str) -> String {
+    let is_newer = format!("(VALUES(epoch), VALUES(seq)) {operator} (epoch, seq)");
+    let overwrite_if_newer =
+        |column: &str| format!("{column} = IF({is_newer}, VALUES({column}), {column})");
+    // MySQL assigns from left to right, and later assignments see the new values. The compared columns must therefore
+    // come last.
+    let skipped = [kept, &["epoch", "seq"]].concat();
+    let others = assignments(columns, &skipped, overwrite_if_newer);
+    let seq = overwrite_if_newer("seq");
+    format!("{others}, {seq}, epoch = GREATEST(VALUES(epoch), epoch)")
+}
+
+/// Joins `assign(column)` with commas, for each column that is not in `skipped`.
+fn assignments(columns: &[&str], skipped: &[&str], assign: impl Fn(&str) -> String) -> String {
+    let changed = columns.iter().filter(|column| !skipped.contains(column));
+    let changes: Vec<String> = changed.map(|column| assign(column)).collect();
+    changes.join(", ")
+}
+
+/// Builds a query that looks up rows by `count` keys, each with the columns of `key`.
 ///
-/// The keys form a derived table named `wanted`, whose column `n` is that index. `CROSS JOIN` and `STRAIGHT_JOIN` make
-/// the engine start from the keys, and look each one up in the table.
+/// The keys form a derived table named `wanted`, because neither MySQL nor MariaDB does a range scan over a list of
+/// composite keys. Its first column, `n`, numbers the keys: it is returned with each row, and is not compared.
+/// `CROSS JOIN` and `STRAIGHT_JOIN` make the engine start from the keys, and look each one up in the table.
 pub(super) fn lookup(
     engine: Engine,
     table: &str,
@@ -255,7 +284,7 @@ pub(crate) struct UpdateClauses<'a> {
 }
 
 /// Builds an `UPDATE` of the rows that `count` keys select.
-pub(super) fn change(
+pub(super) fn update(
     engine: Engine,
     table: &SqlTable,
     clauses: UpdateClauses<'_>,
@@ -379,7 +408,7 @@ mod tests {
     async fn keyed_updates_use_an_index() {
         use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
 
-        use crate::write::state::{CONFIRM, SAMPLE};
+        use crate::write::state::{CONFIRM_INSTANCES, RECORD_LATEST_SAMPLE};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await
             .unwrap();
@@ -399,9 +428,12 @@ mod tests {
         let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
         let of_observer = "SEARCH ha_state USING PRIMARY KEY (observer=?)";
         for count in [1, 2, 8, 32, ROWS_PER_STATEMENT] {
-            for (clauses, expected) in [(CONFIRM, of_observer), (SAMPLE, whole)] {
+            for (clauses, expected) in [
+                (CONFIRM_INSTANCES, of_observer),
+                (RECORD_LATEST_SAMPLE, whole),
+            ] {
                 let states = table("ha_state", "testing", OnConflict::Fail);
-                let text = change(Engine::Sqlite, &states, clauses, &key, count);
+                let text = update(Engine::Sqlite, &states, clauses, &key, count);
                 let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
                 let plan = plan.fetch_all(&mut conn).await.unwrap();
                 let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();

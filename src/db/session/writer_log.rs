@@ -4,6 +4,9 @@
 //! including a collector of an earlier release, replaces the whole text. A collector's entry is therefore gone after
 //! such a write, after a write by a collector with the same name, and after a restore.
 //!
+//! For example, `ca9700000002,3e2300000007` shows that the collector whose name hashes to `ca97` committed its
+//! transaction 2, and that `3e23` then committed its transaction 7.
+//!
 //! Pure: no I/O and no clock.
 
 use sha2::{Digest, Sha256};
@@ -29,29 +32,41 @@ pub(crate) enum OtherWriters {
 
 /// Compares the stored text with the one that this session last committed.
 pub(super) fn other_writers(stored: &str, committed: Option<&str>) -> OtherWriters {
-    let last_entry = committed.and_then(|text| entries(text).next_back());
-    if committed == Some(stored) {
-        OtherWriters::Nobody
-    } else if entries(stored).any(|entry| Some(entry) == last_entry) {
-        OtherWriters::Collectors
-    } else {
-        OtherWriters::Unknown
+    let Some(committed) = committed else {
+        return OtherWriters::Unknown;
+    };
+    if stored == committed {
+        return OtherWriters::Nobody;
     }
+    // This session appended its entry last. If the entry is still there, all later writers have appended too.
+    if let Some(own_entry) = entries(committed).next_back()
+        && entries(stored).any(|entry| entry == own_entry)
+    {
+        return OtherWriters::Collectors;
+    }
+    OtherWriters::Unknown
 }
 
 /// Returns the text after a collector's transaction. It has only hexadecimal digits and commas.
 pub(super) fn append(stored: &str, collector: &str, transaction: u32) -> String {
-    let digest = Sha256::digest(collector);
-    let name = base16ct::lower::encode_string(digest.get(..NAME_DIGITS / 2).unwrap_or_default());
-    let others = entries(stored).filter(|entry| !entry.starts_with(&name));
+    let name = hashed_name(collector);
     let new_entry = format!("{name}{transaction:08x}");
     // The newest entries are last, so the oldest are dropped to make room.
+    let others = entries(stored).filter(|entry| !entry.starts_with(&name));
     let mut kept: Vec<&str> = others.rev().take(ENTRIES_MAX - 1).collect();
     kept.reverse();
     kept.push(&new_entry);
     kept.join(",")
 }
 
+/// The first [`NAME_DIGITS`] hexadecimal digits of the name's hash.
+fn hashed_name(collector: &str) -> String {
+    let digest = Sha256::digest(collector);
+    let byte_count = NAME_DIGITS / 2;
+    base16ct::lower::encode_string(digest.get(..byte_count).unwrap_or_default())
+}
+
+/// The collectors' entries, oldest first. A text from any other writer has none.
 fn entries(text: &str) -> impl DoubleEndedIterator<Item = &str> {
     text.split(',').filter(|part| is_entry(part))
 }

@@ -31,7 +31,7 @@ const ENTRY_BYTES: usize = 240;
 /// The approximate size of a cached resource.
 const RESOURCE_BYTES: usize = 50;
 /// The size of one range of sequence numbers.
-const RUN_BYTES: usize = 16;
+const RANGE_BYTES: usize = 16;
 
 /// The minimum interval between writes that record a host's key use. Without it, every reading would cost a write.
 const KEY_USE_INTERVAL_MICROS: i64 = 60 * 1_000_000;
@@ -88,7 +88,7 @@ pub(crate) struct Observer {
     /// The shared rounds, by number.
     pub(crate) rounds: HashMap<i64, SharedRound>,
     /// Whether `states` and `rounds` have been fully loaded.
-    pub(crate) is_read: bool,
+    pub(crate) are_states_loaded: bool,
     /// The host's stored instance list; None if the next poll cannot be recorded as a repeat.
     pub(crate) instances: Option<InstanceList>,
 }
@@ -101,39 +101,64 @@ struct StateName {
 }
 
 impl Observer {
-    /// Counts the states in each round. The heartbeat's round is always included.
-    pub(crate) fn members(&self) -> BTreeMap<i64, usize> {
-        let mut members = BTreeMap::from([(HEARTBEAT_ROUND, 0)]);
-        for at in self
-            .states
-            .iter()
-            .filter_map(|(_, state)| state.round_position)
-        {
-            *members.entry(at.round).or_default() += 1;
+    /// Counts the states in each round, by round number. The heartbeat's round is included even if it is empty, so that
+    /// it never counts as free.
+    pub(crate) fn states_per_round(&self) -> BTreeMap<i64, usize> {
+        let mut counts = BTreeMap::from([(HEARTBEAT_ROUND, 0)]);
+        for (_, state) in &self.states {
+            if let Some(position) = state.round_position {
+                *counts.entry(position.round).or_default() += 1;
+            }
         }
-        members
+        counts
     }
 
     /// Yields the numbers of rounds that no state uses: first those that already have a row, and then new numbers
-    /// without end. `members` is the result of [`Self::members`].
+    /// without end. `in_use` is the result of [`Self::states_per_round`].
     pub(crate) fn free_rounds(
         &self,
-        members: &BTreeMap<i64, usize>,
+        in_use: &BTreeMap<i64, usize>,
     ) -> impl Iterator<Item = i64> + use<> {
         let cached_rounds = self.rounds.keys().copied();
         let mut unused: Vec<i64> = cached_rounds
-            .filter(|round| !members.contains_key(round))
+            .filter(|round| !in_use.contains_key(round))
             .collect();
         unused.sort_unstable();
-        let highest = members.keys().next_back().max(unused.last()).copied();
+        let highest_in_use = in_use.keys().next_back().copied();
+        let highest_unused = unused.last().copied();
+        let highest = highest_in_use.max(highest_unused);
         let first_new = highest.unwrap_or(HEARTBEAT_ROUND) + 1;
         unused.into_iter().chain(first_new..)
     }
 
     /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
-        let (_, state) = self.states.get(self.find(key).ok()?)?;
-        Some(state)
+        let index = self.find(key).ok()?;
+        self.states.get(index).map(|(_, state)| state)
+    }
+
+    fn state_mut(&mut self, key: StateKey<'_>) -> Option<&mut KnownState> {
+        let index = self.find(key).ok()?;
+        self.states.get_mut(index).map(|(_, state)| state)
+    }
+
+    /// Adds a state that is not cached yet. `meter` is the interned name of its meter.
+    fn insert_state(&mut self, key: StateKey<'_>, meter: Arc<str>, state: KnownState) {
+        let (Ok(index) | Err(index)) = self.find(key);
+        let resource = self.resource_name(index, key.resource_id);
+        if self.states.len() == self.states.capacity() {
+            // Grow by about a quarter. Most hosts have about a dozen states, so doubling would waste much memory.
+            self.states.reserve_exact(self.states.len() / 4 + 2);
+        }
+        self.states
+            .insert(index, (StateName { resource, meter }, state));
+    }
+
+    /// The approximate size of the states and sequence numbers.
+    fn bytes(&self) -> usize {
+        let windows = self.windows.values();
+        let ranges: usize = windows.map(|window| window.seen.size_in_ranges()).sum();
+        self.states.len() * ENTRY_BYTES + ranges * RANGE_BYTES
     }
 
     /// The resource name for a new state at this index. The states of one resource are adjacent, and share one copy.
@@ -178,7 +203,7 @@ impl WriterCache {
         known.is_some_and(|known| known.owned_in_generation == Some(self.generation))
     }
 
-    /// Records that no other collector owns the observer.
+    /// Records that no other collector owns the observer. Drops its cached data if that may be stale nonetheless.
     pub(crate) fn confirm_ownership(&mut self, observer: &str) {
         // A claim is recorded in the host's `ha_observer` row. If the host has no such row, another collector may have
         // written its data without leaving a claim, so the cached data cannot be trusted.
@@ -193,13 +218,7 @@ impl WriterCache {
     /// Clears the cached data of one observer.
     pub(crate) fn forget_observer(&mut self, observer: &str) {
         if let Some(removed) = self.observers.remove(observer) {
-            let runs: usize = removed
-                .windows
-                .values()
-                .map(|window| window.seen.size_in_ranges())
-                .sum();
-            let bytes = removed.states.len() * ENTRY_BYTES + runs * RUN_BYTES;
-            self.bytes = self.bytes.saturating_sub(bytes);
+            self.bytes = self.bytes.saturating_sub(removed.bytes());
         }
     }
 
@@ -215,20 +234,22 @@ impl WriterCache {
 
     /// The approximate number of reporting hosts. `key_uses` provides the count when another collector's writes keep
     /// clearing the rest of the cache.
-    pub(crate) fn hosts(&self) -> usize {
+    pub(crate) fn host_count(&self) -> usize {
         self.observers.len().max(self.key_uses.len())
     }
 
     /// Records that a host used a key, and returns whether the use must now be written to the database.
     pub(crate) fn record_key_use(&mut self, host: &str, number: u32, now: i64) -> bool {
-        let written = self.key_uses.entry((host.to_owned(), number));
-        let written = written.or_insert(i64::MIN);
-        // A write is also due if the clock was set back.
-        let is_due = !(*written..written.saturating_add(KEY_USE_INTERVAL_MICROS)).contains(&now);
-        if is_due {
-            *written = now;
+        let key = (host.to_owned(), number);
+        if let Some(&written_at) = self.key_uses.get(&key) {
+            let was_clock_set_back = now < written_at;
+            let is_recent = now < written_at.saturating_add(KEY_USE_INTERVAL_MICROS);
+            if is_recent && !was_clock_set_back {
+                return false;
+            }
         }
-        is_due
+        self.key_uses.insert(key, now);
+        true
     }
 
     /// The cache key of a message's resource.
@@ -258,22 +279,14 @@ impl WriterCache {
         }
         state.paths = intern(&mut self.paths, &*state.paths);
         if let Some(observer) = self.observers.get_mut(key.observer)
-            && let Ok(index) = observer.find(key)
-            && let Some((_, cached_state)) = observer.states.get_mut(index)
+            && let Some(cached_state) = observer.state_mut(key)
         {
             *cached_state = state;
             return;
         }
         let meter = intern(&mut self.meter_names, key.meter);
-        let observer = self.observer_mut(key.observer);
-        let index = observer.find(key).unwrap_or_else(|index| index);
-        let resource = observer.resource_name(index, key.resource_id);
-        let name = StateName { resource, meter };
-        if observer.states.len() == observer.states.capacity() {
-            // Most hosts have about a dozen states, so doubling would waste half of the capacity.
-            observer.states.reserve_exact(observer.states.len() / 4 + 2);
-        }
-        observer.states.insert(index, (name, state));
+        self.observer_mut(key.observer)
+            .insert_state(key, meter, state);
         self.bytes += ENTRY_BYTES;
     }
 
@@ -286,11 +299,10 @@ impl WriterCache {
     /// Caches the deduplication record of an epoch.
     pub(crate) fn set_window(&mut self, key: EpochKey<'_>, window: EpochWindow) {
         let (observer, epoch) = key;
-        let runs = window.seen.size_in_ranges();
-        let before = self.observer_mut(observer).windows.insert(epoch, window);
-        let added_runs =
-            runs.saturating_sub(before.map_or(0, |before| before.seen.size_in_ranges()));
-        self.bytes += added_runs * RUN_BYTES;
+        let new_ranges = window.seen.size_in_ranges();
+        let replaced = self.observer_mut(observer).windows.insert(epoch, window);
+        let old_ranges = replaced.map_or(0, |old| old.seen.size_in_ranges());
+        self.bytes += new_ranges.saturating_sub(old_ranges) * RANGE_BYTES;
     }
 }
 

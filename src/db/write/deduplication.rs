@@ -103,23 +103,25 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns the unknown epochs that are so old that their deduplication records may have been deleted.
+    /// Returns those of the epochs that are so old that [`Self::trim_epochs`] may have deleted their rows.
     async fn find_forgotten_epochs<'a>(
         &mut self,
-        new: &[EpochKey<'a>],
+        without_row: &[EpochKey<'a>],
     ) -> Result<HashSet<EpochKey<'a>>, StoreError> {
         let operation = "failed to count agent epochs";
         let query = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = self
             .session
-            .fetch_each(operation, query, new, |(observer, _)| {
+            .fetch_each(operation, query, without_row, |(observer, _)| {
                 values![*observer, RETIRED]
             })
             .await?;
         let mut forgotten = HashSet::new();
         for (&(observer, epoch), (count, oldest)) in found {
-            // Records are deleted only at the limit, and oldest first.
-            if count >= MAX_EPOCHS && oldest.is_some_and(|oldest| epoch < oldest) {
+            // Rows are deleted only at the limit, and oldest first.
+            let is_at_limit = count >= MAX_EPOCHS;
+            let is_older_than_all_rows = oldest.is_some_and(|oldest| epoch < oldest);
+            if is_at_limit && is_older_than_all_rows {
                 forgotten.insert((observer, epoch));
             }
         }
@@ -127,7 +129,7 @@ impl Transaction {
     }
 
     /// Stores the windows of the epochs that have new readings in the batch.
-    pub(super) async fn put_windows(
+    pub(super) async fn put_windows_of_new_rows(
         &mut self,
         deduplicated: &Deduplicated<'_>,
         mut windows: Windows<'_>,
@@ -136,7 +138,8 @@ impl Transaction {
         let keys = distinct(new.map(|reading| (reading.observer, reading.order.epoch)));
         let mut changed = Vec::with_capacity(keys.len());
         for key in keys {
-            if let Some(Some(window)) = windows.remove(&key) {
+            // An epoch whose record may have been deleted has None as its window.
+            if let Some(window) = windows.remove(&key).flatten() {
                 changed.push((key, window));
             }
         }
@@ -160,6 +163,7 @@ impl Transaction {
             }
             self.cache.set_window(key, window);
         }
+        // Only a new epoch can take an observer over the limit.
         let query = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let values = |observer: &&str| values![*observer, RETIRED];
         let over_limit = self
@@ -195,14 +199,15 @@ impl Transaction {
         let text = "SELECT epoch FROM ha_seen WHERE observer = ? AND retired_seq < ? \
              ORDER BY epoch DESC LIMIT 1 OFFSET ?";
         let values = values![observer, RETIRED, MAX_EPOCHS];
-        let excess: Vec<i64> = self.session.fetch_all(operation, text, values).await?;
-        for epoch in excess {
-            let text = "DELETE FROM ha_seen WHERE observer = ? AND epoch <= ? AND retired_seq < ?";
-            let values = values![observer, epoch, RETIRED];
-            self.session.run(operation, text, values).await?;
-            let windows = &mut self.cache.observer_mut(observer).windows;
-            windows.retain(|cached_epoch, _| *cached_epoch > epoch);
-        }
+        let found: Vec<i64> = self.session.fetch_all(operation, text, values).await?;
+        let Some(&newest_to_delete) = found.first() else {
+            return Ok(());
+        };
+        let text = "DELETE FROM ha_seen WHERE observer = ? AND epoch <= ? AND retired_seq < ?";
+        let values = values![observer, newest_to_delete, RETIRED];
+        self.session.run(operation, text, values).await?;
+        let windows = &mut self.cache.observer_mut(observer).windows;
+        windows.retain(|epoch, _| *epoch > newest_to_delete);
         Ok(())
     }
 
@@ -214,23 +219,39 @@ impl Transaction {
         let plain = rows.iter().filter(|row| row.reading.is_none());
         let ids = plain.map(|row| row.received.message_id.as_str());
         let ids = distinct(ids.filter(|id| !id.is_empty()));
+        let duplicates = self.find_recent_message_ids(&ids).await?;
+        let mut new_ids = HashSet::new();
+        let mut new_rows: Vec<Vec<SqlColumn>> = Vec::new();
+        for id in ids {
+            if !duplicates.contains(id) {
+                new_rows.push(vec![
+                    ("message_id", id.into()),
+                    ("seen_at", self.now.into()),
+                ]);
+                new_ids.insert(id.to_owned());
+            }
+        }
+        self.session.put(&SEEN_MESSAGES, new_rows).await?;
+        Ok(new_ids)
+    }
+
+    /// Returns those of the message IDs that were recorded within [`MESSAGE_HORIZON_MICROS`].
+    async fn find_recent_message_ids<'i>(
+        &mut self,
+        ids: &[&'i str],
+    ) -> Result<HashSet<&'i str>, StoreError> {
         let key = |id: &&str| vec![("message_id", (*id).into())];
         let stored_ids: Vec<(&&str, i64)> = self
             .session
-            .find(&SEEN_MESSAGES, "seen_at", &ids, key)
+            .find(&SEEN_MESSAGES, "seen_at", ids, key)
             .await?;
         let horizon = self.now - MESSAGE_HORIZON_MICROS;
         let recent = stored_ids.iter().filter(|(_, seen_at)| *seen_at >= horizon);
-        let seen_ids: HashSet<&str> = recent.map(|(id, _)| **id).collect();
-        let fresh = ids.iter().filter(|id| !seen_ids.contains(*id));
-        let row = |id: &&str| vec![("message_id", (*id).into()), ("seen_at", self.now.into())];
-        let rows = fresh.clone().map(row);
-        self.session.put(&SEEN_MESSAGES, rows).await?;
-        Ok(fresh.map(|id| (*id).to_owned()).collect())
+        Ok(recent.map(|(id, _)| **id).collect())
     }
 }
 
-/// A row of `ha_seen`.
+/// A row of `ha_seen`. The column `runs` holds the sequence numbers, encoded as ranges.
 fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
     vec![
         ("observer", observer.into()),

@@ -35,10 +35,37 @@ const ROUND_ROW: &str = "ha_state.observer = wanted.key_observer AND ha_state.me
 const INSTANCE_ROWS: &str = "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last";
 
+/// Records one more repeat in a host's `instance.round` row.
+const RECORD_REPEAT: UpdateClauses<'static> = UpdateClauses {
+    set: "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
+         observed_at = wanted.observed, received_at = wanted.received",
+    on: ROUND_ROW,
+};
+
+/// Records in the same row that history samples were taken from the repeat.
+const RECORD_SAMPLE_TIME: UpdateClauses<'static> = UpdateClauses {
+    set: "history_at = wanted.at, history_volume = ha_state.volume",
+    on: ROUND_ROW,
+};
+
+/// Updates each instance's row as if all repeats had been written to it.
+const COPY_REPEATS_TO_INSTANCES: UpdateClauses<'static> = UpdateClauses {
+    set: "seq = ha_state.seq + wanted.advance, rounds = ha_state.rounds + wanted.repeats, \
+         observed_at = wanted.observed, received_at = wanted.received, confirmed_at = wanted.received",
+    on: INSTANCE_ROWS,
+};
+
+/// Makes the last repeat the stored poll, with no repeats of its own.
+const CLEAR_REPEATS: UpdateClauses<'static> = UpdateClauses {
+    set: "seq = wanted.last, round_place = NULL, round_before = NULL",
+    on: ROUND_ROW,
+};
+
 /// An `instance.round` row that has repeats.
 struct RepeatedRound {
     /// The position of the stored poll's `instance.round` reading.
     order: ReadingOrder,
+    /// The number of instances, which is that reading's value.
     instances: f64,
     repeat: Repeat,
 }
@@ -88,19 +115,20 @@ impl Transaction {
         all: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
         history: &mut HistorySelection,
     ) -> Result<InstancePolls<'r, 'a>, StoreError> {
+        // A repeat is recognised by the host's cached list. On the quiet route, reload the lists that are not cached.
         if self.uses_quiet_route {
             let complete = all.iter().filter(|(_, poll)| poll.is_some());
-            self.read_instance_lists(complete.map(|(host, _)| *host).collect())
+            self.load_instance_lists(complete.map(|(host, _)| *host).collect())
                 .await?;
         }
         let mut polls = InstancePolls::default();
-        let mut rows = Vec::new();
+        let mut repeats = Vec::new();
         let mut sampled = Vec::new();
         for (host, poll) in all {
             if let Some(poll) = &poll
-                && let Some(repeat) = self.record_repeat(host, poll, history).await?
+                && let Some(repeat) = self.try_record_repeat(host, poll, history).await?
             {
-                rows.push(repeat_columns(host, repeat));
+                repeats.push(repeat_columns(host, repeat));
                 if let Some(at) = repeat.sampled_at {
                     sampled.push(vec![("key_observer", host.into()), ("at", at.into())]);
                 }
@@ -110,13 +138,10 @@ impl Transaction {
                 polls.others.push((host, poll));
             }
         }
-        let set = "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
-             observed_at = wanted.observed, received_at = wanted.received";
-        self.update_states(set, ROUND_ROW, rows).await?;
-        let set = "history_at = wanted.at, history_volume = ha_state.volume";
-        self.update_states(set, ROUND_ROW, sampled).await?;
+        self.update_states(RECORD_REPEAT, repeats).await?;
+        self.update_states(RECORD_SAMPLE_TIME, sampled).await?;
         let others: Vec<&str> = polls.others.iter().map(|(host, _)| *host).collect();
-        self.apply_repeats(&others).await?;
+        self.copy_repeats_to_instances(&others).await?;
         Ok(polls)
     }
 
@@ -127,6 +152,7 @@ impl Transaction {
         deduplicated: &mut Deduplicated<'_>,
     ) -> Result<(), StoreError> {
         let is_copy = |row: &mut Row<'_>| {
+            // The meters that cannot share a polling round are those about instances, and `pollster.failed`.
             row.live().is_some() && !rounds::may_share(&row.received.meter.name)
         };
         let copies: Vec<Row<'_>> = deduplicated.duplicates.extract_if(.., is_copy).collect();
@@ -138,24 +164,26 @@ impl Transaction {
 
     /// Caches the complete polls that are being written row by row, so that later polls can be recognised as repeats.
     /// `changes` must be sorted by key.
-    pub(super) fn remember_lists<'a>(
+    pub(super) fn cache_instance_lists<'a>(
         &mut self,
         polls: Vec<(&'a str, Option<InstancePoll<'_, 'a>>)>,
         changes: &[(StateKey<'a>, StateChange<'_, 'a>)],
     ) {
-        let moved = |key| {
-            let at = changes.binary_search_by_key(&key, |(key, _)| *key).ok()?;
-            let (_, change) = changes.get(at)?;
+        // Returns a state after the batch, provided that the batch has given it a newer reading.
+        let updated_state = |key| {
+            let index = changes.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+            let (_, change) = changes.get(index)?;
             change.has_advanced.then_some(&change.state)
         };
         for (host, poll) in polls {
-            self.cache.observer_mut(host).instances = poll.and_then(|poll| poll.to_list(moved));
+            let list = poll.and_then(|poll| poll.to_list(updated_state));
+            self.cache.observer_mut(host).instances = list;
         }
     }
 
     /// Records a poll as a repeat in its host's cached instance list. Returns None if the poll does not repeat that
     /// list, or must be written row by row anyway.
-    async fn record_repeat(
+    async fn try_record_repeat(
         &mut self,
         host: &str,
         poll: &InstancePoll<'_, '_>,
@@ -188,8 +216,9 @@ impl Transaction {
         Ok(self.cache.is_migrated)
     }
 
-    /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.
-    async fn apply_repeats(&mut self, hosts: &[&str]) -> Result<(), StoreError> {
+    /// Moves the repeats from each host's `instance.round` row into the rows of its instances. The view `ha_present`
+    /// shows the same before and after.
+    async fn copy_repeats_to_instances(&mut self, hosts: &[&str]) -> Result<(), StoreError> {
         let key = |host: &&str| {
             let mut key = observer_key(host);
             key.push(("meter", (&*meters::INSTANCE_ROUND.name).into()));
@@ -203,41 +232,40 @@ impl Transaction {
             .session
             .find_where(&states, columns, condition, hosts, key)
             .await?;
-        let mut instances = Vec::new();
-        let mut rounds = Vec::new();
+        let mut instance_updates = Vec::new();
+        let mut round_updates = Vec::new();
         for (host, round) in repeated_rounds {
             let ReadingOrder { epoch, seq } = round.order;
-            let first = seq - i64::from(as_count(round.instances).unwrap_or(0));
-            let mut row = repeat_columns(host, round.repeat);
-            row.extend([
+            // The instances' readings directly precede the one that counts them: with 3 instances and `seq` 10, they
+            // have the numbers 7 to 9.
+            let first_instance_seq = seq - i64::from(as_count(round.instances).unwrap_or(0));
+            let mut columns = repeat_columns(host, round.repeat);
+            columns.extend([
                 ("key_epoch", epoch.into()),
-                ("first", first.into()),
+                ("first", first_instance_seq.into()),
                 ("last", seq.into()),
             ]);
-            instances.push(row);
-            rounds.push(vec![
+            instance_updates.push(columns);
+
+            let last_repeat_seq = seq + round.repeat.advance;
+            round_updates.push(vec![
                 ("key_observer", (*host).into()),
-                ("last", (seq + round.repeat.advance).into()),
+                ("last", last_repeat_seq.into()),
             ]);
         }
-        let set = "seq = ha_state.seq + wanted.advance, rounds = ha_state.rounds + wanted.repeats, \
-             observed_at = wanted.observed, received_at = wanted.received, confirmed_at = wanted.received";
-        self.update_states(set, INSTANCE_ROWS, instances).await?;
-        let set = "seq = wanted.last, round_place = NULL, round_before = NULL";
-        self.update_states(set, ROUND_ROW, rounds).await
+        self.update_states(COPY_REPEATS_TO_INSTANCES, instance_updates)
+            .await?;
+        self.update_states(CLEAR_REPEATS, round_updates).await
     }
 
-    /// Updates the rows of `ha_state` that the condition `on` joins to the keys.
+    /// Updates `ha_state`. Each element of `wanted` is one row of the table of that name.
     async fn update_states(
         &mut self,
-        set: &str,
-        on: &str,
-        keys: Vec<Vec<SqlColumn>>,
+        clauses: UpdateClauses<'_>,
+        wanted: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
         let states = self.layout.table(&REPEATS);
-        self.session
-            .change(&states, UpdateClauses { set, on }, keys)
-            .await
+        self.session.change(&states, clauses, wanted).await
     }
 }
 

@@ -108,11 +108,13 @@ impl Transaction {
         refused.extend_from_slice(&deduplicated.refused);
         count_held_back(&deduplicated.new, report);
 
+        // Apply the repeats that only registrations have recorded, and compute the new states from the result.
         let caught_up = self.catch_up_states(&deduplicated, &registered).await?;
         let changes = self
             .plan_state_changes(&deduplicated, caught_up, RepeatDetection::On, report)
             .await?;
 
+        // Write history, current state and the deduplication records.
         let samples = self.select_samples(
             &deduplicated.new,
             &changes.history,
@@ -125,7 +127,7 @@ impl Transaction {
         self.put_current_state(&deduplicated, changes, &windows, report)
             .await?;
         self.correct_postdated(&deduplicated).await?;
-        self.put_windows(&deduplicated, windows).await?;
+        self.put_windows_of_new_rows(&deduplicated, windows).await?;
 
         self.quarantine(batch, part, &refused, report).await?;
         for (index_in_part, reason) in refused {
@@ -275,8 +277,8 @@ impl Transaction {
     }
 
     /// Rejects plain Ceilometer samples about hosts that have authenticated. Plain samples are trusted only as history
-    /// for hosts without an agent. The reason is that anyone can move the field boundaries of a signed message without
-    /// invalidating its signature.
+    /// for hosts without an agent. Ceilometer signs the concatenated fields, so anyone can move text from one field to
+    /// the next without invalidating the signature.
     ///
     /// The database compares the names, in a column with the collation of `resource.resource_id`. A sample is therefore
     /// rejected under every spelling that a history query would match to the host.
@@ -311,6 +313,7 @@ impl Transaction {
 /// Adds the readings that must not update current state to the report, by reason.
 fn count_held_back(rows: &[Row<'_>], report: &mut StoreReport) {
     for row in rows.iter().filter(|row| row.reading.is_some()) {
+        // The report has one counter for each reason, in the order of `HeldBack::ALL`.
         for (reason, count) in HeldBack::ALL.iter().zip(&mut report.held_back) {
             if row.held_back == Some(*reason) {
                 *count += 1;
@@ -322,8 +325,10 @@ fn count_held_back(rows: &[Row<'_>], report: &mut StoreReport) {
 /// Converts a local arrival time to the database's clock, which is `clock_lead` microseconds ahead of this machine's.
 /// The result is capped at `now`.
 fn received_at(arrived_at: Option<UtcTime>, clock_lead: i64, now: i64) -> i64 {
-    let at = arrived_at.map(|at| at.unix_micros().saturating_add(clock_lead));
-    at.unwrap_or(now).min(now)
+    match arrived_at {
+        Some(local) => local.unix_micros().saturating_add(clock_lead).min(now),
+        None => now,
+    }
 }
 
 /// The metadata keys that name a sample's host.
@@ -335,11 +340,11 @@ const SLASHES: [char; 2] = ['/', '\u{ff0f}'];
 /// The names that may identify a sample's host: its resource ID, that ID's prefix, and the host keys in its metadata.
 fn candidate_host_names(received: &Received) -> impl Iterator<Item = &str> {
     let resource = received.resource_id.as_str();
-    let owner = resource.split_once(SLASHES).map(|(owner, _)| owner);
+    let prefix = resource.split_once(SLASHES).map(|(prefix, _)| prefix);
     let metadata = received.metadata.as_map().unwrap_or_default();
     let named = metadata
         .iter()
         .filter(|(key, _)| HOST_KEYS.contains(&key.as_str()))
         .filter_map(|(_, value)| Value::as_str(value));
-    [resource].into_iter().chain(owner).chain(named)
+    [resource].into_iter().chain(prefix).chain(named)
 }

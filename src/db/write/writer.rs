@@ -273,6 +273,7 @@ impl Writer {
     fn take_cache(&mut self, others: OtherWriters, is_reused: bool) -> WriterCache {
         let mut cache = std::mem::take(&mut self.cache);
         if !is_reused {
+            // A new connection may lead to another database.
             return WriterCache::default();
         }
         match others {
@@ -302,6 +303,14 @@ impl Writer {
         }
     }
 
+    /// Records that a transaction had a backlog, and warns if the backlogs amount to an overload.
+    fn note_backlog(&mut self, now: Instant) {
+        self.overload.note_backlog(now);
+        if self.overload.is_sustained(now) {
+            warn_of_overload(now);
+        }
+    }
+
     /// Commits the transaction if `result` is Ok, and otherwise rolls it back. The cache is kept only after a
     /// successful commit.
     pub(crate) async fn commit_or_roll_back<T>(
@@ -316,10 +325,7 @@ impl Writer {
         self.first_samples = transaction.first_samples;
         self.ended_at = clock::now();
         if transaction.has_backlog {
-            self.overload.note_backlog(self.ended_at);
-            if self.overload.is_sustained(self.ended_at) {
-                warn_of_overload(self.ended_at);
-            }
+            self.note_backlog(self.ended_at);
         }
         if result.is_ok() {
             self.cache = transaction.cache;
@@ -338,6 +344,7 @@ impl Writer {
             .session
             .rollback("failed to roll back the dry run")
             .await;
+        // The operation's own error takes precedence over that of the rollback.
         let result = result.and_then(|value| undone.map(|()| value));
         self.connection.put_back(transaction.session, result).await
     }

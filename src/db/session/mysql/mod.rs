@@ -72,7 +72,7 @@ const PING_AFTER: Duration = Duration::from_secs(2);
 /// Collectors that write to different Galera nodes conflict with each other, so after a conflict they return to the
 /// first server. If only this host cannot reach that server, the conflicts continue, and each attempt wastes
 /// [`CONNECT_LIMIT`].
-const REWIND_INTERVAL: Duration = Duration::from_secs(300);
+const RETURN_TO_FIRST_INTERVAL: Duration = Duration::from_secs(300);
 
 /// `ER_ACCESS_DENIED_ERROR`.
 const ACCESS_DENIED: u16 = 1045;
@@ -97,7 +97,7 @@ pub struct MysqlServers {
     connection: Arc<MysqlConnection>,
     preferred: Arc<AtomicUsize>,
     /// When the preference was last reset to the first server.
-    rewound_at: Arc<Mutex<Option<Instant>>>,
+    returned_to_first_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl MysqlServers {
@@ -105,19 +105,26 @@ impl MysqlServers {
         MysqlServers {
             connection: Arc::new(connection),
             preferred: Arc::default(),
-            rewound_at: Arc::default(),
+            returned_to_first_at: Arc::default(),
         }
     }
 
-    /// Makes the next connection start at the top of the list, unless that was tried recently. Returns whether it will.
-    fn rewind(&self, now: Instant) -> bool {
-        let mut last = self.rewound_at.lock();
-        let is_due = last.is_none_or(|at| now >= at + REWIND_INTERVAL);
-        if is_due {
-            *last = Some(now);
-            self.preferred.store(0, Ordering::Relaxed);
+    /// Makes the next connection start at the top of the list. Does nothing and returns false if that was already done
+    /// within [`RETURN_TO_FIRST_INTERVAL`].
+    fn try_prefer_first(&self, now: Instant) -> bool {
+        let mut returned_at = self.returned_to_first_at.lock();
+        if returned_at.is_some_and(|at| now < at + RETURN_TO_FIRST_INTERVAL) {
+            return false;
         }
-        is_due
+        *returned_at = Some(now);
+        self.preferred.store(0, Ordering::Relaxed);
+        true
+    }
+
+    /// Makes the next connection start at the server that follows the one at `index`.
+    fn prefer_next_after(&self, index: usize) {
+        let next = (index + 1) % self.connection.endpoints.len();
+        self.preferred.store(next, Ordering::Relaxed);
     }
 
     /// The database's display name, without the password.
@@ -163,7 +170,7 @@ impl MysqlServers {
     ) -> Result<MysqlSession, StoreError> {
         let connecting = async {
             let mut conn = self.log_in(endpoint).await?;
-            let server = ServerTraits::read(&mut conn).await?;
+            let server = ServerInfo::read(&mut conn).await?;
             let settings = session_settings(access, server.is_mariadb, server.cluster);
             raw_sql(AssertSqlSafe(settings)).execute(&mut conn).await?;
             Ok((conn, server))
@@ -187,10 +194,8 @@ impl MysqlServers {
             is_broken: false,
             name: format!("{:016x}{:016x}", random(), random()),
             transaction_number: u32::try_from(random() >> 32).unwrap_or_default(),
-            writer_text_before: String::new(),
-            writer_text_pending: None,
+            writer_row: WriterRow::default(),
             has_written: false,
-            writer_text_committed: None,
             used_at: clock::now(),
             migration_lock: None,
             servers: self.clone(),
@@ -280,20 +285,20 @@ impl MysqlServers {
 }
 
 /// What a server reports about itself after the login.
-struct ServerTraits {
+struct ServerInfo {
     is_mariadb: bool,
     is_read_only: bool,
     cluster: ClusterNode,
 }
 
-impl ServerTraits {
+impl ServerInfo {
     async fn read(conn: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
         let query = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
         let row = query.fetch_one(&mut *conn).await?;
         let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
         // `read_only` is a number, except on MariaDB 12, where it is OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
         let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
-        Ok(ServerTraits {
+        Ok(ServerInfo {
             is_mariadb,
             is_read_only,
             cluster: ClusterNode::detect(conn).await?,
@@ -305,7 +310,7 @@ impl ServerTraits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClusterNode {
     /// The server is not a cluster node.
-    None,
+    Standalone,
     /// The node belongs to the primary component and is synchronized.
     Ready,
     /// The node is cut off or still receiving a state transfer. It accepts logins but rejects queries.
@@ -322,12 +327,12 @@ impl ClusterNode {
             .map(|row| row.try_get_unchecked(1))
             .collect::<Result<_, _>>()?;
         let [wsrep_on, wsrep_ready] = answers.as_slice() else {
-            return Ok(ClusterNode::None);
+            return Ok(ClusterNode::Standalone);
         };
         Ok(match (wsrep_on.as_str(), wsrep_ready.as_str()) {
             ("ON", "ON") => ClusterNode::Ready,
             ("ON", _) => ClusterNode::Outside,
-            _ => ClusterNode::None,
+            _ => ClusterNode::Standalone,
         })
     }
 }
@@ -396,6 +401,19 @@ fn error_number(error: &sqlx::Error) -> Option<u16> {
     Some(refused.number())
 }
 
+/// Whether the error makes the connection unusable, as opposed to failing only one statement.
+fn breaks_connection(error: &sqlx::Error) -> bool {
+    match error_number(error) {
+        Some(number) => FAILOVER_ERRORS.contains(&number),
+        // The error comes from the driver or the network, not from the server.
+        None => true,
+    }
+}
+
+fn is_timeout(error: &sqlx::Error) -> bool {
+    matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut)
+}
+
 fn is_conflict(error: &sqlx::Error) -> bool {
     error_number(error).is_some_and(|number| MYSQL_CONFLICTS.contains(&number))
 }
@@ -414,6 +432,18 @@ fn collation(is_mariadb: bool) -> &'static str {
     }
 }
 
+/// What a session knows about the text in the row of `ha_writer`. Each commit changes that text. If a transaction finds
+/// the text that the session last committed, no other session has written in between.
+#[derive(Debug, Default)]
+struct WriterRow {
+    /// The text that the open transaction found when it locked the row.
+    found: String,
+    /// The text that the open transaction will commit if it writes anything. None unless it uses the lock on the row.
+    to_commit: Option<String>,
+    /// The text after the session's last commit, if known.
+    last_committed: Option<String>,
+}
+
 /// A connection to a server.
 #[derive(Debug)]
 pub struct MysqlSession {
@@ -429,14 +459,9 @@ pub struct MysqlSession {
     name: String,
     /// Counts the session's write transactions, from a random start.
     transaction_number: u32,
-    /// The text that `ha_writer` held when the open transaction locked it.
-    writer_text_before: String,
-    /// The text that the open transaction stores in `ha_writer` when it commits, if it has written anything.
-    writer_text_pending: Option<String>,
+    writer_row: WriterRow,
     /// Whether the open transaction has run a statement that can change rows.
     has_written: bool,
-    /// The text in `ha_writer` after the session's last commit, if known.
-    writer_text_committed: Option<String>,
     /// When the last statement finished.
     used_at: Instant,
     migration_lock: Option<MigrationLock>,
@@ -472,8 +497,8 @@ impl MysqlSession {
     /// Makes the commit append this collector's name to the log in `ha_writer`, instead of replacing the text with the
     /// session's name. Other collectors read that log to learn who has written since their last transaction.
     pub(super) fn mark_as_collector(&mut self, collector: &str) {
-        self.writer_text_pending = Some(writer_log::append(
-            &self.writer_text_before,
+        self.writer_row.to_commit = Some(writer_log::append(
+            &self.writer_row.found,
             collector,
             self.transaction_number,
         ));
@@ -482,34 +507,33 @@ impl MysqlSession {
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         // Forget the last committed text until this commit has succeeded. If the commit gets no reply, it is unknown
         // which text `ha_writer` holds.
-        let before = self.writer_text_committed.take();
+        let mut committed_text = self.writer_row.last_committed.take();
         if self.access == Access::Migrate {
             return self.unlock_migration().await;
         }
-        let text = if self.has_written {
-            self.writer_text_pending.clone()
-        } else {
-            None
-        };
-        if let Some(text) = &text {
+        if self.has_written
+            && let Some(text) = self.writer_row.to_commit.clone()
+        {
             let update = format!("UPDATE ha_writer SET writer = '{text}' WHERE id = 1");
             self.run_text(AssertSqlSafe(update)).await?;
+            committed_text = Some(text);
         }
         let commit = match self.transaction {
             Some(transaction) => transaction.commit(),
             None => "COMMIT".to_owned(),
         };
         self.end_transaction(commit).await?;
-        self.writer_text_committed = text.or(before);
-        self.writer_text_pending = None;
+        self.writer_row.last_committed = committed_text;
+        self.writer_row.to_commit = None;
         Ok(())
     }
 
     pub(super) async fn rollback(&mut self) -> Result<(), sqlx::Error> {
         if self.is_broken {
+            // Any error makes the caller drop the connection, and the server then ends the transaction.
             return Err(sqlx::Error::WorkerCrashed);
         }
-        self.writer_text_pending = None;
+        self.writer_row.to_commit = None;
         let rollback = match self.transaction {
             Some(transaction) => transaction.rollback(),
             None => "ROLLBACK".to_owned(),
@@ -528,20 +552,24 @@ impl MysqlSession {
         let result = with_timeout(limit, query.execute(&mut self.conn)).await;
         let result = self.record_result(result);
         // Galera can roll a transaction back without reporting an error. A later write may then fail because it clashes
-        // with the other node's rows. Check for such a rollback, so that the conflict is reported instead of that
-        // failure.
+        // with the other node's rows. Report the rollback instead of that failure, which is only its consequence.
         let may_hide_conflict = result.as_ref().is_err_and(|error| !is_conflict(error));
-        if may_hide_conflict
-            && !self.is_broken
-            && let Some(check) = self.transaction.and_then(WriteTransaction::check)
-        {
-            self.run_text(check).await?;
+        if may_hide_conflict && !self.is_broken {
+            self.fail_if_rolled_back().await?;
         }
         let done = result?;
         Ok(SqlDone {
             changed: done.rows_affected(),
             last_id: i64::try_from(done.last_insert_id()).unwrap_or(i64::MAX),
         })
+    }
+
+    /// Returns an error if Galera has silently rolled back the open transaction.
+    async fn fail_if_rolled_back(&mut self) -> Result<(), sqlx::Error> {
+        match self.transaction.and_then(WriteTransaction::rollback_check) {
+            Some(check) => self.run_text(check).await,
+            None => Ok(()),
+        }
     }
 
     /// Runs statements without parameters. In a migration they run one by one, and objects that an interrupted run
@@ -596,34 +624,31 @@ impl MysqlSession {
         result
     }
 
-    /// Marks the connection as broken if the error is not specific to one statement, and chooses the next server.
+    /// Decides after an error whether this connection is given up, and which server the next connection tries first.
     fn plan_failover(&mut self, error: &sqlx::Error) {
-        let is_fatal = match error_number(error) {
-            Some(number) => FAILOVER_ERRORS.contains(&number),
-            // The error comes from the driver or the network, not from the server.
-            None => true,
-        };
-        if is_fatal {
+        if breaks_connection(error) {
             self.is_broken = true;
         }
-
-        let is_timeout =
-            matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut);
-        if is_timeout {
-            // The server might accept a new connection and hang again, so try the next one first.
-            let next = (self.index + 1) % self.servers.connection.endpoints.len();
-            self.servers.preferred.store(next, Ordering::Relaxed);
+        if is_timeout(error) {
+            // The server might accept a new connection and hang again.
+            self.servers.prefer_next_after(self.index);
         }
+        if is_conflict(error) {
+            self.return_to_first_server();
+        }
+    }
 
-        // A conflict despite the lock on `ha_writer` shows that another collector writes to another Galera node.
-        // Reconnect from the top of the server list, so that both collectors end up on the first server that works.
-        let uses_writer_lock = self.writer_text_pending.is_some();
-        let is_on_fallback_server = self.index > 0;
-        if is_conflict(error) && uses_writer_lock && is_on_fallback_server {
-            let will_rewind = self.servers.rewind(self.used_at);
-            if will_rewind {
-                self.is_broken = true;
-            }
+    /// Handles a conflict. Despite the lock on `ha_writer`, one arises if another collector writes to another Galera
+    /// node. Both then reconnect from the top of the server list, and so end up on the same node.
+    fn return_to_first_server(&mut self) {
+        let uses_writer_lock = self.writer_row.to_commit.is_some();
+        let is_on_first_server = self.index == 0;
+        if !uses_writer_lock || is_on_first_server {
+            return;
+        }
+        if self.servers.try_prefer_first(self.used_at) {
+            // Force a new connection.
+            self.is_broken = true;
         }
     }
 
@@ -639,14 +664,14 @@ impl MysqlSession {
         self.transaction_number = self.transaction_number.wrapping_add(1);
         let start = self.start_transaction(IDLE_SECONDS_MAX);
         let texts = format!("{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE");
-        self.writer_text_pending = Some(format!("{} {}", self.name, self.transaction_number));
+        self.writer_row.to_commit = Some(format!("{} {}", self.name, self.transaction_number));
         self.has_written = false;
         let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
         let result = with_timeout(STATEMENT_LIMIT, work).await;
-        self.writer_text_before = self.record_result(result)?.try_get_unchecked(0)?;
+        self.writer_row.found = self.record_result(result)?.try_get_unchecked(0)?;
         Ok(writer_log::other_writers(
-            &self.writer_text_before,
-            self.writer_text_committed.as_deref(),
+            &self.writer_row.found,
+            self.writer_row.last_committed.as_deref(),
         ))
     }
 

@@ -19,26 +19,25 @@ pub(super) struct WriteTransaction {
 }
 
 impl WriteTransaction {
+    /// The statements that start the transaction. The server ends it if it stays idle for `idle_seconds`.
     pub(super) fn start(self, idle_seconds: u32) -> String {
-        let mut statements = Vec::with_capacity(4);
-        let set_timeout;
-        if self.lowers_wait_timeout {
-            set_timeout = format!("SET SESSION wait_timeout = {idle_seconds}");
-            statements.push(set_timeout.as_str());
-        } else if idle_seconds != IDLE_SECONDS_MAX {
-            // A writer's session on MariaDB starts with a timeout of `IDLE_SECONDS_MAX`.
-            set_timeout = format!("SET SESSION idle_transaction_timeout = {idle_seconds}");
-            statements.push(set_timeout.as_str());
-        }
-        if self.is_on_galera {
-            statements.extend(["SET autocommit = 0", "START TRANSACTION", "SAVEPOINT ha"]);
+        let start = if self.is_on_galera {
+            "SET autocommit = 0; START TRANSACTION; SAVEPOINT ha"
         } else {
-            statements.push("START TRANSACTION");
+            "START TRANSACTION"
+        };
+        if self.lowers_wait_timeout {
+            format!("SET SESSION wait_timeout = {idle_seconds}; {start}")
+        } else if idle_seconds == IDLE_SECONDS_MAX {
+            // A writer's session on MariaDB starts with this timeout.
+            start.to_owned()
+        } else {
+            format!("SET SESSION idle_transaction_timeout = {idle_seconds}; {start}")
         }
-        statements.join("; ")
     }
 
-    /// The server stops at the first statement that fails.
+    /// The statements that commit. The server stops at the first one that fails, so it never reaches `COMMIT` if the
+    /// savepoint is gone.
     pub(super) fn commit(self) -> String {
         if self.is_on_galera {
             self.end_with("RELEASE SAVEPOINT ha; COMMIT")
@@ -47,8 +46,9 @@ impl WriteTransaction {
         }
     }
 
-    /// Statements that fail if the transaction was rolled back without an error, where that can happen.
-    pub(super) fn check(self) -> Option<&'static str> {
+    /// Statements that fail if Galera has silently rolled the transaction back, and otherwise leave it as it is. None
+    /// on other servers, which report every rollback.
+    pub(super) fn rollback_check(self) -> Option<&'static str> {
         self.is_on_galera
             .then_some("RELEASE SAVEPOINT ha; SAVEPOINT ha")
     }

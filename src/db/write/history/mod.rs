@@ -15,7 +15,7 @@ use super::cache::ResourceHash;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::rows::{self, ResourceKey, Row};
-use crate::session::{Engine, OnConflict, SqlTable, SqlValue, intact, table, values};
+use crate::session::{Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
 
 /// Ceilometer's `sample` table.
 const SAMPLES: SqlTable = table("sample", "failed to store samples", OnConflict::Fail);
@@ -65,13 +65,22 @@ impl Transaction {
             .map(|row| self.cache.resource_hash(row.received))
             .collect();
         self.resolve_resources(new, &hashes).await?;
+        self.insert_samples(new, &hashes).await
+    }
+
+    /// Inserts rows whose meters and resources are resolved. `hashes` has the cache key of each row's resource.
+    async fn insert_samples(
+        &mut self,
+        new: &[&Row<'_>],
+        hashes: &[ResourceHash],
+    ) -> Result<(), StoreError> {
         let engine = self.engine;
         let recorded_at: Arc<str> = engine
             .format_time(UtcTime::from_unix_micros(self.now))
             .into();
         let ids: Vec<(i64, i64)> = new
             .iter()
-            .zip(&hashes)
+            .zip(hashes)
             .map(|(row, hash)| self.cached_ids(row.received, *hash))
             .collect::<Result<_, _>>()?;
         let samples = new.iter().zip(ids).map(|(row, (meter_id, resource_id))| {
@@ -96,11 +105,13 @@ impl Transaction {
         received: &Received,
         hash: ResourceHash,
     ) -> Result<(i64, i64), StoreError> {
-        let meter_id = self.cache.meters.get(&received.meter).ok_or(());
-        let meter_id = intact("meter", &received.meter.name, meter_id)?;
-        let resource_id = self.cache.resources.get(&hash).ok_or(());
-        let resource_id = intact("resource", &received.resource_id, resource_id)?;
-        Ok((*meter_id, *resource_id))
+        let Some(&meter_id) = self.cache.meters.get(&received.meter) else {
+            return Err(damaged_row("meter", &received.meter.name));
+        };
+        let Some(&resource_id) = self.cache.resources.get(&hash) else {
+            return Err(damaged_row("resource", &received.resource_id));
+        };
+        Ok((meter_id, resource_id))
     }
 
     /// Caches a meter's ID, and inserts the meter if it is new.
@@ -177,21 +188,12 @@ impl Transaction {
         uncached: &[UncachedResource<'_>],
     ) -> Result<(), StoreError> {
         let engine = self.engine;
-        // The `resource_id` index finds the candidates. A unary plus stops SQLite from choosing another index, and
-        // MySQL needs a binary comparison for an exact match.
-        let exact_match = |column| {
-            let mysql = format!("CAST({column} AS BINARY) <=> CAST(? AS BINARY)");
-            engine.choose(format!("+{column} IS ?"), mysql)
-        };
-        let columns = "user_id project_id source_id metadata_hash resource_id";
-        let conditions: Vec<String> = columns.split(' ').map(exact_match).collect();
-        let all_columns_match = conditions.join(" AND ");
-        let query =
-            format!("min(internal_id) FROM resource WHERE resource_id = ? AND {all_columns_match}");
+        let query = resource_id_query(engine);
         let parameters = |resource: &UncachedResource<'_>| {
             // The query compares `resource_id` twice: first for the index, and last for the exact match.
             let mut values = key_values(&resource.key, engine);
-            values.extend(values.first().cloned());
+            let resource_id = values.first().cloned();
+            values.extend(resource_id);
             values
         };
         let operation = "failed to look up resources";
@@ -209,45 +211,86 @@ impl Transaction {
 
     /// Inserts the resources whose IDs are still not cached, with their metadata, and caches the new IDs.
     async fn put_resources(&mut self, uncached: &[UncachedResource<'_>]) -> Result<(), StoreError> {
-        let engine = self.engine;
-        let mut inserted = HashMap::new();
-        let mut metadata = Vec::new();
+        let mut inserted_ids = HashMap::new();
+        let mut metadata_rows = Vec::new();
         for resource in uncached {
             if self.cache.resources.contains_key(&resource.hash) {
                 continue;
             }
-            // Metadata that differs only in key order has another hash, but must share the row.
-            if let Some(id) = inserted.get(&resource.key) {
+            // Metadata that differs only in key order has another hash, but the same `key`, and must share the row.
+            if let Some(id) = inserted_ids.get(&resource.key) {
                 self.cache.resources.insert(resource.hash, *id);
                 continue;
             }
-            let mut values = key_values(&resource.key, engine);
-            values.push(resource.metadata.as_ref().into());
-            let text = "INSERT INTO resource \
-                 (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
-                 VALUES (?,?,?,?,?,?)";
-            let done = self
-                .session
-                .run("failed to store a resource", text, values)
-                .await?;
-            let id = done.last_id;
-            for (table, key, value) in rows::flatten(&resource.received.metadata, engine) {
+            let id = self.insert_resource(resource).await?;
+            for (table, key, value) in rows::flatten(&resource.received.metadata, self.engine) {
                 let row = vec![
                     ("id", id.into()),
                     ("meta_key", key.into()),
                     ("value", value),
                 ];
-                metadata.push((table, row));
+                metadata_rows.push((table, row));
             }
-            inserted.insert(&resource.key, id);
+            inserted_ids.insert(&resource.key, id);
             self.cache.resources.insert(resource.hash, id);
         }
+        self.put_metadata(metadata_rows).await
+    }
+
+    /// Inserts a row into `resource`, and returns its ID.
+    async fn insert_resource(
+        &mut self,
+        resource: &UncachedResource<'_>,
+    ) -> Result<i64, StoreError> {
+        let mut values = key_values(&resource.key, self.engine);
+        values.push(resource.metadata.as_ref().into());
+        let text = "INSERT INTO resource \
+             (resource_id, user_id, project_id, source_id, metadata_hash, resource_metadata) \
+             VALUES (?,?,?,?,?,?)";
+        let inserted = self
+            .session
+            .run("failed to store a resource", text, values)
+            .await?;
+        Ok(inserted.last_id)
+    }
+
+    /// Inserts metadata rows, each given with the name of its table, one table at a time.
+    async fn put_metadata(
+        &mut self,
+        mut metadata: Vec<(&'static str, Vec<SqlColumn>)>,
+    ) -> Result<(), StoreError> {
         for table in &METADATA {
             let of_table = metadata.extract_if(.., |(name, _)| *name == table.name);
             let rows = of_table.map(|(_, row)| row);
             self.session.put(table, rows).await?;
         }
         Ok(())
+    }
+}
+
+/// The query for the ID of one resource, without the leading `SELECT`.
+fn resource_id_query(engine: Engine) -> String {
+    // The first condition finds the candidates through the index on `resource_id`. The others select the exact match:
+    // a unary plus stops SQLite from choosing another index, and MySQL needs a binary comparison.
+    let exact_match = |column: &str| match engine {
+        Engine::Sqlite => format!("+{column} IS ?"),
+        Engine::Mysql => format!("CAST({column} AS BINARY) <=> CAST(? AS BINARY)"),
+    };
+    let columns = [
+        "user_id",
+        "project_id",
+        "source_id",
+        "metadata_hash",
+        "resource_id",
+    ];
+    let all_columns_match = columns.map(exact_match).join(" AND ");
+    format!("min(internal_id) FROM resource WHERE resource_id = ? AND {all_columns_match}")
+}
+
+fn damaged_row(table: &'static str, subject: &str) -> StoreError {
+    StoreError::Damaged {
+        table,
+        subject: subject.to_owned(),
     }
 }
 

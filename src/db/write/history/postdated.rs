@@ -1,9 +1,9 @@
 //! Corrects plain samples that are dated after a host's first authenticated reading.
 //!
-//! Plain samples about a host are rejected once it has authenticated. Plain samples that were stored earlier can have
-//! timestamps in the future. The documented "last six" query, which reads a host's six newest samples, would then
-//! return them instead of the host's own readings. Their timestamps are therefore moved to just before the first
-//! authenticated reading.
+//! A *plain* sample comes from a Ceilometer sender instead of the host's agent. Such samples are rejected once the
+//! agent has authenticated, but those that were stored earlier can have timestamps in the future. The documented "last
+//! six" query, which reads a host's six newest samples, would then return them instead of the host's own readings.
+//! Their timestamps are therefore moved to just before the first authenticated reading.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -22,6 +22,13 @@ const AHEAD_MICROS: i64 = 60_000_000;
 
 const OPERATION: &str = "failed to correct post-dated samples";
 
+/// A row of `sample`. Samples sort by timestamp.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct StoredSample {
+    timestamp: UtcTime,
+    id: i64,
+}
+
 impl Transaction {
     /// Corrects the history of hosts that first authenticated in this batch. Call it after their key use is stored.
     pub(crate) async fn correct_postdated(
@@ -29,15 +36,15 @@ impl Transaction {
         deduplicated: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
         let hosts = self.find_newly_authenticated(deduplicated).await?;
-        let Some(from) = hosts.iter().map(|(_, first)| *first).min() else {
+        let Some(earliest) = hosts.iter().map(|(_, first_reading)| *first_reading).min() else {
             return Ok(());
         };
-        let mut plain = self.read_plain_samples(deduplicated, from).await?;
-        for (host, first) in hosts {
-            let mut samples = plain.remove(host).unwrap_or_default();
-            samples.retain(|(at, _)| *at >= first);
-            samples.sort_unstable();
-            self.move_before(host, first, &samples).await?;
+        let mut plain_by_host = self.read_plain_samples(deduplicated, earliest).await?;
+        for (host, first_reading) in hosts {
+            let mut postdated = plain_by_host.remove(host).unwrap_or_default();
+            postdated.retain(|sample| sample.timestamp >= first_reading);
+            postdated.sort_unstable();
+            self.move_before(host, first_reading, &postdated).await?;
         }
         Ok(())
     }
@@ -47,23 +54,7 @@ impl Transaction {
         &mut self,
         deduplicated: &Deduplicated<'a>,
     ) -> Result<Vec<(&'a str, UtcTime)>, StoreError> {
-        // Only a host whose key use this transaction has written can be new.
-        let written: HashSet<&str> = self
-            .cache
-            .key_uses
-            .iter()
-            .filter(|(_, at)| **at == self.now)
-            .map(|((host, _), _)| host.as_str())
-            .collect();
-        let mut earliest: BTreeMap<&str, UtcTime> = BTreeMap::new();
-        let readings = deduplicated.new.iter().filter_map(Row::live);
-        for reading in readings.filter(|reading| written.contains(reading.observer)) {
-            let at = reading.observed_at;
-            let earliest_at = earliest.entry(reading.observer).or_insert(at);
-            *earliest_at = at.min(*earliest_at);
-        }
-        let hosts: Vec<(&str, UtcTime)> = earliest.into_iter().collect();
-
+        let hosts = self.hosts_with_key_use_written_now(deduplicated);
         let engine = self.engine;
         let operation = "failed to look up newly authenticated hosts";
         let query = "min(first_used_at) FROM ha_host_key WHERE observer = ?";
@@ -73,6 +64,7 @@ impl Transaction {
                 values![engine.text(host)]
             })
             .await?;
+        // A first use that this transaction has recorded is dated exactly `self.now`.
         Ok(first_uses
             .into_iter()
             .filter(|(_, first_used_at)| *first_used_at == Some(self.now))
@@ -80,12 +72,35 @@ impl Transaction {
             .collect())
     }
 
-    /// Reads the timestamps and IDs of the plain samples about newly authenticated hosts, dated `from` or later.
+    /// Lists the hosts whose row in `ha_host_key` this transaction has written, each with its earliest timestamp in the
+    /// batch. Only these hosts can have authenticated for the first time.
+    fn hosts_with_key_use_written_now<'a>(
+        &self,
+        deduplicated: &Deduplicated<'a>,
+    ) -> Vec<(&'a str, UtcTime)> {
+        let mut hosts: HashSet<&str> = HashSet::new();
+        for ((host, _key_number), written_at) in &self.cache.key_uses {
+            if *written_at == self.now {
+                hosts.insert(host.as_str());
+            }
+        }
+        let mut earliest: BTreeMap<&'a str, UtcTime> = BTreeMap::new();
+        for reading in deduplicated.new.iter().filter_map(Row::live) {
+            if hosts.contains(reading.observer) {
+                let at = reading.observed_at;
+                let earliest_at = earliest.entry(reading.observer).or_insert(at);
+                *earliest_at = at.min(*earliest_at);
+            }
+        }
+        earliest.into_iter().collect()
+    }
+
+    /// Reads the plain samples about newly authenticated hosts that are dated `from` or later, by host.
     async fn read_plain_samples(
         &mut self,
         deduplicated: &Deduplicated<'_>,
         from: UtcTime,
-    ) -> Result<BTreeMap<String, Vec<(UtcTime, i64)>>, StoreError> {
+    ) -> Result<BTreeMap<String, Vec<StoredSample>>, StoreError> {
         let engine = self.engine;
         // Use one query for all hosts, because a whole fleet can authenticate at once. As in the "last six" query, the
         // database compares the names. The unary plus makes SQLite use the timestamp index.
@@ -95,12 +110,15 @@ impl Transaction {
              JOIN ha_host_key ON ha_host_key.observer = resource.resource_id AND ha_host_key.first_used_at = ? \
              WHERE meter.name = ? AND sample.timestamp >= ? AND sample.timestamp <= ? AND sample.recorded_at >= ?";
         let format_micros = |micros| engine.format_time(UtcTime::from_unix_micros(micros));
+        // Limit the search to the samples that the "last six" query can return, now or before they leave its window.
+        let timestamp_max = self.now + WINDOW_MICROS + AHEAD_MICROS;
+        let recorded_at_min = self.now - WINDOW_MICROS;
         let values = values![
             self.now,
             &*meters::STORAGE_CONNECTIVITY.name,
             engine.format_time(from),
-            format_micros(self.now + WINDOW_MICROS + AHEAD_MICROS),
-            format_micros(self.now - WINDOW_MICROS)
+            format_micros(timestamp_max),
+            format_micros(recorded_at_min)
         ];
         let samples: Vec<(String, i64, Option<String>, String)> =
             self.session.fetch_all(OPERATION, text, values).await?;
@@ -110,35 +128,37 @@ impl Transaction {
             .iter()
             .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))))
             .collect();
-        let mut plain: BTreeMap<String, Vec<(UtcTime, i64)>> = BTreeMap::new();
+        let mut plain: BTreeMap<String, Vec<StoredSample>> = BTreeMap::new();
         for (host, id, message_id, timestamp) in samples {
             let is_own = message_id.as_deref().is_some_and(|message_id| {
                 own_samples.contains(&(host.as_str(), message_id.into()))
             });
-            if !is_own && let Some(at) = engine.read_timestamp(&timestamp) {
-                plain.entry(host).or_default().push((at, id));
+            if !is_own && let Some(timestamp) = engine.read_timestamp(&timestamp) {
+                let sample = StoredSample { timestamp, id };
+                plain.entry(host).or_default().push(sample);
             }
         }
         Ok(plain)
     }
 
-    /// Moves the timestamps of samples to just before `first`. `samples` holds (timestamp, ID) pairs in ascending
-    /// order.
+    /// Dates the sorted samples one microsecond before the host's first reading, or before now if that is earlier.
     async fn move_before(
         &mut self,
         host: &str,
-        first: UtcTime,
-        samples: &[(UtcTime, i64)],
+        first_reading: UtcTime,
+        samples: &[StoredSample],
     ) -> Result<(), StoreError> {
-        let (Some((oldest, _)), Some((newest, _))) = (samples.first(), samples.last()) else {
+        let (Some(first), Some(last)) = (samples.first(), samples.last()) else {
             return Ok(());
         };
-        let corrected = UtcTime::from_unix_micros(first.unix_micros().min(self.now) - 1);
+        let oldest = first.timestamp;
+        let newest = last.timestamp;
+        let corrected = UtcTime::from_unix_micros(first_reading.unix_micros().min(self.now) - 1);
         let text = format!(
             "UPDATE sample SET timestamp = '{}' WHERE id IN (*)",
             self.engine.format_time(corrected)
         );
-        let ids: Vec<i64> = samples.iter().map(|(_, id)| *id).collect();
+        let ids: Vec<i64> = samples.iter().map(|sample| sample.id).collect();
         self.session.run_for(OPERATION, &text, &ids).await?;
         tracing::warn!(
             host,

@@ -3,9 +3,11 @@
 //! An *external probe* is a ping of one host by another, reported as the meter `host.connectivity`. [`find`] reads the
 //! results without the write lock, and [`Transaction::correct`] stores what must change.
 //!
-//! They record two things: probed host names that are aliases of an agent's name, and hosts that fail all probes while
-//! they keep reporting. Such a host is *marked* with `ping_failed_at`, and later probe failures are not evidence that
-//! it is dead.
+//! Two things are stored:
+//!
+//! - Aliases. A probe may name a host `node-1.example.org`, while its agent reports as `node-1`.
+//! - Hosts that fail all probes while they keep reporting, as behind a firewall that drops pings. Such a host is
+//!   *marked* with `ping_failed_at`, and later probe failures are not evidence that it is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,6 +60,36 @@ struct ProbeResult {
 
 const OPERATION: &str = "failed to compare external probes with agent readings";
 
+/// The probed names that are another spelling of an agent's name, each with that agent's name.
+struct Aliases<'a>(BTreeMap<&'a str, &'a str>);
+
+impl<'a> Aliases<'a> {
+    fn resolve(agents: &'a [(String, Option<i64>)], probed: &'a [(String, f64)]) -> Self {
+        let agent_names: HostNames<'a> = agents.iter().map(|(name, _)| name.as_str()).collect();
+        let probed_names = probed.iter().map(|(name, _)| name.as_str());
+        let mut aliases = BTreeMap::new();
+        for (name, resolved) in agent_names.resolve_all(probed_names) {
+            if let Resolved::Host(agent) = resolved {
+                aliases.insert(name, agent);
+            }
+        }
+        Aliases(aliases)
+    }
+
+    /// The host that a probed name stands for: the agent's name if it is an alias, and otherwise the name itself.
+    fn host_of(&self, name: &'a str) -> &'a str {
+        self.0.get(name).copied().unwrap_or(name)
+    }
+
+    /// The content that `ha_host_alias` must have.
+    fn to_rows(&self) -> BTreeSet<(String, String)> {
+        self.0
+            .iter()
+            .map(|(alias, agent)| ((*alias).to_owned(), (*agent).to_owned()))
+            .collect()
+    }
+}
+
 /// Finds the rows that need to change.
 pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
     let text = "SELECT resource_id, min(volume) FROM ha_state WHERE meter = 'host.connectivity' GROUP BY resource_id";
@@ -70,57 +102,61 @@ pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
     let agents: Vec<(String, Option<i64>)> = session.fetch_all(OPERATION, text, vec![]).await?;
     let text = "SELECT alias, observer FROM ha_host_alias";
     let stored_aliases: Vec<(String, String)> = session.fetch_all(OPERATION, text, vec![]).await?;
+    let stored_aliases: BTreeSet<(String, String)> = stored_aliases.into_iter().collect();
+    let aliases = Aliases::resolve(&agents, &probed);
 
-    let names: HostNames<'_> = agents.iter().map(|(name, _)| name.as_str()).collect();
-    let resolved = names.resolve_all(probed.iter().map(|(name, _)| name.as_str()));
-    let agent_of = |name: &str| match resolved.get(name) {
-        Some(Resolved::Host(agent)) => Some(*agent),
-        _ => None,
-    };
-    // Evaluating a probe is expensive, and can change nothing for a host that has never failed one.
-    let failing = probed
-        .iter()
-        .filter(|(_, worst_result)| *worst_result != ANSWERED)
-        .map(|(name, _)| agent_of(name).unwrap_or(name));
-    let marked = agents
-        .iter()
-        .filter(|(_, failed_at)| failed_at.is_some())
-        .map(|(host, _)| host.as_str());
-    let suspect_hosts: BTreeSet<&str> = failing.chain(marked).collect();
-    let suspect_probe_names: Vec<&str> = probed
+    // Evaluating a probe is expensive, so do it only for the suspects: hosts that fail a probe or are marked.
+    let mut suspects: BTreeSet<&str> = BTreeSet::new();
+    for (name, worst_result) in &probed {
+        if *worst_result != ANSWERED {
+            suspects.insert(aliases.host_of(name));
+        }
+    }
+    for (host, ping_failed_at) in &agents {
+        if ping_failed_at.is_some() {
+            suspects.insert(host.as_str());
+        }
+    }
+    let probed_names_of_suspects: Vec<&str> = probed
         .iter()
         .map(|(name, _)| name.as_str())
-        .filter(|name| suspect_hosts.contains(agent_of(name).unwrap_or(name)))
+        .filter(|name| suspects.contains(aliases.host_of(name)))
         .collect();
 
     let text = "SELECT observer, host, verdict, since FROM ha_present \
          WHERE meter = 'host.connectivity' AND resource IN (*)";
     let probes: Vec<(String, String, String, i64)> = session
-        .fetch_for(OPERATION, text, vec![], &suspect_probe_names)
+        .fetch_for(OPERATION, text, vec![], &probed_names_of_suspects)
         .await?;
-    let mut results: BTreeMap<&str, ProbeResult> = BTreeMap::new();
-    for (observer, name, verdict, since) in &probes {
-        let host = agent_of(name).unwrap_or(name);
-        // As in `ha_host`, a host's probe of itself does not count.
-        if host != observer && verdict != "unknown" {
-            let result = results.entry(host).or_default();
-            result.is_answered |= verdict == "up";
-            result.since = result.since.max(*since);
-        }
-    }
-    let suspect_hosts: Vec<&str> = suspect_hosts.into_iter().collect();
-    let ping_failed = find_ping_failed_updates(session, &suspect_hosts, &results).await?;
+    let results = combine_probes(&probes, &aliases);
+    let suspects: Vec<&str> = suspects.into_iter().collect();
+    let ping_failed = find_ping_failed_updates(session, &suspects, &results).await?;
 
-    let aliases: BTreeSet<(String, String)> = resolved
-        .keys()
-        .filter_map(|name| Some(((*name).to_owned(), agent_of(name)?.to_owned())))
-        .collect();
-    let stored_aliases: BTreeSet<(String, String)> = stored_aliases.into_iter().collect();
+    let alias_rows = aliases.to_rows();
     Ok(Corrections {
         ping_failed,
-        aliases: (aliases != stored_aliases).then_some(aliases),
-        has_suspect_hosts: !suspect_hosts.is_empty(),
+        aliases: (alias_rows != stored_aliases).then_some(alias_rows),
+        has_suspect_hosts: !suspects.is_empty(),
     })
+}
+
+/// Combines the probes into one result for each probed host.
+fn combine_probes<'a>(
+    probes: &'a [(String, String, String, i64)],
+    aliases: &Aliases<'a>,
+) -> BTreeMap<&'a str, ProbeResult> {
+    let mut results: BTreeMap<&str, ProbeResult> = BTreeMap::new();
+    for (probing_host, probed_name, verdict, since) in probes {
+        let host = aliases.host_of(probed_name);
+        // As in `ha_host`, a host's probe of itself does not count.
+        if host == probing_host || verdict == "unknown" {
+            continue;
+        }
+        let result = results.entry(host).or_default();
+        result.is_answered |= verdict == "up";
+        result.since = result.since.max(*since);
+    }
+    results
 }
 
 /// Returns the new `ping_failed_at` of each of these hosts for which it must change.
@@ -136,6 +172,7 @@ async fn find_ping_failed_updates(
     let mut changed = Vec::new();
     for (host, received_at, failed_at) in agents {
         let Some(result) = results.get(host.as_str()) else {
+            // No other host has a known result for this one, so its mark stays as it is.
             continue;
         };
         let is_marked = failed_at.is_some();

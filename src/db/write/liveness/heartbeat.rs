@@ -5,7 +5,7 @@
 //! period* in which it could receive without interruption. A host whose readings have expired is *overdue*. It is
 //! proven *silent* only for a time in which a collector was listening on a path that the host used.
 //!
-//! A heartbeat is stored in two steps. [`read_reception`] does the expensive reads without the write lock, and
+//! A heartbeat is stored in two steps. [`read_inputs`] does the expensive reads without the write lock, and
 //! [`Transaction::prove_listening`] then writes the results.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use ha_model::{ClockOff, is_same_host};
 use sqlx::AssertSqlSafe;
 
-use super::silence::{self, Overdue};
+use super::silence::{self, OverduePath};
 use crate::error::StoreError;
 use crate::overdue::OverdueSearch;
 use crate::plan::liveness::listening::{HEARTBEAT_GAP_MICROS, Listener, Period, Traffic};
@@ -112,20 +112,22 @@ impl ListeningCollector {
         }
     }
 
-    /// Counts the consecutive heartbeats that another process stored under this collector's name, and returns whether
-    /// the name is shared. `stored_sent_at` is the send time of the heartbeat that the database holds for the name.
-    ///
-    /// Two collectors with one name would be credited with each other's paths, so neither proves any host silent until
-    /// it is restarted.
-    fn detect_shared_name(&mut self, stored_sent_at: Option<i64>) -> bool {
+    /// Updates `foreign_heartbeats`, given the send time of the heartbeat that the database holds for this name. If
+    /// that is newer than the last one from this process, another process has stored it.
+    fn count_foreign_heartbeat(&mut self, stored_sent_at: Option<i64>) {
         if let Some(stored) = stored_sent_at
             && let Some(written) = self.last_written
             && stored > written
         {
             self.foreign_heartbeats = self.foreign_heartbeats.saturating_add(1);
-        } else if self.foreign_heartbeats < FOREIGN_HEARTBEATS_MAX {
+        } else if !self.is_name_shared() {
             self.foreign_heartbeats = 0;
         }
+    }
+
+    /// Whether another collector uses the same name. The two would be credited with each other's paths, so neither
+    /// proves any host silent until it is restarted.
+    fn is_name_shared(&self) -> bool {
         self.foreign_heartbeats >= FOREIGN_HEARTBEATS_MAX
     }
 
@@ -136,10 +138,10 @@ impl ListeningCollector {
 }
 
 /// The data that is read, without the write lock, before a heartbeat is stored.
-pub(crate) struct Reception {
+pub(crate) struct HeartbeatInputs {
     now: i64,
-    /// When the collector's previous heartbeat was sent.
-    previous: Option<i64>,
+    /// The send time of the heartbeat that the database holds under this collector's name.
+    stored_sent_at: Option<i64>,
     /// When the oldest of the other running collectors' latest heartbeats was sent. All of them have stored what they
     /// received before that time. None if no other collector is running.
     stored_through: Option<i64>,
@@ -147,19 +149,31 @@ pub(crate) struct Reception {
     liveness: Option<LivenessTables>,
 }
 
-/// What the liveness tables hold for one collector. `listeners` has its rows of `ha_listener`, by path.
+/// What the liveness tables hold for one collector.
 #[derive(Default)]
 struct LivenessTables {
+    /// The collector's rows of `ha_listener`, by path.
     listeners: BTreeMap<String, Listener>,
     /// When each path last delivered a reading to any collector. This is read only if a path is idle at this collector.
     deliveries: Option<BTreeMap<String, i64>>,
     /// The hosts whose readings have expired, once for each of their paths.
-    overdue: Vec<Overdue>,
+    overdue: Vec<OverduePath>,
     /// Pairs of a stopped collector that still owns hosts, and a path that one of those hosts used.
     orphans: Vec<(String, String)>,
 }
 
-impl Reception {
+/// The times of one heartbeat, in Unix microseconds by the database's clock.
+#[derive(Clone, Copy)]
+struct HeartbeatTimes {
+    /// When the heartbeat's inputs were read.
+    read_at: i64,
+    /// When the collector sent the heartbeat to itself.
+    sent_at: i64,
+    /// All running collectors have stored what they received before this time.
+    stored_through: i64,
+}
+
+impl HeartbeatInputs {
     /// Whether this data comes from the database to which the collector has been writing. That is assumed unless the
     /// collector's stored heartbeat is missing, or is older than the last one written by more than
     /// [`HEARTBEAT_AGE_MICROS_MAX`]. It is also assumed before the first heartbeat.
@@ -167,16 +181,16 @@ impl Reception {
         let Some(last_written) = collector.last_written else {
             return true;
         };
-        self.previous
+        self.stored_sent_at
             .is_some_and(|stored| stored >= last_written - HEARTBEAT_AGE_MICROS_MAX)
     }
 }
 
 /// Reads the data needed to store a heartbeat, without holding the write lock.
-pub(crate) async fn read_reception(
+pub(crate) async fn read_inputs(
     session: &mut DbSession,
     collector: &mut ListeningCollector,
-) -> Result<Reception, StoreError> {
+) -> Result<HeartbeatInputs, StoreError> {
     let now = session.now().await?;
     let operation = "failed to read the previous collector heartbeat";
     // Read the collectors before the hosts, so that the queries below see everything that those collectors had stored
@@ -184,22 +198,24 @@ pub(crate) async fn read_reception(
     let text = "SELECT collector, sent_at FROM ha_collector";
     let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
     let own_index = others.iter().position(|(name, _)| *name == collector.name);
-    let previous = own_index.map(|index| others.swap_remove(index).1);
+    let own_row = own_index.map(|index| others.swap_remove(index));
+    let stored_sent_at = own_row.map(|(_, sent_at)| sent_at);
+    let recent_since = now - HEARTBEAT_GAP_MICROS;
     let (running, stopped): (Vec<_>, Vec<_>) = others
         .into_iter()
-        .partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
+        .partition(|(_, sent_at)| *sent_at >= recent_since);
     // If this collector's own heartbeat is late, the database may be overloaded. The other collectors and the paths
     // would then wrongly appear stopped and idle, and acting on that would prolong the overload.
-    let is_punctual = previous.is_some_and(|sent_at| sent_at >= now - HEARTBEAT_GAP_MICROS);
+    let is_punctual = stored_sent_at.is_some_and(|sent_at| sent_at >= recent_since);
     let liveness_result = match read_liveness(session, collector, now).await {
         Ok(tables) if is_punctual => {
             add_idle_paths_and_orphans(session, tables, stopped, now).await
         }
         result => result,
     };
-    Ok(Reception {
+    Ok(HeartbeatInputs {
         now,
-        previous,
+        stored_sent_at,
         stored_through: running.iter().map(|(_, sent_at)| *sent_at).min(),
         liveness: schema::unless_outdated(session, liveness_result).await?,
     })
@@ -283,32 +299,32 @@ impl Transaction {
     pub(crate) async fn prove_listening(
         &mut self,
         collector: &mut ListeningCollector,
-        reception: Reception,
+        inputs: HeartbeatInputs,
         heartbeat: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
-        let Reception {
+        let HeartbeatInputs {
             now,
-            previous,
+            stored_sent_at,
             stored_through,
             liveness,
-        } = reception;
+        } = inputs;
         let sent_at = time_before(now, heartbeat.age);
-        let is_double = collector.detect_shared_name(previous);
-        // A shared name or a rollback counts as a loss of messages, which restarts the listening period.
-        let may_have_lost_messages = is_double || self.is_rolled_back(collector, previous).await?;
-        let lost_at = if may_have_lost_messages {
+
+        // A loss of messages restarts the listening period. A shared name or a rollback counts as such a loss.
+        collector.count_foreign_heartbeat(stored_sent_at);
+        let is_name_shared = collector.is_name_shared();
+        let lost_at = if is_name_shared || self.is_rolled_back(collector, stored_sent_at).await? {
             Some(now)
         } else {
             heartbeat.lost.map(|age| time_before(now, age))
         };
 
+        // Extend the period of the collector's own heartbeats, and from that the period of each path.
         let is_migrated = liveness.is_some();
         let mut tables = liveness.unwrap_or_default();
         let previous_period = if is_migrated {
-            tables
-                .listeners
-                .remove(HEARTBEAT_PATH)
-                .map(|listener| listener.period)
+            let heartbeat_row = tables.listeners.remove(HEARTBEAT_PATH);
+            heartbeat_row.map(|listener| listener.period)
         } else {
             collector.heartbeat_period
         };
@@ -316,41 +332,62 @@ impl Transaction {
         let traffic = self.record_refusals_and_summarize(collector, now);
         let mut listeners = updated_listeners(&tables.listeners, &traffic, own_period);
 
-        let name = collector.name.as_str();
         self.record_clock_skew(&heartbeat.clocks_off, now).await?;
         if is_migrated {
-            // Clean up once, with the first heartbeat that this process writes to this database.
-            if collector.last_written.is_none() {
-                self.delete_unused_collectors(now).await?;
-            }
-            if let Some(deliveries) = &tables.deliveries {
-                self.drop_moved_paths(name, &mut listeners, deliveries, sent_at)
-                    .await?;
-            }
-            self.put_listeners(name, own_period, &listeners).await?;
-            self.adopt_orphaned_hosts(name, &tables.orphans, &listeners, sent_at)
+            let times = HeartbeatTimes {
+                read_at: now,
+                sent_at,
+                stored_through: stored_through.unwrap_or(sent_at),
+            };
+            self.put_liveness(collector, &tables, &mut listeners, own_period, times)
                 .await?;
-            let period =
-                |host: &str, path: &str| period_for_host(&listeners, &collector.host, host, path);
-            let stored_through = stored_through.unwrap_or(sent_at);
-            self.put_silence(&tables.overdue, period, sent_at, stored_through)
-                .await?;
-            self.correct_future_times(collector.last_written).await?;
         }
 
-        let best_listener = best_listener(&listeners);
-        let period = best_listener.map_or(own_period, |listener| listener.period);
-        let hosts = best_listener.map_or(0, |listener| listener.hosts);
-        self.put_collector(name, sent_at, period, hosts, &heartbeat.refused)
+        let main_listener = main_listener(&listeners);
+        let (period, hosts) = match main_listener {
+            Some(listener) => (listener.period, listener.hosts),
+            None => (own_period, 0),
+        };
+        self.put_collector(&collector.name, sent_at, period, hosts, &heartbeat.refused)
             .await?;
         collector.last_written = Some(sent_at);
         collector.heartbeat_period = Some(own_period);
-        let deaf_for = best_listener.and_then(|listener| listener.interrupted_for(sent_at));
+        let deaf_for = main_listener.and_then(|listener| listener.interrupted_for(sent_at));
         Ok(Listened {
             hosts: hosts.unsigned_abs(),
             deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
-            is_double,
+            is_double: is_name_shared,
         })
+    }
+
+    /// Writes the listening periods and what follows from them: which hosts this collector takes over, and which are
+    /// silent. Obsolete paths are removed from `listeners`.
+    async fn put_liveness(
+        &mut self,
+        collector: &ListeningCollector,
+        tables: &LivenessTables,
+        listeners: &mut BTreeMap<String, Listener>,
+        own_period: Period,
+        times: HeartbeatTimes,
+    ) -> Result<(), StoreError> {
+        let name = collector.name.as_str();
+        // Clean up once, with the first heartbeat that this process writes to this database.
+        if collector.last_written.is_none() {
+            self.delete_unused_collectors(times.read_at).await?;
+        }
+        if let Some(deliveries) = &tables.deliveries {
+            self.drop_obsolete_paths(name, listeners, deliveries, times.sent_at)
+                .await?;
+        }
+        self.put_listeners(name, own_period, listeners).await?;
+        self.adopt_orphaned_hosts(name, &tables.orphans, listeners, times.sent_at)
+            .await?;
+        let period =
+            |host: &str, path: &str| period_for_host(listeners, &collector.host, host, path);
+        self.put_silence(&tables.overdue, period, times.sent_at, times.stored_through)
+            .await?;
+        self.correct_future_times(collector.last_written).await?;
+        Ok(())
     }
 
     /// Records the collector's refusals, whose ages refer to `read_at`, and when a host's silence can next be proven.
@@ -364,8 +401,10 @@ impl Transaction {
         for (host, reason, age) in &collector.refused_hosts {
             receptions.record_refusal(host, time_before(read_at, *age), reason);
         }
-        let remaining = |end: i64| Duration::from_micros((end - self.now).try_into().unwrap_or(0));
-        collector.silence_due_in = receptions.imminent_timeout(self.now).map(remaining);
+        collector.silence_due_in = receptions.imminent_timeout(self.now).map(|timeout_at| {
+            let remaining_micros = u64::try_from(timeout_at - self.now).unwrap_or(0);
+            Duration::from_micros(remaining_micros)
+        });
         receptions.prune_and_summarize(self.now)
     }
 
@@ -393,19 +432,24 @@ impl Transaction {
 
     /// Whether the database has lost the collector's last heartbeat, in which case it may have lost readings too. This
     /// happens after a restore or a failover to a lagging replica. The heartbeat is read again here, because it may
-    /// have been lost since `previous` was read.
+    /// have been lost since `sent_at_before_lock` was read.
     async fn is_rolled_back(
         &mut self,
         collector: &ListeningCollector,
-        previous: Option<i64>,
+        sent_at_before_lock: Option<i64>,
     ) -> Result<bool, StoreError> {
         let operation = "failed to read the previous collector heartbeat";
         let text = "SELECT collector, sent_at FROM ha_collector WHERE collector = ?";
         let values = values![&collector.name];
         let rows: Vec<(String, i64)> = self.session.fetch_all(operation, text, values).await?;
-        let current = rows.first().map(|(_, sent_at)| *sent_at);
-        // `None` sorts first, so a missing row counts as older than any written heartbeat.
-        Ok(previous.min(current) < collector.last_written)
+        let sent_at_under_lock = rows.first().map(|(_, sent_at)| *sent_at);
+        let Some(last_written) = collector.last_written else {
+            // This process has written no heartbeat that could be lost.
+            return Ok(false);
+        };
+        let lacks_last_heartbeat =
+            |stored: Option<i64>| stored.is_none_or(|sent_at| sent_at < last_written);
+        Ok(lacks_last_heartbeat(sent_at_before_lock) || lacks_last_heartbeat(sent_at_under_lock))
     }
 
     /// Deletes the collectors that own no host and have sent no heartbeat for a day, and their listening periods.
@@ -423,14 +467,14 @@ impl Transaction {
 
     /// Drops idle paths that the hosts no longer use, or that now deliver to another collector, as when a virtual IP
     /// address has moved.
-    async fn drop_moved_paths(
+    async fn drop_obsolete_paths(
         &mut self,
         collector: &str,
         listeners: &mut BTreeMap<String, Listener>,
         deliveries: &BTreeMap<String, i64>,
         sent_at: i64,
     ) -> Result<(), StoreError> {
-        let newest = deliveries.values().max().copied().unwrap_or(sent_at);
+        let newest_delivery = deliveries.values().max().copied().unwrap_or(sent_at);
         let is_obsolete = |path: &String, listener: &mut Listener| {
             if !listener.is_remote || !listener.is_idle(sent_at) {
                 return false;
@@ -439,7 +483,7 @@ impl Transaction {
             let Some(&delivered_at) = deliveries.get(path) else {
                 return true;
             };
-            let is_unused = newest - listener.received_at > RETENTION_MICROS;
+            let is_unused = newest_delivery - listener.received_at > RETENTION_MICROS;
             // The database has a much later reading from this path than this collector has, so another one received it.
             let delivers_elsewhere = delivered_at > listener.received_at + listener.timeout;
             is_unused || delivers_elsewhere
@@ -484,12 +528,13 @@ impl Transaction {
         listeners: &BTreeMap<String, Listener>,
         sent_at: i64,
     ) -> Result<(), StoreError> {
-        let is_working = |listener: &Listener| {
-            listener.is_remote && sent_at - listener.period.until <= listener.timeout
+        let is_receiving = |listener: &Listener| {
+            let interrupted_for = sent_at - listener.period.until;
+            listener.is_remote && interrupted_for <= listener.timeout
         };
         let agents = self.layout.name("ha_observer");
         for (stopped, path) in orphans {
-            if listeners.get(path).is_some_and(is_working) {
+            if listeners.get(path).is_some_and(is_receiving) {
                 let text = AssertSqlSafe(format!(
                     "UPDATE {agents} AS ha_observer SET collector = ? WHERE collector = ? \
                      AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_LAST_READING} AND path = ?)"
@@ -553,7 +598,7 @@ fn period_for_host(
 
 /// The path that stands for the whole collector in `ha_collector`: the one with the most recent traffic from other
 /// machines.
-fn best_listener(listeners: &BTreeMap<String, Listener>) -> Option<&Listener> {
+fn main_listener(listeners: &BTreeMap<String, Listener>) -> Option<&Listener> {
     listeners
         .values()
         .max_by_key(|listener| (listener.is_remote, listener.period.until, listener.hosts))

@@ -1,8 +1,8 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
 //!
-//! A host is *overdue* if none of its readings has arrived within its timeout. Its silence is *proven* if a collector
-//! was listening for that long on one of its paths, and no collector received anything; see
-//! [`crate::plan::liveness::silence`].
+//! A host is *overdue* if none of its readings has arrived within its timeout. A *path* is a publisher URL over which
+//! it reports. Its silence is *proven* if a collector was listening for that long on one of its paths, and no collector
+//! received anything; see [`crate::plan::liveness::silence`].
 
 use crate::error::StoreError;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
@@ -22,7 +22,7 @@ pub(crate) const LIVENESS: SqlTable = table(
 );
 
 /// An overdue host and one of the paths that it used until its last reading.
-pub(crate) struct Overdue {
+pub(crate) struct OverduePath {
     name: String,
     path: String,
     /// When the path last delivered a reading from the host.
@@ -30,28 +30,13 @@ pub(crate) struct Overdue {
     host: OverdueHost,
 }
 
-impl FromRow for Overdue {
+impl FromRow for OverduePath {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let name = row.read()?;
         let path = row.read()?;
         let delivered_at = row.read()?;
         let timeout = row.read()?;
-
-        // Any message counts as a sign that the host is running, even one that could not be used. The five times are
-        // those of its newest stored reading, of an unchanged frame that only a watermark records, of a reading with a
-        // wrong timestamp, of a refused or delayed message, and of a reading that arrived on this path but is not
-        // stored.
-        let received_at: Option<i64> = row.read()?;
-        let repeated_at: Option<i64> = row.read()?;
-        let clock_off_at: Option<i64> = row.read()?;
-        let unusable_at: Option<i64> = row.read()?;
-        let unstored_at: Option<i64> = row.read()?;
-        let last_seen = received_at
-            .max(repeated_at)
-            .max(clock_off_at)
-            .max(unusable_at)
-            .max(unstored_at);
-
+        let last_seen = read_last_seen(row)?;
         let silent_since: Option<i64> = row.read()?;
         let silent_until: Option<i64> = row.read()?;
         let proof = match (silent_since, silent_until) {
@@ -59,11 +44,11 @@ impl FromRow for Overdue {
             _ => None,
         };
         let host = OverdueHost {
-            last_seen: last_seen.unwrap_or_default(),
+            last_seen,
             timeout,
             proof,
         };
-        Ok(Overdue {
+        Ok(OverduePath {
             name,
             path,
             delivered_at,
@@ -72,30 +57,50 @@ impl FromRow for Overdue {
     }
 }
 
-/// The hosts that are overdue `now`, in order, once for each of their paths.
+/// Reads five times at which a host may have been seen, and returns the latest. Any message shows that the host is
+/// running, even one that could not be used.
+fn read_last_seen(row: &mut SqlRow<'_>) -> Result<i64, StoreError> {
+    let stored_reading_at: Option<i64> = row.read()?;
+    let unchanged_repeat_at: Option<i64> = row.read()?;
+    let wrong_timestamp_at: Option<i64> = row.read()?;
+    let refused_or_delayed_at: Option<i64> = row.read()?;
+    let unstored_reading_at: Option<i64> = row.read()?;
+    let latest = stored_reading_at
+        .max(unchanged_repeat_at)
+        .max(wrong_timestamp_at)
+        .max(refused_or_delayed_at)
+        .max(unstored_reading_at);
+    Ok(latest.unwrap_or_default())
+}
+
+/// The hosts that are overdue `now`, sorted by name, once for each of their paths.
 pub(crate) async fn overdue_hosts(
     session: &mut DbSession,
     search: &mut OverdueSearch,
     now: i64,
-) -> Result<Vec<Overdue>, StoreError> {
-    // A watermark records a range of arrival times for unchanged frames. The oldest time decides whether a host is
-    // overdue. The host's silence, however, can only have begun after the newest time.
-    let latest = match search.prepare(session, now).await? {
+) -> Result<Vec<OverduePath>, StoreError> {
+    // In the quiet layout, the database knows only a range of times in which a host last repeated its readings. The
+    // start of the range decides whether the host is overdue, but its silence can only have begun after the end.
+    let last_repeat = match search.prepare(session, now).await? {
         Layout::Quiet => {
             quiet_views::max_over_host_paths(session.engine(), LAST_REPEAT_LATEST, "agent")
         }
         Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
     };
-    // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
+    // The conditions select, in this order:
+    // 1. the hosts that exceed even the shortest possible timeout, which avoids the joins for nearly all others;
+    // 2. those that exceed their own timeout;
+    // 3. the paths that they still used within one timeout of their last reading.
     let text = format!(
-        "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, {latest}, agent.clock_off_at, \
-         liveness.unusable_at, CASE WHEN (path.epoch, path.seq) > (agent.epoch, agent.seq) THEN path.received_at END, \
+        "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, {last_repeat}, \
+         agent.clock_off_at, liveness.unusable_at, \
+         CASE WHEN (path.epoch, path.seq) > (agent.epoch, agent.seq) THEN path.received_at END, \
          liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
          LEFT JOIN ha_path AS path ON path.observer = agent.observer \
          WHERE agent.received_at < ? - {TIMEOUT_MICROS_MIN} AND agent.received_at + {TIMEOUT} < ? \
          AND path.received_at >= agent.received_at - {TIMEOUT}"
     );
-    let mut hosts: Vec<Overdue> = search.fetch(session, text, values![now, now]).await?;
+    let mut hosts: Vec<OverduePath> = search.fetch(session, text, values![now, now]).await?;
     hosts.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(hosts)
 }
@@ -103,11 +108,13 @@ pub(crate) async fn overdue_hosts(
 impl Transaction {
     /// Records which overdue hosts sent unusable messages, and proves the silence of the others.
     ///
-    /// `period` returns this collector's listening period for a host and path.
+    /// `listening_period(host, path)` returns when this collector was able to receive from a host on a path. `sent_at`
+    /// is the time of its latest heartbeat. All other collectors have stored what they received before
+    /// `stored_through`.
     pub(crate) async fn put_silence(
         &mut self,
-        overdue: &[Overdue],
-        period: impl Fn(&str, &str) -> Option<Period>,
+        overdue: &[OverduePath],
+        listening_period: impl Fn(&str, &str) -> Option<Period>,
         sent_at: i64,
         stored_through: i64,
     ) -> Result<(), StoreError> {
@@ -117,7 +124,7 @@ impl Transaction {
             // A path may have delivered a frame that the collector that owns the host has not stored yet, so use the
             // latest arrival on any path.
             let newest = paths.iter().max_by_key(|row| row.host.last_seen);
-            let Some(Overdue { name, host, .. }) = newest else {
+            let Some(OverduePath { name, host, .. }) = newest else {
                 continue;
             };
             let receptions = self.receptions.lock();
@@ -127,7 +134,7 @@ impl Transaction {
                 .filter(|row| {
                     !receptions.reached_another_collector(name, &row.path, row.delivered_at)
                 })
-                .filter_map(|row| period(name, &row.path));
+                .filter_map(|row| listening_period(name, &row.path));
             if let Some((at, reason)) = receptions.last_unusable_message(name)
                 && at > host.last_seen
             {

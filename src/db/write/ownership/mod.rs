@@ -25,35 +25,36 @@ use crate::plan::seq_set::SeqSet;
 use crate::session::{FromRow, SqlRow, UpdateClauses, values};
 
 impl Transaction {
-    /// Makes this collector the owner of the rows' hosts. A host stays with its current owner if none of its rows needs
-    /// to be stored (see [`is_dispensable`]). The rows of such hosts are removed from `rows`, and their number is
-    /// returned.
+    /// Makes this collector the owner of the rows' hosts. A host stays with its current owner if all its rows can be
+    /// left to that owner. Those rows are removed from `rows`, and their number is returned.
     pub(super) async fn claim_hosts_or_drop_copies(
         &mut self,
         rows: &mut Vec<Row<'_>>,
     ) -> Result<usize, StoreError> {
-        let datagrams = rows.iter().filter(|row| is_datagram(row));
-        self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
+        if self.other_collector_has_written && shows_backlog(rows, self.now) {
+            self.has_backlog = true;
+        }
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
         let mut foreign = self.find_foreign_hosts(hosts).await?;
+
         // A single row that the owner lacks makes this collector store all rows of its host.
-        let claimed: HashSet<&str> = rows
+        let hosts_to_store: HashSet<&str> = rows
             .iter()
-            .filter(|row| !is_dispensable(row, &foreign, self.is_overloaded))
+            .filter(|row| !can_leave_to_owner(row, &foreign, self.is_overloaded))
             .filter_map(|row| Some(row.reading?.observer))
             .collect();
-        let is_left_to_owner = |row: &mut Row<'_>| {
+        let is_copy = |row: &mut Row<'_>| {
             row.reading
-                .is_some_and(|reading| !claimed.contains(reading.observer))
+                .is_some_and(|reading| !hosts_to_store.contains(reading.observer))
         };
-        let copies: Vec<Row<'_>> = rows.extract_if(.., is_left_to_owner).collect();
-        foreign.retain(|host, _| claimed.contains(host.as_str()));
+        let copies: Vec<Row<'_>> = rows.extract_if(.., is_copy).collect();
         // The arrival of a discarded copy still shows that its host is not silent.
         let arrivals = copies
             .iter()
             .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
         self.record_arrivals(arrivals.collect()).await?;
 
+        foreign.retain(|host, _| hosts_to_store.contains(host.as_str()));
         self.take_over(distinct(foreign.keys().map(String::as_str)))
             .await?;
         Ok(copies.len())
@@ -81,30 +82,30 @@ impl Transaction {
         Ok(())
     }
 
-    /// Notes a backlog if many readings have waited long while another collector is writing.
-    fn observe_backlog(&mut self, arrivals: impl Iterator<Item = i64>) {
-        let late = arrivals.filter(|at| self.now - at > BACKLOG_AGE_MICROS);
-        self.has_backlog |= self.other_collector_has_written && late.count() >= BACKLOG_READINGS;
-    }
-
     /// Records that readings arrived on these paths, without storing them.
     pub(super) async fn record_arrivals(
         &mut self,
         arrivals: Vec<(&str, AgentReading<'_>)>,
     ) -> Result<(), StoreError> {
-        let mut paths = BTreeMap::new();
+        let mut newest_by_path = BTreeMap::new();
         for (path, reading) in arrivals {
             self.receptions.lock().record(path, &reading, self.now);
-            let newest = paths.entry((reading.observer, path)).or_insert(reading);
+            let newest = newest_by_path
+                .entry((reading.observer, path))
+                .or_insert(reading);
             if reading.order > newest.order {
                 *newest = reading;
             }
         }
-        self.put_path_rows(paths.iter().map(|((_, path), newest)| (*path, newest)))
-            .await
+        self.put_path_rows(
+            newest_by_path
+                .iter()
+                .map(|((_, path), newest)| (*path, newest)),
+        )
+        .await
     }
 
-    /// Returns those of the hosts that another collector owns, and removes them from the cache.
+    /// Returns those of the hosts that another collector owns. The cache drops them, and notes the others as owned.
     pub(super) async fn find_foreign_hosts(
         &mut self,
         hosts: impl Iterator<Item = &str>,
@@ -147,10 +148,18 @@ impl Transaction {
     }
 }
 
-/// Whether the host's owner has stored this row, or under overload is likely to have its own copy. RabbitMQ delivers
-/// each message to only one collector. A shutdown never counts, because it also ends this collector's expectation of
-/// further readings.
-fn is_dispensable(
+/// Whether many datagrams among the rows have waited for seconds.
+fn shows_backlog(rows: &[Row<'_>], now: i64) -> bool {
+    let late_readings = rows
+        .iter()
+        .filter(|row| is_datagram(row))
+        .filter_map(Row::live)
+        .filter(|reading| now - reading.received_at > BACKLOG_AGE_MICROS);
+    late_readings.count() >= BACKLOG_READINGS
+}
+
+/// Whether this collector may discard a row, because another collector owns its host and takes care of it.
+fn can_leave_to_owner(
     row: &Row<'_>,
     foreign: &HashMap<String, ForeignHost>,
     is_overloaded: bool,
@@ -161,12 +170,15 @@ fn is_dispensable(
     let Some(host) = foreign.get(reading.observer) else {
         return false;
     };
+    // This collector must process a shutdown itself, so that it stops expecting readings from the host.
     if row.received.meter.name == *meters::SHUTDOWN.name {
         return false;
     }
     if host.has_stored(reading.order) {
         return true;
     }
+    // Under overload, trust that the owner has received its own copy. That is plausible only for a datagram, because
+    // RabbitMQ delivers each message to only one collector.
     is_overloaded && is_datagram(row) && host.keeps_up_with(&reading)
 }
 

@@ -158,7 +158,8 @@ impl Transaction {
         }
         // If the closed rows do not explain the difference, others were deleted.
         let expected = self.expected_watermarks().unwrap_or_default();
-        if !expected.contains(&stored) {
+        let counts_match = expected.contains(&stored);
+        if !counts_match {
             self.revoke_deleted(stored.id).await?;
         }
         Ok(())
@@ -209,8 +210,8 @@ impl Transaction {
         self.delete_registrations(&obsolete_keys).await
     }
 
-    /// Stores the history of the kept frames, and records their sequence numbers and keys. Returns the number of
-    /// samples. A host's owner does this, and another collector only if the owner has not.
+    /// Stores the history of the kept frames, and records their sequence numbers and authentication keys. Returns the
+    /// number of samples. A host's owner does this, and another collector only if the owner has not.
     async fn put_due_samples(&mut self, report: &mut StoreReport) -> Result<usize, StoreError> {
         let hosts = self.quiet_frames.lock().hosts_with_due_samples();
         let foreign = self
@@ -224,40 +225,62 @@ impl Transaction {
             .filter(|host| foreign.contains_key(*host))
             .collect();
         self.take_over(taken_over).await?;
-        self.read_states(names).await?;
+        self.load_states(names).await?;
 
-        let frames = || due.iter().flat_map(|(_, samples)| &samples.frames);
-        let readings: Vec<Received> = frames().flat_map(|frame| frame.readings()).collect();
-        let messages: Vec<&Received> = readings.iter().collect();
-        let mut ignored_refusals = Vec::new();
-        let rows = rows::rows_of(&messages, &mut ignored_refusals);
         let epochs = due
             .iter()
             .map(|(host, samples)| (*host, samples.epoch))
             .collect();
         // A window is the deduplication record of one epoch: the sequence numbers that are already stored.
-        let mut windows = self.load_windows(epochs).await?;
-        let mut samples: Vec<&Row<'_>> = Vec::new();
-        for row in &rows {
-            if self.select_and_note_sample(row, &windows) {
-                samples.push(row);
+        let windows = self.load_windows(epochs).await?;
+        let sample_count = self.put_due_history(&due, &windows).await?;
+        self.put_due_seqs(&due, windows, report).await?;
+        self.put_key_uses(key_uses(&due)).await?;
+        Ok(sample_count)
+    }
+
+    /// Stores those readings of the due frames that downsampling selects, and returns their number.
+    async fn put_due_history(
+        &mut self,
+        due: &[(&str, DueSamples)],
+        windows: &Windows<'_>,
+    ) -> Result<usize, StoreError> {
+        let mut readings: Vec<Received> = Vec::new();
+        for (_, samples) in due {
+            for frame in &samples.frames {
+                readings.extend(frame.readings());
             }
         }
-        self.put_history(&samples).await?;
+        let messages: Vec<&Received> = readings.iter().collect();
+        let mut ignored_refusals = Vec::new();
+        let rows = rows::rows_of(&messages, &mut ignored_refusals);
+        let mut selected: Vec<&Row<'_>> = Vec::new();
+        for row in &rows {
+            if self.select_and_note_sample(row, windows) {
+                selected.push(row);
+            }
+        }
+        self.put_history(&selected).await?;
+        Ok(selected.len())
+    }
 
+    /// Adds the sequence numbers of the kept frames to their windows, so that later copies count as duplicates.
+    async fn put_due_seqs<'h>(
+        &mut self,
+        due: &[(&'h str, DueSamples)],
+        mut windows: Windows<'h>,
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
         let mut changed = Vec::new();
-        for (host, samples) in &due {
-            if let Some(Some(mut window)) = windows.remove(&(*host, samples.epoch)) {
+        for (host, samples) in due {
+            let key = (*host, samples.epoch);
+            if let Some(mut window) = windows.remove(&key).flatten() {
                 window.seen.merge(&samples.seqs);
                 report.closed_gaps += window.seen.close_gaps(MAX_GAPS);
-                changed.push(((*host, samples.epoch), window));
+                changed.push((key, window));
             }
         }
-        self.put_changed_windows(changed).await?;
-        let uses =
-            frames().filter_map(|frame| Some((frame.observer.as_str(), key_number(frame.proof)?)));
-        self.put_key_uses(uses.collect()).await?;
-        Ok(samples.len())
+        self.put_changed_windows(changed).await
     }
 
     /// Takes the history that this collector must store now. `foreign` has the hosts that other collectors own.
@@ -269,19 +292,14 @@ impl Transaction {
         let mut due = Vec::new();
         for host in hosts {
             let owner = foreign.get(host);
-            let is_done =
-                |samples: &DueSamples| owner.is_some_and(|owner| owner_has_covered(owner, samples));
-            let is_left_to_owner = |samples: &DueSamples| {
-                owner.is_some()
-                    && !is_done(samples)
-                    && (0..OWNER_WAIT_MICROS).contains(&(self.now - samples.since))
-            };
-            let taken = self
+            let action = |samples: &DueSamples| due_action(samples, owner, self.now);
+            // Claimed samples leave memory at the commit, whether they are stored or discarded.
+            let claimed = self
                 .quiet_frames
                 .lock()
-                .claim_due_samples(host, is_left_to_owner);
-            if let Some(samples) = taken
-                && !is_done(&samples)
+                .claim_due_samples(host, |samples| action(samples) == DueAction::WaitForOwner);
+            if let Some(samples) = claimed
+                && action(&samples) == DueAction::Store
             {
                 due.push((host.as_str(), samples));
             }
@@ -340,6 +358,43 @@ fn count_readings(publication: &Publication) -> StoreReport {
 /// be unpredictable. A short one keeps the statements short.
 fn new_watermark_id() -> i64 {
     i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default()
+}
+
+/// Each host with the number of the key that authenticated its due frames.
+fn key_uses<'d>(due: &'d [(&str, DueSamples)]) -> Vec<(&'d str, u32)> {
+    let mut uses = Vec::new();
+    for frame in due.iter().flat_map(|(_, samples)| &samples.frames) {
+        if let Some(number) = key_number(frame.proof) {
+            uses.push((frame.observer.as_str(), number));
+        }
+    }
+    uses
+}
+
+/// What this collector does with a host's history samples that are due.
+#[derive(PartialEq, Eq)]
+enum DueAction {
+    Store,
+    /// Keep them in memory, and decide again in the next publication.
+    WaitForOwner,
+    Discard,
+}
+
+/// Decides about a host's due samples. `other_owner` is None unless another collector owns the host.
+fn due_action(samples: &DueSamples, other_owner: Option<&ForeignHost>, now: i64) -> DueAction {
+    let Some(owner) = other_owner else {
+        return DueAction::Store;
+    };
+    if owner_has_covered(owner, samples) {
+        return DueAction::Discard;
+    }
+    // The time is negative if the clock was set back, which must not prolong the wait.
+    let waited_micros = now - samples.since;
+    if (0..OWNER_WAIT_MICROS).contains(&waited_micros) {
+        DueAction::WaitForOwner
+    } else {
+        DueAction::Store
+    }
 }
 
 /// Whether a host's owner has recorded the sequence numbers up to these samples, or stores another epoch.

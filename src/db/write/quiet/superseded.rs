@@ -37,22 +37,24 @@ impl Transaction {
         }
         let hosts = distinct(
             rows.iter()
-                .filter_map(|row| Some(shareable_reading(row)?.observer)),
+                .filter_map(|row| Some(registrable_reading(row)?.observer)),
         );
         let mut registered = self.read_stored_hosts(&hosts).await?;
         registered.retain(|_, host| !host.rows.is_empty());
         for row in rows {
-            if shareable_reading(row).is_none() {
+            if registrable_reading(row).is_none() {
                 continue;
             }
             let Some(reading) = &mut row.reading else {
                 continue;
             };
+            // If earlier frames were dropped from memory, this keeps the gap from looking like an outage of the host.
             reading.unbroken_since = self.quiet_frames.lock().start_of_unchanged_run(
                 row.received,
                 reading,
                 self.clock(),
             );
+            // A replay keeps the arrival time of the original, or it would make a dead host look alive.
             if let Some(host) = registered.get(reading.observer)
                 && let Some(at) = host.original_arrival_of_replay(reading)
             {
@@ -70,34 +72,29 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Result<(), StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
-        self.read_states(observers_of(&new)).await?;
-        // `copies` has the batch indexes of the duplicates, and `moved` the states that this batch updates.
-        let mut copies = HashSet::default();
-        let mut moved = HashSet::default();
+        self.load_states(observers_of(&new)).await?;
+        let mut copy_indexes = HashSet::default();
+        let mut updated_states = HashSet::default();
         for RegisteredRow { row, reading, host } in new {
             let key = StateKey::of(row, &reading);
             let Some(state) = self.state_before(key, &reading) else {
                 continue;
             };
-            // A volatile meter has another value in every poll, without that meaning a change.
-            let is_unchanged =
-                !state.run.differs_from(&reading) || meter_properties::of(key.meter).is_volatile;
-            let repeats_state = state.run.order.epoch == reading.order.epoch && is_unchanged;
             // Once a reading of this batch has updated the state, the registrations no longer describe it.
-            let is_copy = repeats_state
-                && !moved.contains(&key)
+            let is_copy = !updated_states.contains(&key)
+                && repeats_state(&reading, key.meter, state)
                 && repeats_of(&host.rows, state.run.order)
                     .is_some_and(|repeated| repeated.already_counts(&reading, self.now));
             if is_copy {
-                copies.insert(row.index);
+                copy_indexes.insert(row.index);
             } else {
-                moved.insert(key);
+                updated_states.insert(key);
             }
         }
         deduplicated.duplicates.extend(
             deduplicated
                 .new
-                .extract_if(.., |row| copies.contains(&row.index)),
+                .extract_if(.., |row| copy_indexes.contains(&row.index)),
         );
         Ok(())
     }
@@ -111,11 +108,11 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Result<HashSet<StateKey<'a>>, StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
-        self.read_states(observers_of(&new)).await?;
+        self.load_states(observers_of(&new)).await?;
 
-        let mut closed: Vec<&StoredRegistration> = Vec::new();
+        let mut to_close: Vec<&StoredRegistration> = Vec::new();
         let mut visited = HashSet::default();
-        let mut advanced = HashSet::default();
+        let mut caught_up = HashSet::default();
         for RegisteredRow { row, reading, host } in &new {
             let key = StateKey::of(row, reading);
             let Some(state) = self.state_before(key, reading) else {
@@ -126,34 +123,39 @@ impl Transaction {
                 continue;
             }
             let stored_order = state.run.order;
-            closed.extend(
-                host.rows
-                    .iter()
-                    .filter(|row| row.is_open && row.covers(stored_order)),
-            );
+            to_close.extend(open_registrations(host).filter(|open| open.covers(stored_order)));
             if let Some(repeated) = self.known_repeats(stored_order, reading, host) {
                 let state = repeated.apply(state.clone(), reading);
                 self.cache.set_state(key, state);
-                advanced.insert(key);
-            }
-        }
-        for of_host in new.chunk_by(|a, b| a.reading.observer == b.reading.observer) {
-            if let Some(newest) = of_host.last() {
-                closed.extend(
-                    self.end_earlier_epochs(&newest.reading, newest.host)
-                        .await?,
-                );
+                caught_up.insert(key);
             }
         }
 
+        // A reading from a new epoch, that is, from a restarted agent, also ends the registrations of earlier epochs.
+        for of_host in new.chunk_by(|a, b| a.reading.observer == b.reading.observer) {
+            let Some(newest) = of_host.last() else {
+                continue;
+            };
+            let epoch = newest.reading.order.epoch;
+            let of_earlier_epochs: Vec<&StoredRegistration> = open_registrations(newest.host)
+                .filter(|open| open.key.epoch < epoch)
+                .collect();
+            let is_epoch_new = newest.host.epoch.is_none_or(|stored| stored < epoch);
+            if is_epoch_new || !of_earlier_epochs.is_empty() {
+                self.record_end_of_previous_epoch(&newest.reading, newest.host)
+                    .await?;
+            }
+            to_close.extend(of_earlier_epochs);
+        }
+
         // A registration covers several states, and is closed only once.
-        closed.sort_by_key(|row| {
+        to_close.sort_by_key(|row| {
             let key = &row.key;
             (&key.observer, key.epoch, key.first_seq, key.watermark)
         });
-        closed.dedup_by_key(|row| &row.key);
-        self.close_registrations(&closed).await?;
-        Ok(advanced)
+        to_close.dedup_by_key(|row| &row.key);
+        self.close_registrations(&to_close).await?;
+        Ok(caught_up)
     }
 
     /// Until when and how often a stored reading was repeated, as far as is known when the reading `next` is stored.
@@ -197,6 +199,7 @@ impl Transaction {
             let Some((key, seqs)) = self.kept_frame_of_period(row, registered) else {
                 return true;
             };
+            // The cache shows what is stored, while `windows` has what this batch will store.
             let is_frame_recorded = self
                 .cache
                 .window(key)
@@ -206,8 +209,8 @@ impl Transaction {
                     window.seen.insert(seq.unsigned_abs());
                 }
             }
-            let history = meter_properties::of(&row.received.meter.name).history;
-            let is_periodic = matches!(history, History::Regular | History::Sparse);
+            let policy = meter_properties::of(&row.received.meter.name).history;
+            let is_periodic = matches!(policy, History::Regular | History::Sparse);
             let is_redundant = is_frame_recorded && is_periodic;
             !is_redundant
         });
@@ -219,7 +222,7 @@ impl Transaction {
         row: &Row<'a>,
         registered: &RegisteredHosts,
     ) -> Option<(EpochKey<'a>, RangeInclusive<i64>)> {
-        let reading = shareable_reading(row)?;
+        let reading = registrable_reading(row)?;
         if !registered.contains_key(reading.observer) {
             return None;
         }
@@ -230,54 +233,66 @@ impl Transaction {
         Some(((reading.observer, reading.order.epoch), seqs))
     }
 
-    /// Returns the open registrations of the epochs before a reading's. Records when the latest of those epochs was
-    /// last seen, which tells a restarted agent from a second one.
-    async fn end_earlier_epochs<'h>(
+    /// Records when the last epoch before the reading's was last seen, according to its registrations. That time
+    /// distinguishes a restarted agent from a second one with the same host name.
+    async fn record_end_of_previous_epoch(
         &mut self,
-        newest: &AgentReading<'_>,
-        host: &'h StoredHost,
-    ) -> Result<Vec<&'h StoredRegistration>, StoreError> {
-        let earlier = host
+        reading: &AgentReading<'_>,
+        host: &StoredHost,
+    ) -> Result<(), StoreError> {
+        let last_repeat = host
             .rows
             .iter()
-            .filter(|row| row.key.epoch < newest.order.epoch);
-        let open: Vec<&StoredRegistration> = earlier.clone().filter(|row| row.is_open).collect();
-        let has_just_ended = !open.is_empty() || host.epoch < Some(newest.order.epoch);
-        if has_just_ended
-            && let Some((epoch, at)) = earlier.map(|row| (row.key.epoch, row.latest)).max()
-        {
-            let text =
-                "UPDATE ha_seen SET seen_at = ? WHERE observer = ? AND epoch = ? AND seen_at < ?";
-            let values = values![at, newest.observer, epoch, at];
-            self.session
-                .run("failed to record the end of an agent's run", text, values)
-                .await?;
-        }
-        Ok(open)
+            .filter(|registration| registration.key.epoch < reading.order.epoch)
+            .map(|registration| (registration.key.epoch, registration.latest))
+            .max();
+        let Some((epoch, last_seen_at)) = last_repeat else {
+            return Ok(());
+        };
+        let text =
+            "UPDATE ha_seen SET seen_at = ? WHERE observer = ? AND epoch = ? AND seen_at < ?";
+        let values = values![last_seen_at, reading.observer, epoch, last_seen_at];
+        self.session
+            .run("failed to record the end of an agent's run", text, values)
+            .await?;
+        Ok(())
     }
 }
 
+fn open_registrations(host: &StoredHost) -> impl Iterator<Item = &StoredRegistration> {
+    host.rows.iter().filter(|registration| registration.is_open)
+}
+
+/// Whether a reading comes from the same run of the agent as the state, and has the same value.
+fn repeats_state(reading: &AgentReading<'_>, meter: &str, state: &KnownState) -> bool {
+    if state.run.order.epoch != reading.order.epoch {
+        return false;
+    }
+    // A volatile meter has another value in every poll, without that meaning a change.
+    !state.run.differs_from(reading) || meter_properties::of(meter).is_volatile
+}
+
 /// The row's reading, if it may update a state that a registration can cover.
-fn shareable_reading<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
+fn registrable_reading<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
     let reading = row.live()?;
     rounds::may_share(&row.received.meter.name).then_some(reading)
 }
 
-/// A shareable row of a host that has registrations.
+/// A row that may update a state of a host that has registrations.
 struct RegisteredRow<'r, 'a, 'h> {
     row: &'r Row<'a>,
     reading: AgentReading<'a>,
     host: &'h StoredHost,
 }
 
-/// The shareable rows of the hosts that have registrations, in each host's sequence order.
+/// The rows that registrations may concern, sorted by host and then by epoch and sequence number.
 fn registered_rows<'r, 'a, 'h>(
     rows: &'r [Row<'a>],
     registered: &'h RegisteredHosts,
 ) -> Vec<RegisteredRow<'r, 'a, 'h>> {
     let mut selected = Vec::new();
     for row in rows {
-        if let Some(reading) = shareable_reading(row)
+        if let Some(reading) = registrable_reading(row)
             && let Some(host) = registered.get(reading.observer)
         {
             selected.push(RegisteredRow { row, reading, host });

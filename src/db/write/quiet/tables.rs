@@ -3,6 +3,9 @@
 //! A *watermark* records when the unchanged frames of many hosts last arrived. A *registration* in `ha_steady` ties a
 //! stored frame of one host, its *base*, to a watermark. It is *open* while its collector keeps receiving that frame,
 //! and is *closed* when a newer reading replaces one of the frame's readings. See [`crate::plan::quiet`].
+//!
+//! A *frame* is a datagram with the readings of one poll, numbered `first_seq` to `last_seq`. Sequence numbers are
+//! divided into *blocks* of [`BLOCK_READINGS`], and a registration has one row for each block that its frame touches.
 
 use foldhash::HashMap;
 use sqlx::AssertSqlSafe;
@@ -54,7 +57,8 @@ impl Transaction {
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredHost>, StoreError> {
-        let text = "SELECT observer, epoch, received_at - observed_at, seq, observed_at FROM ha_observer_stored WHERE observer IN (*)";
+        let text = "SELECT observer, epoch, received_at - observed_at, seq, observed_at \
+             FROM ha_observer_stored WHERE observer IN (*)";
         let agents: Vec<AgentRow> = self
             .session
             .fetch_for(READ_OPERATION, text, vec![], hosts)
@@ -63,7 +67,7 @@ impl Transaction {
             .into_iter()
             .map(|AgentRow(name, host)| (name, host))
             .collect();
-        // A registration has one row per block of sequence numbers. The rows agree, so only the first one is read.
+        // The rows of a registration agree, so only that of its first block is read.
         let text = format!(
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
              mark.path, mark.believed_for, {LAST_REPEAT_EARLIEST}, {LAST_REPEAT_LATEST}, {REPEAT_COUNT} FROM {} \
@@ -170,23 +174,27 @@ impl Transaction {
     /// known to have repeated.
     pub(crate) async fn close_registrations(
         &mut self,
-        rows: &[&StoredRegistration],
+        registrations: &[&StoredRegistration],
     ) -> Result<(), StoreError> {
-        let rows = rows.iter().flat_map(|row| {
-            row.blocks().map(|block| RegistrationRow {
-                key: row.key.clone(),
-                block,
-                last_seq: row.last_seq,
-                received_at: Some(row.earliest),
-                polls: row.polls,
-                is_open: false,
-            })
-        });
-        let rows: Vec<_> = rows.map(|row| registration_row(&row)).collect();
+        let mut rows = Vec::new();
+        for registration in registrations {
+            for block in registration.blocks() {
+                rows.push(registration_row(&RegistrationRow {
+                    key: registration.key.clone(),
+                    block,
+                    last_seq: registration.last_seq,
+                    // The last repeat arrived between `earliest` and `latest`, so only the former is certain.
+                    received_at: Some(registration.earliest),
+                    polls: registration.polls,
+                    is_open: false,
+                }));
+            }
+        }
         self.session.put(&REGISTRATIONS, rows).await
     }
 
-    /// Makes all collectors look for new bases of these hosts, after some of their states were deleted.
+    /// Makes all collectors look for new bases of these hosts, after some of their states were deleted. A registration
+    /// for a whole path has no base, and stays open.
     pub(crate) async fn close_registrations_of(
         &mut self,
         hosts: &[&str],
@@ -202,27 +210,39 @@ impl Transaction {
 
     /// Deletes all rows of these registrations. Adjacent keys of the same host and epoch share a statement.
     pub(crate) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
-        let operation = "failed to delete outdated registrations";
         let is_same_epoch = |a: &RowKey, b: &RowKey| a.observer == b.observer && a.epoch == b.epoch;
-        for of_host in keys
-            .chunk_by(is_same_epoch)
-            .flat_map(|keys| keys.chunks(DELETE_CHUNK_SIZE))
-        {
-            let Some(first) = of_host.first() else {
-                continue;
-            };
-            let pairs = vec!["first_seq = ? AND watermark = ?"; of_host.len()].join(" OR ");
-            let text = AssertSqlSafe(format!(
-                "DELETE FROM ha_steady WHERE observer = ? AND epoch = ? AND ({pairs})"
-            ));
-            let mut values = values![&first.observer, first.epoch];
-            values.extend(
-                of_host
-                    .iter()
-                    .flat_map(|key| values![key.first_seq, key.watermark]),
-            );
-            self.session.run(operation, text, values).await?;
+        for of_epoch in keys.chunk_by(is_same_epoch) {
+            for chunk in of_epoch.chunks(DELETE_CHUNK_SIZE) {
+                self.delete_registrations_of_epoch(chunk).await?;
+            }
         }
+        Ok(())
+    }
+
+    /// Deletes registrations that all belong to one host and epoch, in one statement.
+    async fn delete_registrations_of_epoch(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
+        let Some(first) = keys.first() else {
+            return Ok(());
+        };
+        let any_key = vec!["first_seq = ? AND watermark = ?"; keys.len()].join(" OR ");
+        let text = AssertSqlSafe(format!(
+            "DELETE FROM ha_steady WHERE observer = ? AND epoch = ? AND ({any_key})"
+        ));
+        let mut values = values![&first.observer, first.epoch];
+        for key in keys {
+            values.extend(values![key.first_seq, key.watermark]);
+        }
+        let operation = "failed to delete outdated registrations";
+        self.session.run(operation, text, values).await?;
+        Ok(())
+    }
+
+    /// Deletes the watermarks that have no registration, and have not advanced for [`UNUSED_MICROS`].
+    async fn delete_unused_watermarks(&mut self) -> Result<(), StoreError> {
+        let text = "DELETE FROM ha_watermark WHERE newest < ? \
+             AND NOT EXISTS (SELECT 1 FROM ha_steady WHERE watermark = ha_watermark.id)";
+        let values = values![self.now - UNUSED_MICROS];
+        self.session.run(WATERMARKS.operation, text, values).await?;
         Ok(())
     }
 
@@ -233,15 +253,7 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         // Only a new watermark makes the table grow, so that is when the unused ones are deleted.
         if !publication.created.is_empty() {
-            let text = "DELETE FROM ha_watermark WHERE newest < ? \
-                 AND NOT EXISTS (SELECT 1 FROM ha_steady WHERE watermark = ha_watermark.id)";
-            self.session
-                .run(
-                    WATERMARKS.operation,
-                    text,
-                    values![self.now - UNUSED_MICROS],
-                )
-                .await?;
+            self.delete_unused_watermarks().await?;
         }
         let created = publication.created.iter().map(|watermark| {
             let bounds = watermark.bounds.unwrap_or_default();

@@ -44,8 +44,9 @@ impl Transaction {
             .collect())
     }
 
-    /// Rebuilds the instance lists that are not cached. Reading the rows is far cheaper than writing them again.
-    pub(crate) async fn read_instance_lists(
+    /// Loads the hosts' lists of instances into the cache, unless they are there. An unchanged list need not be written
+    /// again, which saves far more than reading it costs.
+    pub(crate) async fn load_instance_lists(
         &mut self,
         mut hosts: Vec<&str>,
     ) -> Result<(), StoreError> {
@@ -74,57 +75,80 @@ impl Transaction {
 
     /// Loads these observers' shared rounds into the cache, along with the states that may share a round. Observers
     /// that are already cached are skipped.
-    pub(crate) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
-        let is_read = |observer: &&str| {
+    pub(crate) async fn load_states(&mut self, mut observers: Vec<&str>) -> Result<(), StoreError> {
+        observers.retain(|observer| {
             let cached = self.cache.observer(observer);
-            cached.is_some_and(|cached| cached.is_read)
-        };
-        unread.retain(|observer| !is_read(observer));
+            cached.is_none_or(|cached| !cached.are_states_loaded)
+        });
+        // The rounds come first, because they are applied to the states.
+        self.load_shared_rounds(&observers).await?;
+        self.load_shareable_states(&observers).await?;
+        for observer in observers {
+            self.cache.observer_mut(observer).are_states_loaded = true;
+        }
+        Ok(())
+    }
+
+    async fn load_shared_rounds(&mut self, observers: &[&str]) -> Result<(), StoreError> {
         let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
         let shared_rounds: Vec<(&&str, NumberedRound)> = self
             .session
-            .find(&SHARED_ROUNDS, columns, &unread, observer_key)
+            .find(&SHARED_ROUNDS, columns, observers, observer_key)
             .await?;
         for (observer, NumberedRound(number, round)) in shared_rounds {
             let cached = self.cache.observer_mut(observer);
             cached.rounds.insert(number, round);
         }
+        Ok(())
+    }
+
+    async fn load_shareable_states(&mut self, observers: &[&str]) -> Result<(), StoreError> {
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
         let states = self.layout.table(&STATES);
         let may_share = rounds::may_share_condition();
-        let state_rows: Vec<(&&str, OwnRow)> = self
+        let rows: Vec<(&&str, StateRow)> = self
             .session
-            .find_where(&states, &columns, &may_share, &unread, observer_key)
+            .find_where(&states, &columns, &may_share, observers, observer_key)
             .await?;
-        for (observer, OwnRow(meter, resource_id, row_state)) in state_rows {
-            // A state's round may be newer than its own row.
-            let cached = self.cache.observer(observer);
-            let round = row_state
-                .round_position
-                .and_then(|at| cached?.rounds.get(&at.round));
-            let state = round
-                .and_then(|round| round.apply_to(&row_state))
-                .unwrap_or(row_state);
+        for (observer, row) in rows {
             let key = StateKey {
                 observer,
-                meter: &meter,
-                resource_id: &resource_id,
+                meter: &row.meter,
+                resource_id: &row.resource_id,
             };
+            let state = self.with_round_applied(observer, row.state);
             self.cache.set_state(key, state);
-        }
-        for observer in unread {
-            self.cache.observer_mut(observer).is_read = true;
         }
         Ok(())
     }
+
+    /// Brings a state from its own row up to date with its cached round, which may have recorded newer polls.
+    fn with_round_applied(&self, observer: &str, state: KnownState) -> KnownState {
+        if let Some(position) = state.round_position
+            && let Some(cached) = self.cache.observer(observer)
+            && let Some(round) = cached.rounds.get(&position.round)
+            && let Some(newer) = round.apply_to(&state)
+        {
+            return newer;
+        }
+        state
+    }
 }
 
-/// A state's meter, resource and the content of its own row.
-struct OwnRow(String, String, KnownState);
+/// A row of `ha_state`.
+struct StateRow {
+    meter: String,
+    resource_id: String,
+    state: KnownState,
+}
 
-impl FromRow for OwnRow {
+impl FromRow for StateRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        Ok(OwnRow(row.read()?, row.read()?, KnownState::from_row(row)?))
+        Ok(StateRow {
+            meter: row.read()?,
+            resource_id: row.read()?,
+            state: KnownState::from_row(row)?,
+        })
     }
 }
 
@@ -133,6 +157,7 @@ impl FromRow for ListedState {
         let meter = row.read()?;
         let resource_id = row.read()?;
         let observed_at = row.read()?;
+        // An `instance.round` row reuses the columns `round_place` and `round_before` to record repeated polls.
         let advance: Option<i64> = row.read()?;
         let repeats: Option<i64> = row.read()?;
         Ok(ListedState {
@@ -182,7 +207,8 @@ impl FromRow for KnownState {
             _ => None,
         };
         let tags: Option<i64> = row.read()?;
-        // Treat the tags of a corrupt row as unknown, which forces a rewrite.
+        // `tags` is a hash of the state's metadata. Dropping it makes the next reading rewrite a row whose `paths` are
+        // corrupt.
         let tags = if paths.is_ok() { tags } else { None };
         Ok(KnownState {
             run,

@@ -20,8 +20,8 @@ use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
 use self::state_rows::{
-    change_row, confirmation_row, key_number, key_use_row, observer_key, observer_row, path_row,
-    round_row, sample_row, shared_round_row, state_row,
+    change_row, confirmation_row, instance_round_row, key_number, key_use_row, observer_key,
+    observer_row, path_row, sample_row, shared_round_row, state_row,
 };
 use super::report::StoreReport;
 use super::transaction::Transaction;
@@ -32,7 +32,7 @@ use crate::plan::batch::{
     Windows, distinct,
 };
 use crate::plan::instance_lists::{self, RepeatDetection};
-use crate::plan::rounds::{self, StoredIn, UpdatedState};
+use crate::plan::rounds::{self, SharedRound, StoredIn, UpdatedState};
 use crate::plan::rows::AgentReading;
 use crate::plan::state::identity::{
     self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch, Sighting,
@@ -40,7 +40,7 @@ use crate::plan::state::identity::{
 use crate::plan::state::instance_rounds::{self, InstanceRound};
 use crate::plan::state::probed_host;
 use crate::schema::layout::Layout;
-use crate::session::{OnConflict, SqlTable, UpdateClauses, table, values};
+use crate::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table, values};
 
 /// The newest reading of each observer, meter and resource, with the paths over which it was received. `>=` lets the
 /// same reading rewrite its row, which is how a copy from a second path adds that path.
@@ -51,15 +51,15 @@ pub(super) const STATES: SqlTable = table(
 );
 
 /// The table and error message for the update that confirms the instances listed by a complete round.
-const CONFIRMED: SqlTable = table(
+const STATES_TO_CONFIRM: SqlTable = table(
     "ha_state",
     "failed to refresh unchanged instance states",
     OnConflict::Fail,
 );
 
-/// The `SET` and `WHERE` clauses for [`CONFIRMED`]. The unary plus stops SQLite from using the meter index, which would
-/// scan the instances of all hosts.
-pub(crate) const CONFIRM: UpdateClauses<'static> = UpdateClauses {
+/// The `SET` and `WHERE` clauses for [`STATES_TO_CONFIRM`]. The unary plus stops SQLite from using the meter
+/// index, which would scan the instances of all hosts.
+pub(crate) const CONFIRM_INSTANCES: UpdateClauses<'static> = UpdateClauses {
     set: "confirmed_at = wanted.at",
     on: "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
@@ -67,14 +67,14 @@ pub(crate) const CONFIRM: UpdateClauses<'static> = UpdateClauses {
 
 /// The table and error message for the update that records a state's latest history sample. It is needed when the
 /// state's own row is not written, or was updated before its history was stored.
-const SAMPLED: SqlTable = table(
+const SAMPLED_STATES: SqlTable = table(
     "ha_state",
     "failed to record the latest sample of each state",
     OnConflict::Fail,
 );
 
-/// The `SET` and `WHERE` clauses for [`SAMPLED`].
-pub(crate) const SAMPLE: UpdateClauses<'static> = UpdateClauses {
+/// The `SET` and `WHERE` clauses for [`SAMPLED_STATES`].
+pub(crate) const RECORD_LATEST_SAMPLE: UpdateClauses<'static> = UpdateClauses {
     set: "history_at = wanted.at, history_volume = wanted.sample_volume",
     on: "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
      AND ha_state.resource_id = wanted.key_resource",
@@ -146,10 +146,10 @@ pub(crate) struct StateChanges<'r, 'a> {
     pub(crate) history: HistorySelection,
     /// The hosts, sorted by name, whose instance poll equals the stored one. Such a poll is recorded only in the host's
     /// `instance.round` row.
-    repeated: Vec<&'a str>,
+    repeating_hosts: Vec<&'a str>,
     /// The states that were brought up to date in the cache with repeats that had only been kept in memory. History
     /// samples may have been stored for those repeats, which the states' rows do not record yet.
-    advanced: HashSet<StateKey<'a>>,
+    caught_up: HashSet<StateKey<'a>>,
 }
 
 impl Transaction {
@@ -162,19 +162,14 @@ impl Transaction {
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
         self.record_receptions(deduplicated);
-        let repeated = std::mem::take(&mut changes.repeated);
+        let repeating_hosts = std::mem::take(&mut changes.repeating_hosts);
         self.put_states(changes).await?;
         // Observers come before paths, which are recorded only for known observers.
         self.put_observers(deduplicated, report).await?;
         self.put_paths(deduplicated).await?;
-        let uses = deduplicated.new.iter().filter_map(|row| {
-            let observer = row.live()?.observer;
-            let number = key_number(row.received.evidence.proof)?;
-            Some((observer, number))
-        });
-        self.put_key_uses(uses.collect()).await?;
+        self.put_key_uses(key_uses(deduplicated)).await?;
         // Instance rounds come after the states that they confirm.
-        self.put_instance_rounds(deduplicated, windows, &repeated)
+        self.put_instance_rounds(deduplicated, windows, &repeating_hosts)
             .await
     }
 
@@ -213,18 +208,18 @@ impl Transaction {
 
     /// Computes a batch's effect on current state, and selects the readings for history.
     ///
-    /// `advanced` has the states whose cached copy is newer than their row. With repeat detection, an instance poll
+    /// `caught_up` has the states whose cached copy is newer than their row. With repeat detection, an instance poll
     /// that equals the stored one is written right here as a repeat, without touching the instances' rows.
     pub(crate) async fn plan_state_changes<'r, 'a>(
         &mut self,
         deduplicated: &'r Deduplicated<'a>,
-        advanced: HashSet<StateKey<'a>>,
+        caught_up: HashSet<StateKey<'a>>,
         repeat_detection: RepeatDetection,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
         let all = deduplicated.new.iter().chain(&deduplicated.duplicates);
         let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
-        self.read_states(hosts).await?;
+        self.load_states(hosts).await?;
         let mut history = self.history_budget(deduplicated);
 
         let polls = instance_lists::polls(deduplicated, repeat_detection);
@@ -238,13 +233,14 @@ impl Transaction {
         let mut changes = StateChanges {
             by_state: Vec::with_capacity(by_state.len()),
             history,
-            repeated: polls.repeated,
-            advanced,
+            repeating_hosts: polls.repeated,
+            caught_up,
         };
         // The history budget may be too small for all states, and those that come first use it up. Start at a position
         // derived from the current time in milliseconds, so that the same states do not always miss out.
-        let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
-        by_state.rotate_left(first);
+        let now_millis = usize::try_from(self.now / 1000).unwrap_or_default();
+        let start = now_millis % by_state.len().max(1);
+        by_state.rotate_left(start);
         for (key, readings) in by_state {
             let stored = if rounds::may_share(key.meter) {
                 self.cache.state(key)
@@ -272,7 +268,7 @@ impl Transaction {
             .first_samples
             .reduced_to(changes.history.first_samples_left());
         changes.by_state.sort_by_key(|(key, _)| *key);
-        self.remember_lists(polls.others, &changes.by_state);
+        self.cache_instance_lists(polls.others, &changes.by_state);
         Ok(changes)
     }
 
@@ -281,7 +277,7 @@ impl Transaction {
         // The cache lacks the hosts that other collectors own, so also count the hosts whose frames are kept in memory.
         let fleet_size = self
             .cache
-            .hosts()
+            .host_count()
             .max(self.quiet_frames.lock().host_count());
         let first_sample_limit = self.first_samples.limit(fleet_size, deduplicated.new.len());
         HistorySelection::of(&deduplicated.new, self.downsampling, first_sample_limit)
@@ -289,11 +285,11 @@ impl Transaction {
 
     /// Writes the updated states and records their changes in `ha_change`.
     async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
-        let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
+        let placements = self.put_shared_rounds(&changes.by_state).await?;
         let mut state_rows = Vec::new();
         let mut change_rows = Vec::new();
         let mut sample_rows = Vec::new();
-        for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
+        for ((key, change), placement) in changes.by_state.into_iter().zip(placements) {
             for (reading, before) in &change.changes {
                 change_rows.push(change_row(key, reading, before.as_ref()));
             }
@@ -301,20 +297,22 @@ impl Transaction {
                 change_rows.extend(lost_storage::rows(key, self.cache.state(key), &change));
             }
             let mut state = change.state;
-            match in_round {
-                Some(StoredIn::SharedRow(shown)) => {
+            match placement {
+                Some(StoredIn::SharedRow(updated)) => {
                     // The round represents the state, so its own row needs at most a new history sample.
                     let cached_sample = self.cache.state(key).and_then(|cached| cached.in_history);
-                    if cached_sample != shown.in_history || changes.advanced.contains(&key) {
-                        sample_rows.push(sample_row(key, &shown));
+                    let has_new_sample = cached_sample != updated.in_history;
+                    if has_new_sample || changes.caught_up.contains(&key) {
+                        sample_rows.push(sample_row(key, &updated));
                     }
-                    self.cache.set_state(key, shown);
+                    self.cache.set_state(key, updated);
                     continue;
                 }
                 Some(StoredIn::OwnRow(position)) => state.round_position = Some(position),
                 None => {}
             }
             match &change.shown {
+                // The row must show a newer reading, or the same one with another path.
                 Some((row, reading)) => {
                     state_rows.push(state_row(row.received, reading, &state));
                     if state_rows.len() == STATE_BUFFER_ROWS {
@@ -335,68 +333,95 @@ impl Transaction {
         }
         self.session.put(&CHANGES, change_rows).await?;
         self.session
-            .change(&self.layout.table(&SAMPLED), SAMPLE, sample_rows)
+            .change(
+                &self.layout.table(&SAMPLED_STATES),
+                RECORD_LATEST_SAMPLE,
+                sample_rows,
+            )
             .await?;
         self.session
             .put(&self.layout.table(&STATES), state_rows)
             .await
     }
 
-    /// Writes the shared rounds. Returns each state's part in its round, in the order of `changes`, or None for a state
+    /// Writes the shared rounds. Returns which row records each state, in the order of `changes`, or None for a state
     /// that joins no round.
     async fn put_shared_rounds(
         &mut self,
         changes: &[(StateKey<'_>, StateChange<'_, '_>)],
     ) -> Result<Vec<Option<StoredIn>>, StoreError> {
-        let mut in_rounds = Vec::with_capacity(changes.len());
-        let mut rows = Vec::new();
-        for observer_changes in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
-            // The indexes of a poll are relative to its observer's first change.
-            let offset = in_rounds.len();
-            in_rounds.resize_with(offset + observer_changes.len(), || None);
-            let Some((first_key, _)) = observer_changes.first() else {
-                continue;
-            };
-            let observer = first_key.observer;
-            let cached = self.cache.observer_mut(observer);
-            let members = cached.members();
-            let mut free_rounds = cached.free_rounds(&members);
-            for (poll, indexes) in group_by_poll(observer_changes) {
-                let moved = |index: &usize| {
-                    let (key, change) = observer_changes.get(*index)?;
-                    let (_, reading) = change.shown?;
-                    Some(UpdatedState {
+        let mut placements = Vec::with_capacity(changes.len());
+        let mut round_rows = Vec::new();
+        for of_observer in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
+            self.assign_rounds(of_observer, &mut placements, &mut round_rows);
+        }
+        self.session.put(&SHARED_ROUNDS, round_rows).await?;
+        Ok(placements)
+    }
+
+    /// Assigns one observer's states to shared rounds, one round per poll, and caches the rounds. Appends one entry for
+    /// each change to `placements`, and the rounds that must be written to `round_rows`.
+    fn assign_rounds(
+        &mut self,
+        changes: &[(StateKey<'_>, StateChange<'_, '_>)],
+        placements: &mut Vec<Option<StoredIn>>,
+        round_rows: &mut Vec<Vec<SqlColumn>>,
+    ) {
+        let Some((first_key, _)) = changes.first() else {
+            return;
+        };
+        let observer = first_key.observer;
+        let first_placement = placements.len();
+        placements.resize_with(first_placement + changes.len(), || None);
+
+        let is_own_row_queried = self.layout == Layout::Plain;
+        let cached = self.cache.observer_mut(observer);
+        let states_per_round = cached.states_per_round();
+        let mut free_rounds = cached.free_rounds(&states_per_round);
+        for (poll, indexes) in group_by_poll(changes) {
+            let mut group: Vec<UpdatedState<'_>> = Vec::with_capacity(indexes.len());
+            for &index in &indexes {
+                if let Some((key, change)) = changes.get(index)
+                    && let Some((_, reading)) = change.shown
+                {
+                    group.push(UpdatedState {
                         before: cached.state(*key),
                         after: &change.state,
                         reading: *reading,
                         meter: key.meter,
-                        is_own_row_queried: self.layout == Layout::Plain,
-                    })
-                };
-                let group: Vec<UpdatedState<'_>> = indexes.iter().filter_map(moved).collect();
-                let write = rounds::plan_round(
-                    &group,
-                    poll.is_heartbeat,
-                    &cached.rounds,
-                    &members,
-                    &mut free_rounds,
-                );
-                let Some(write) = write else {
-                    continue;
-                };
-                if let Some(row) = write.row {
-                    rows.push(shared_round_row(observer, write.round, &row));
-                    cached.rounds.insert(write.round, row);
+                        is_own_row_queried,
+                    });
                 }
-                for (index, state) in indexes.into_iter().zip(write.states) {
-                    if let Some(in_round) = in_rounds.get_mut(offset + index) {
-                        *in_round = Some(state);
-                    }
+            }
+            let write = rounds::plan_round(
+                &group,
+                poll.is_heartbeat,
+                &cached.rounds,
+                &states_per_round,
+                &mut free_rounds,
+            );
+            let Some(write) = write else {
+                // These states cannot share a row.
+                continue;
+            };
+            if let Some(row) = write.row {
+                round_rows.push(shared_round_row(observer, write.round, &row));
+                cached.rounds.insert(write.round, row);
+            }
+            for (index, stored_in) in indexes.into_iter().zip(write.states) {
+                if let Some(placement) = placements.get_mut(first_placement + index) {
+                    *placement = Some(stored_in);
                 }
             }
         }
-        self.session.put(&SHARED_ROUNDS, rows).await?;
-        Ok(in_rounds)
+    }
+
+    /// The shared round that holds a state's latest reading. None if the state is in no round, or its own row is newer.
+    fn current_round(&self, observer: &str, state: &KnownState) -> Option<&SharedRound> {
+        let position = state.round_position?;
+        let round = self.cache.observer(observer)?.rounds.get(&position.round)?;
+        let has_same_reading = round.order_at(position.offset) == state.run.order;
+        has_same_reading.then_some(round)
     }
 
     /// Copies a state's data from its shared round into its own row, and removes it from the round.
@@ -414,15 +439,10 @@ impl Transaction {
             run,
             paths,
             in_history,
-            round_position,
+            round_position: _,
             tags: _,
         } = state;
-        let known = self.cache.observer(observer);
-        let round = round_position.and_then(|at| {
-            let round = known?.rounds.get(&at.round)?;
-            // If the two differ, the state's own row is newer than the round, and the round is ignored.
-            (round.order_at(at.offset) == run.order).then_some(round)
-        });
+        let round = self.current_round(observer, state);
         let text = AssertSqlSafe(format!(
             "UPDATE {} SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
              rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
@@ -454,12 +474,12 @@ impl Transaction {
     }
 
     /// Loads the current epochs of the batch's observers into the cache.
-    async fn read_current_epochs(
+    async fn load_current_epochs(
         &mut self,
         deduplicated: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
-        let live = deduplicated.new.iter().chain(&deduplicated.duplicates);
-        let observers = live.filter_map(|row| Some(row.live()?.observer));
+        let rows = deduplicated.new.iter().chain(&deduplicated.duplicates);
+        let observers = rows.filter_map(|row| Some(row.live()?.observer));
         let uncached =
             distinct(observers.filter(|observer| self.current_epoch(observer).is_none()));
         let columns = "epoch, began_at, received_at";
@@ -483,7 +503,7 @@ impl Transaction {
         deduplicated: &Deduplicated<'_>,
         report: &mut StoreReport,
     ) -> Result<(), StoreError> {
-        self.read_current_epochs(deduplicated).await?;
+        self.load_current_epochs(deduplicated).await?;
         let mut rows = Vec::new();
         // A rival is an older epoch that still reports although a newer one has begun. It indicates that two agents use
         // the same host name.
@@ -544,6 +564,7 @@ impl Transaction {
         let text = "DELETE FROM ha_change WHERE observer = ? AND since = ? AND meter = ?";
         let values = values![observer, current_epoch.began_at, CONFLICT];
         self.session.run(CHANGES.operation, text, values).await?;
+        // The conflict is stored like a state that has the value 1 from `since` to `before_until`.
         let row = vec![
             ("since", current_epoch.began_at.into()),
             ("observer", observer.into()),
@@ -608,6 +629,7 @@ impl Transaction {
     /// Deletes a host's paths beyond [`MAX_PATHS`], keeping those with the newest readings.
     async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
         let operation = "failed to delete a host's oldest publisher URLs";
+        // SQL allows `OFFSET` only with a `LIMIT`, which here is merely large.
         let text = "SELECT path FROM ha_path WHERE observer = ? \
              ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
         let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
@@ -637,13 +659,13 @@ impl Transaction {
         self.session.put(&KEY_USES, rows).await
     }
 
-    /// Stores the instance rounds, and records for each instance when a complete round last listed it. `repeated` has
-    /// the sorted hosts whose poll equals the stored one, and whose instances' rows therefore stay untouched.
+    /// Stores the instance rounds, and records for each instance when a complete round last listed it. The poll of
+    /// the sorted `repeating_hosts` equals the stored one, so their instances' rows stay untouched.
     async fn put_instance_rounds(
         &mut self,
         deduplicated: &Deduplicated<'_>,
         windows: &Windows<'_>,
-        repeated: &[&str],
+        repeating_hosts: &[&str],
     ) -> Result<(), StoreError> {
         let new = instance_rounds::by_observer(deduplicated);
         let observers: Vec<&str> = new.keys().copied().collect();
@@ -656,7 +678,7 @@ impl Transaction {
             stored.sort_unstable_by_key(|round| round.order);
             let updated = instance_rounds::update_rounds(observer, &stored, new, windows);
             // For a repeated poll, `ha_present` takes the confirmation from the host's `instance.round` row.
-            let is_repeat = repeated.binary_search(observer).is_ok();
+            let is_repeat = repeating_hosts.binary_search(observer).is_ok();
             if !is_repeat {
                 for round in &updated.completed {
                     completed.push(confirmation_row(observer, round));
@@ -668,12 +690,16 @@ impl Transaction {
                     updated
                         .to_store
                         .iter()
-                        .map(|round| round_row(observer, round)),
+                        .map(|round| instance_round_row(observer, round)),
                 );
             }
         }
         self.session
-            .change(&self.layout.table(&CONFIRMED), CONFIRM, completed)
+            .change(
+                &self.layout.table(&STATES_TO_CONFIRM),
+                CONFIRM_INSTANCES,
+                completed,
+            )
             .await?;
         let text = "DELETE FROM ha_instance_round WHERE observer IN (*)";
         self.session
@@ -698,6 +724,19 @@ impl Transaction {
         }
         Ok(by_observer)
     }
+}
+
+/// The host and key number of each new reading that was authenticated and may update current state.
+fn key_uses<'a>(deduplicated: &Deduplicated<'a>) -> Vec<(&'a str, u32)> {
+    let mut uses = Vec::new();
+    for row in &deduplicated.new {
+        if let Some(reading) = row.live()
+            && let Some(number) = key_number(row.received.evidence.proof)
+        {
+            uses.push((reading.observer, number));
+        }
+    }
+    uses
 }
 
 /// Groups the indexes of one observer's updated states by the poll that produced them.

@@ -4,10 +4,12 @@
 //! reading of one meter and resource. `volume` is a reading's value, and `believed_for` how long it stays valid. A
 //! *path* is the publisher URL over which it arrived. Times are Unix microseconds.
 //!
+//! A *shared round* records the latest poll of several unchanged states in one row. An *instance round* is one poll of
+//! a host's instances.
+//!
 //! Pure: no I/O and no clock.
 
-use ha_model::Authentication;
-use ha_model::{Proof, Received};
+use ha_model::{Authentication, Proof, Received};
 
 use crate::json::{self, NonFinite};
 use crate::plan::batch::{KnownState, StateKey};
@@ -78,7 +80,7 @@ pub(crate) fn state_row(
     ]
 }
 
-/// The values for the update that records a state's newest history sample.
+/// The values for [`super::RECORD_LATEST_SAMPLE`], which refers to them by these names.
 pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn> {
     vec![
         ("key_observer", key.observer.into()),
@@ -123,6 +125,7 @@ pub(crate) fn key_number(proof: Proof) -> Option<u32> {
     match proof.into() {
         // Record nothing for a legacy agent, because a row in `ha_host_key` would mark the host as upgraded.
         Authentication::Legacy => None,
+        // Key 0 stands for the key that is derived from the shared secret.
         Authentication::SharedSecret => Some(0),
         Authentication::HostKey(number) => Some(number),
     }
@@ -183,7 +186,7 @@ pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
     ]
 }
 
-/// The values for the update that confirms the instances of a complete round.
+/// The values for [`super::CONFIRM_INSTANCES`], which marks the instances of a complete round as still present.
 pub(crate) fn confirmation_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
     vec![
         ("key_observer", observer.into()),
@@ -195,7 +198,7 @@ pub(crate) fn confirmation_row(observer: &str, round: &InstanceRound) -> Vec<Sql
 }
 
 /// A row of `ha_instance_round`.
-pub(crate) fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+pub(crate) fn instance_round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
     vec![
         ("observer", observer.into()),
         ("epoch", round.order.epoch.into()),
