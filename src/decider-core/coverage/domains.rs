@@ -143,7 +143,9 @@ impl DomainSimulation<'_> {
             return CephClients::Unknown;
         }
         // The end of the sessions proves that the guests are gone only if none of them can run without Ceph.
-        let do_all_need_ceph = guests.iter().all(|guest| case.record.is_witnessed(guest));
+        let do_all_need_ceph = guests
+            .iter()
+            .all(|guest| case.record.can_sessions_show_stop_of(guest));
         if do_all_need_ceph {
             CephClients::Gone
         } else {

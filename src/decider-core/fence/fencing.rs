@@ -392,7 +392,10 @@ fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
         // The device is marked as wrong at once, without a second check.
         let is_wrong_device = true;
         let problem = DeviceProblem::off(is_wrong_device);
-        if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
+        let record = &mut turn.case.record;
+        let change = record.describe_problem_change(level, Some(&problem));
+        record.set_problem(level, Some(problem));
+        if let Some(change) = change {
             turn.journal(EventKind::Device, change);
         }
     }

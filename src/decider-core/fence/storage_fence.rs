@@ -199,7 +199,7 @@ fn send_blocklist(
     }
     // If the host runs a monitor or an OSD, Ceph must first mark that daemon as down. The daemon may return while the
     // host is blocklisted, so restoring a missing entry does not wait for that.
-    let clients = level.clients(&turn.case.host, &turn.case.record);
+    let clients = level.addresses_to_block(&turn.case.host, &turn.case.record);
     let is_first_request = incident.blocklist.is_none();
     if is_first_request && let Some(address) = clients.intersection(&cluster.daemons).next() {
         return await_daemon_down(turn, *address);
@@ -453,7 +453,7 @@ fn missing_approval(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
 /// shows that someone has removed its entry.
 fn missing_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
     if let Some(level) = &turn.case.devices.storage {
-        let clients = level.clients(&turn.case.host, &turn.case.record);
+        let clients = level.addresses_to_block(&turn.case.host, &turn.case.record);
         if let Some(new) = clients.difference(&blocklist.addresses).next() {
             return Some(*new);
         }

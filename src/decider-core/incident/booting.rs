@@ -14,14 +14,14 @@ use crate::guests::placement::Room;
 use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Goal, Hold, Incident, InstanceState, Power, Server, seconds};
+use crate::{Goal, Hold, Incident, Instance, InstanceState, Power, Server, seconds};
 
 /// How often the power state of a silent, booting host is read.
 const POWER_INTERVAL: Duration = seconds(10);
 /// How long a BMC may still report off after it has accepted `on`.
 const POWER_ON_LAG: Duration = seconds(30);
 /// The boot time grows for this many attempts. After them, a host whose guests can run nowhere else is left on.
-const RETURNS_MAX: u32 = 3;
+const BOOT_ATTEMPTS_MAX: u32 = 3;
 
 /// Returns why a booting host must be fenced again, or None if its boot may go on. May send reads, whose results arrive
 /// in a later step.
@@ -42,32 +42,32 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
     {
         return Some("someone has evacuated the starting host".to_owned());
     }
-    // Both checks can send reads. They run before the test of `may_interrupt`, so those reads are sent even in a step
-    // that may not interrupt the boot.
-    let mut why = poll_for_off(turn, incident);
-    if why.is_none() {
-        why = poll_for_overdue_boot(turn, incident).map(str::to_owned);
-    }
-    let why = why?;
-    let may_interrupt = turn.may_act()
+    // The polls go on even while the boot may not be interrupted.
+    let boot_failure = match poll_for_power_loss(turn, incident) {
+        Some(why) => why,
+        None => poll_for_overdue_boot(turn, incident)?.to_owned(),
+    };
+    may_interrupt_boot(turn, incident).then_some(boot_failure)
+}
+
+/// Whether the decider may act, has no request for the host in flight, and the host is not down on purpose.
+fn may_interrupt_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
+    turn.may_act()
         && !turn.outbox.requests().has_pending_effect(&incident.host)
-        && turn.case.host.excuse.is_none();
-    may_interrupt.then_some(why)
+        && turn.case.host.excuse.is_none()
 }
 
 /// Polls the first fence level of a silent host, and describes its answer if the host is off after its power-on.
-fn poll_for_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
+fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     if !turn.case.host.is_silent() {
         return None;
     }
     let level = turn.case.levels().next()?.clone();
     turn.poll_power(&level, Pace::Urgent(POWER_INTERVAL));
-    // A level leaves `levels_off` once it has been powered on. A BMC may go on reporting off for a while after that, so
-    // an "off" counts only once `POWER_ON_LAG` has passed.
-    let should_have_power = incident.levels_off.is_empty()
-        && turn
-            .timer
-            .is_due(turn.memory.attempts.switched_on_at(), POWER_ON_LAG);
+    let are_all_levels_switched_on = incident.levels_off.is_empty();
+    let switched_on_at = turn.memory.attempts.switched_on_at();
+    let may_bmc_lag = switched_on_at.is_some_and(|at| turn.timer.age(at) < POWER_ON_LAG);
+    let should_have_power = are_all_levels_switched_on && !may_bmc_lag;
     if should_have_power && turn.fresh_power(&level) == Some(Power::Off) {
         return Some(format!("{level} reports power off"));
     }
@@ -79,7 +79,7 @@ fn poll_for_off(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
 fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let guests = poll_waiting_guests(turn, incident)?;
     let host = &turn.case.host;
-    if !host.is_alive() && does_operator_want_evacuation(incident, &guests) {
+    if !host.is_alive() && does_approval_end_boot(incident, &guests) {
         return Some("the host has not come back yet, and its instances may now run elsewhere");
     }
 
@@ -92,15 +92,24 @@ fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'s
     if guests.movable > 0 && turn.timer.observed_for(incident.phase_since) >= boot_time {
         return Some("the host has not come back, and its instances may run elsewhere");
     }
-    // No guest can be evacuated, or the time for that has not come. A power cycle may still help if the boot is stuck
-    // and guests need this host, either its own or those of another failed host. After `RETURNS_MAX` attempts, the host
-    // is no longer cycled for this reason.
-    let is_needed_by_guests = guests.total > 0 || power::is_room_needed(turn, incident);
-    let can_be_cycled = turn.case.power == Some(Power::On) && incident.returns < RETURNS_MAX;
-    if is_needed_by_guests && can_be_cycled && booting_for(turn, incident) >= boot_time {
+    if is_power_cycle_due(turn, incident, &guests, boot_time) {
         return Some("the host has not come back");
     }
     None
+}
+
+/// Whether the boot seems stuck while guests need this host, either its own or those of another failed host. A power
+/// cycle may then help even if no guest can be evacuated.
+fn is_power_cycle_due(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    guests: &WaitingGuests,
+    boot_time: Duration,
+) -> bool {
+    let is_needed_by_guests = guests.total > 0 || power::is_room_needed(turn, incident);
+    let has_attempts_left = incident.returns < BOOT_ATTEMPTS_MAX;
+    let is_stuck = turn.case.power == Some(Power::On) && booting_for(turn, incident) >= boot_time;
+    is_needed_by_guests && has_attempts_left && is_stuck
 }
 
 /// The guests that should run, and are still on the booting host.
@@ -127,17 +136,26 @@ fn poll_waiting_guests(turn: &mut Turn<'_>, incident: &Incident) -> Option<Waiti
         }
     }
     if guests.total > 0 {
+        // An instance can move only if the decider is known to have the Nova permissions that it needs.
         turn.poll_rights();
     }
     Some(guests)
 }
 
-/// Whether an operator's approval of an evacuation ends the boot at once. It does if every waiting guest can move, or
-/// if an instance was waiting for just that approval, because it had been evacuated repeatedly (`Hold::Repeated`).
-fn does_operator_want_evacuation(incident: &Incident, guests: &WaitingGuests) -> bool {
-    let has_repeated_hold = incident.any_instance(|instance| instance.hold == Some(Hold::Repeated));
-    let are_all_movable = guests.movable == guests.total;
-    is_evacuation_approved(incident) && (are_all_movable || has_repeated_hold)
+/// Whether an operator has approved an evacuation that should not wait for the boot to end.
+fn does_approval_end_boot(incident: &Incident, guests: &WaitingGuests) -> bool {
+    let is_approved =
+        |instance: &Instance| instance.is_approved && instance.state == InstanceState::Planned;
+    // An instance that has been evacuated repeatedly is held until an operator approves another evacuation.
+    let is_held = |instance: &Instance| instance.hold == Some(Hold::Repeated);
+    if incident.any_instance(|instance| is_approved(instance) && is_held(instance)) {
+        return true;
+    }
+    // Any other approval counts only if it was given during this boot.
+    let is_approved_during_boot = incident
+        .any_instance(|instance| is_approved(instance) && instance.since >= incident.phase_since);
+    let can_all_guests_move = guests.movable == guests.total;
+    is_approved_during_boot && (can_all_guests_move || incident.any_instance(is_held))
 }
 
 /// The previous boot may have been interrupted only because it was slow, so each attempt gets more time: once, twice
@@ -145,21 +163,10 @@ fn does_operator_want_evacuation(incident: &Incident, guests: &WaitingGuests) ->
 fn allowed_boot_time(turn: &Turn<'_>, incident: &Incident) -> Duration {
     let first_attempt_time = turn.case.policy.domain_grace;
     if turn.case.power == Some(Power::On) {
-        first_attempt_time * incident.returns.clamp(1, RETURNS_MAX)
+        first_attempt_time * incident.returns.clamp(1, BOOT_ATTEMPTS_MAX)
     } else {
         first_attempt_time
     }
-}
-
-/// Whether an operator has approved an evacuation during this return, or one that was held for an approval.
-fn is_evacuation_approved(incident: &Incident) -> bool {
-    incident.any_instance(|instance| {
-        let has_changed_in_this_phase = instance.since >= incident.phase_since;
-        let has_repeated_hold = instance.hold == Some(Hold::Repeated);
-        instance.is_approved
-            && instance.state == InstanceState::Planned
-            && (has_changed_in_this_phase || has_repeated_hold)
-    })
 }
 
 /// Returns the time since the latest event that may have begun a boot.
@@ -195,6 +202,7 @@ fn poll_movability(
         return false;
     }
     let Some(instance) = incident.instances.get(&server.id) else {
+        // The incident does not track this instance yet, so no earlier attempt speaks against it.
         return true;
     };
     if instance.is_planned_with_hold(Some(Hold::Repeated)) {

@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use crate::judge::gates;
 use crate::memory::reads::Reads;
 use crate::survey::disks::unfenced_instance;
@@ -55,23 +57,8 @@ pub(crate) fn apply_order(
         return Response::Pending;
     }
     turn.memory.drill_checks.stop();
-    let host_instances = turn.host_instances();
-    let devices = &turn.case.devices;
-    // The command numbers the levels from 1.
-    let index = order.level.checked_sub(1);
-    let level = index
-        .and_then(|index| devices.all_levels().nth(index))
-        .cloned();
-    let mut report = DrillReport {
-        checks: run_checks(turn, order, level.as_ref(), host_instances),
-        instances: host_instances.map_or(Vec::new(), HostInstances::prospects),
-        host: name.clone(),
-        is_storage_level: level
-            .as_ref()
-            .is_some_and(|level| devices.is_storage_level(level)),
-        level: level.clone(),
-        incident: None,
-    };
+    let level = ordered_level(&turn.case, order);
+    let mut report = build_report(turn, order, level.as_ref());
     if report.has_passed()
         && !order.is_dry_run
         && let Some(level) = level
@@ -80,6 +67,25 @@ pub(crate) fn apply_order(
         report.incident = Some(id);
     }
     Response::Drill(Box::new(report))
+}
+
+/// Returns the level that the command names, if the host has it. The command numbers the levels from 1.
+fn ordered_level(case: &Case, order: &DrillOrder) -> Option<String> {
+    let index = order.level.checked_sub(1)?;
+    case.devices.all_levels().nth(index).cloned()
+}
+
+/// Runs the checks, and lists what would happen to each instance.
+fn build_report(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> DrillReport {
+    let host_instances = turn.host_instances();
+    DrillReport {
+        checks: run_checks(turn, order, level, host_instances),
+        instances: host_instances.map_or(Vec::new(), HostInstances::prospects),
+        host: turn.case.name.clone(),
+        is_storage_level: level.is_some_and(|level| turn.case.devices.is_storage_level(level)),
+        level: level.cloned(),
+        incident: None,
+    }
 }
 
 /// Journals the start of a drill, and returns its incident.
@@ -117,23 +123,36 @@ fn poll_check_inputs(turn: &mut Turn<'_>) -> bool {
         turn.memory.reads.discard_survey();
         turn.memory.reads.discard_rights();
     }
-    let since = turn.memory.drill_checks.start(turn.timer.now);
-    let are_devices_checked = turn.case.devices.all_levels().next().is_none()
-        || turn.case.record.checked_at.is_some_and(|at| at > since);
-    if !are_devices_checked {
-        turn.send_read(Action::CheckDevices, Pace::URGENT);
+    let checks_began_at = turn.memory.drill_checks.start(turn.timer.now);
+    let have_devices_answered = poll_devices(turn, checks_began_at);
+    let has_nova_answered = poll_nova(turn);
+    have_devices_answered && has_nova_answered
+}
+
+/// Requests a check of the fence devices, unless one has ended after `since`. Returns whether none is awaited.
+fn poll_devices(turn: &mut Turn<'_>, since: UtcTime) -> bool {
+    let has_no_devices = turn.case.devices.all_levels().next().is_none();
+    let is_checked = turn.case.record.checked_at.is_some_and(|at| at > since);
+    if has_no_devices || is_checked {
+        return true;
     }
+    turn.send_read(Action::CheckDevices, Pace::URGENT);
+    false
+}
+
+/// Requests the host's instances from Nova, and then tests the permissions on them. Returns whether nothing is awaited.
+fn poll_nova(turn: &mut Turn<'_>) -> bool {
     turn.poll_services(Pace::URGENT);
     if turn.service().is_none() {
-        return are_devices_checked;
+        // There is nothing to read without a Nova service. `check_rights` then fails the drill.
+        return true;
     }
-    // The permissions are tested on the instances that the survey finds.
     if turn.memory.reads.last_survey().is_none() {
         turn.poll_survey(Pace::URGENT);
     } else if turn.memory.reads.rights().is_none() {
         turn.check_rights_for_drill();
     }
-    are_devices_checked && turn.memory.reads.rights().is_some()
+    turn.memory.reads.rights().is_some()
 }
 
 /// Evaluates all checks that the drill's report lists. `level` is None if the ordered level does not exist.
@@ -187,13 +206,12 @@ fn named_check(name: &str, result: CheckResult) -> DrillCheck {
 /// Returns the closed gates that block the drill, and the open gates that a drill report always shows.
 fn relevant_gates(case: &Case) -> impl Iterator<Item = GateReport> {
     use Gate::{ConvergedRole, ForeignChange, SelfCheck, Startup};
-    let shown = [Startup, SelfCheck, ConvergedRole, ForeignChange];
+    let always_shown = [Startup, SelfCheck, ConvergedRole, ForeignChange];
     let gates = gates::check_all(case, Verdict::Drill).into_iter();
-    gates.filter(move |gate| match gate.cause {
+    gates.filter(move |report| match report.cause {
         // The gate `benefit` is left out, because `check_instances` examines the drill's instances itself.
-        Some(_) if gate.gate == Gate::Benefit => false,
-        Some(cause) => cause.stops_a_drill(),
-        None => shown.contains(&gate.gate),
+        Some(closed_by) => report.gate != Gate::Benefit && closed_by.stops_a_drill(),
+        None => always_shown.contains(&report.gate),
     })
 }
 
@@ -221,12 +239,12 @@ fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> Chec
     let is_verified = case.record.is_verified(level, &case.host);
     // A drill can verify a power level, because the host goes off. A storage level must be verified beforehand.
     if case.devices.is_storage_level(level) {
-        if is_verified {
-            Ok(format!("{level} passed its check, and is verified"))
-        } else {
-            Err(format!("{level} is not verified"))
+        if !is_verified {
+            return Err(format!("{level} is not verified"));
         }
-    } else if is_verified {
+        return Ok(format!("{level} passed its check, and is verified"));
+    }
+    if is_verified {
         Ok(format!("{level} reports power on, and is verified"))
     } else {
         Ok(format!(
@@ -235,7 +253,7 @@ fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> Chec
     }
 }
 
-/// Checks that the storage level would release every instance.
+/// Checks that the storage level's blocklist would cover the disks of every instance, so that each can be evacuated.
 fn check_disks(case: &Case, host_instances: HostInstances<'_>) -> CheckResult {
     for server in host_instances.residents() {
         let guest = host_instances.own_guest(&server.id);
@@ -286,22 +304,9 @@ fn check_instances(
     let host_instances = host_instances.ok_or("the host's instances could not be listed")?;
     let mut chosen = BTreeSet::new();
     for name in names {
-        let matching: Vec<&Server> = host_instances
-            .residents()
-            .filter(|server| server.id.eq_ignore_ascii_case(name) || server.name == *name)
-            .collect();
-        let count = matching.len();
-        match matching[..] {
-            [] => return Err(format!("{name} is not on this host")),
-            [server] => chosen.insert(server.id.clone()),
-            _ => {
-                return Err(format!(
-                    "{count} instances are named {name}; give their UUIDs"
-                ));
-            }
-        };
+        chosen.insert(resolve_instance_id(name, host_instances)?);
     }
-    check_no_others(host_instances, &chosen)?;
+    check_all_are_chosen(host_instances, &chosen)?;
     for server in host_instances.residents() {
         if let Some(why) = host_instances.exclusion(server) {
             return Err(format!("{} would stay down: {why}", server.name));
@@ -314,8 +319,24 @@ fn check_instances(
     }
 }
 
+/// Returns the UUID of the host's only instance with this name or UUID.
+fn resolve_instance_id(name: &str, host_instances: HostInstances<'_>) -> Result<String, String> {
+    let matching: Vec<&Server> = host_instances
+        .residents()
+        .filter(|server| server.id.eq_ignore_ascii_case(name) || server.name == name)
+        .collect();
+    let count = matching.len();
+    match matching[..] {
+        [] => Err(format!("{name} is not on this host")),
+        [server] => Ok(server.id.clone()),
+        _ => Err(format!(
+            "{count} instances are named {name}; give their UUIDs"
+        )),
+    }
+}
+
 /// Fails if the host has an instance or an active guest that is not in `chosen`.
-fn check_no_others(
+fn check_all_are_chosen(
     host_instances: HostInstances<'_>,
     chosen: &BTreeSet<String>,
 ) -> Result<(), String> {
@@ -360,7 +381,7 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     let Some(host_instances) = turn.fresh_host_instances() else {
         return;
     };
-    if let Err(why) = check_no_others(host_instances, &drill.instances) {
+    if let Err(why) = check_all_are_chosen(host_instances, &drill.instances) {
         turn.abort_drill(incident, why);
         return;
     }

@@ -30,23 +30,8 @@ const READ_AHEAD_SECONDS: u64 = 2;
 
 /// Takes one step of the phase: towards `fencing` if the host must be fenced, and otherwise towards cancelling.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let verdict = turn.finding.verdict;
-    // An operator approved the fence for the failure that they saw. If the host has rebooted since, that failure is
-    // over, so the approval is dropped and cannot be used to power off the new boot.
-    if incident.approval.is_some() && turn.has_unhandled_reboot() {
-        incident.approval = None;
-        turn.journal(
-            EventKind::Held,
-            "the approval is void, since the host has rebooted",
-        );
-        turn.copy_incident_to_case(Some(incident));
-    }
-    // The incident records the latest failure verdict. If this incident has itself sent `off`, the verdict
-    // `failed_powered_off` may be just the result of that, so the incident keeps the verdict that led to the fence.
-    let is_own_power_off = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
-    if verdict.is_failure() && !is_own_power_off {
-        incident.verdict = verdict;
-    }
+    drop_approval_after_reboot(turn, incident);
+    update_verdict(incident, turn.finding.verdict);
     if turn.must_be_fenced() {
         incident.returned_at = None;
         consider_fencing(turn, incident);
@@ -56,9 +41,34 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Reads the evidence about a host that has not been fenced, and enters its guests in the ledger.
+/// An operator approves a fence for the failure that they saw. If the host has rebooted since, that failure is over, so
+/// the approval must not be used to power off the new boot.
+fn drop_approval_after_reboot(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if incident.approval.is_some() && turn.has_unhandled_reboot() {
+        incident.approval = None;
+        turn.journal(
+            EventKind::Held,
+            "the approval is void, since the host has rebooted",
+        );
+        turn.copy_incident_to_case(Some(incident));
+    }
+}
+
+/// Records the latest failure verdict. If this incident has itself sent `off`, the verdict `failed_powered_off` may be
+/// just the result of that, so the incident keeps the verdict that led to the fence.
+fn update_verdict(incident: &mut Incident, verdict: Verdict) {
+    let has_sent_off = !incident.levels_off.is_empty();
+    let is_own_power_off = verdict == Verdict::FailedPoweredOff && has_sent_off;
+    if verdict.is_failure() && !is_own_power_off {
+        incident.verdict = verdict;
+    }
+}
+
+/// Updates what the gates need to know about a host that has not been fenced, and requests new readings. Also records
+/// in the incident's ledger which guests should run.
 pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
+        // Evacuations with a higher ID than the first survey's last one belong to this incident.
         incident
             .migration_floor
             .get_or_insert(host_instances.last_evacuation());
@@ -80,17 +90,11 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if !assessment.is_due() {
-        if let Some(grace) = &assessment.grace {
-            if grace.remaining_seconds <= READ_AHEAD_SECONDS {
-                storage_fence::read_ahead(turn);
-            }
-            if !grace.detail.is_empty() {
-                turn.note_wait(format!("the grace period has not ended ({})", grace.detail));
-            }
-        }
+        wait_for_grace_period(turn, &assessment);
         return;
     }
-    if assessment.closed_gates().next().is_some() {
+    let is_any_gate_closed = assessment.closed_gates().next().is_some();
+    if is_any_gate_closed {
         if is_time_to_report_gates(turn, incident) {
             journal_closed_gates(turn, &assessment);
             raise_gate_needs(turn, incident, &assessment);
@@ -104,9 +108,25 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.note_wait("Nova or the fence device has not answered the last check");
         return;
     }
-    if !turn.may_act() {
-        return;
+    if turn.may_act() {
+        begin_fencing(turn, incident);
     }
+}
+
+/// Reports why the grace period differs from the configured one, and prepares a storage fence shortly before its end.
+fn wait_for_grace_period(turn: &mut Turn<'_>, assessment: &Assessment) {
+    let Some(grace) = &assessment.grace else {
+        return;
+    };
+    if grace.remaining_seconds <= READ_AHEAD_SECONDS {
+        storage_fence::read_ahead(turn);
+    }
+    if !grace.detail.is_empty() {
+        turn.note_wait(format!("the grace period has not ended ({})", grace.detail));
+    }
+}
+
+fn begin_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     let why = if let Some(duplication) = turn.case.describe_duplicates() {
         duplication
     } else if turn.case.ceph_clients == CephClients::Gone {
@@ -124,7 +144,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn poll_evidence(turn: &mut Turn<'_>, incident: &Incident) {
     turn.poll_services(Pace::URGENT);
     ledger::poll_survey(turn, Some(incident), Pace::URGENT);
-    if let Some(level) = level_to_reread(turn).cloned() {
+    if let Some(level) = level_to_confirm_off(turn).cloned() {
         turn.poll_power(&level, Pace::URGENT);
     }
 }
@@ -132,13 +152,13 @@ fn poll_evidence(turn: &mut Turn<'_>, incident: &Incident) {
 /// Whether all evidence behind the verdict and the gates is recent.
 fn is_evidence_fresh(turn: &Turn<'_>) -> bool {
     let is_power_fresh =
-        level_to_reread(turn).is_none_or(|level| turn.fresh_power(level) == Some(Power::Off));
+        level_to_confirm_off(turn).is_none_or(|level| turn.fresh_power(level) == Some(Power::Off));
     is_power_fresh && turn.fresh_service().is_some() && turn.fresh_host_instances().is_some()
 }
 
 /// Returns the first usable power level of a host whose verdict is `failed_powered_off`. Such a host skips the grace
 /// period and several gates, so that level's "off" must be recent too.
-fn level_to_reread<'a>(turn: &'a Turn<'_>) -> Option<&'a String> {
+fn level_to_confirm_off<'a>(turn: &'a Turn<'_>) -> Option<&'a String> {
     if turn.finding.verdict != Verdict::FailedPoweredOff {
         return None;
     }
@@ -196,43 +216,57 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
     }
     let id = incident.id;
     let host = &incident.host;
-    let is_openstack_down =
-        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
         let Some(cause) = gate.cause else { continue };
-        // One approval opens all of these gates, so they share one need.
         if gate.opened_by == Some(Opener::Approval) {
             approvable.push(format!("{}: {}", gate.gate, cause.summary()));
-            continue;
-        }
-        if gate.gate == Gate::Identity && gate.opened_by != Some(Opener::Waiting) {
-            let message = format!(
-                "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id} --reason 'powered off by hand'`",
-                gate.remedy
-            );
-            turn.raise_need_with_cause(NeedCode::Identity, Some(cause), message);
-            continue;
-        }
-        match cause {
-            Cause::OpenStackUnavailable if is_openstack_down => {
-                let message = format!(
-                    "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
-                );
-                turn.raise_need(NeedCode::NovaRefuses, message);
-            }
-            Cause::OwnHost => turn.report_own_host(),
-            Cause::PowerOffLimit => turn.report_power_off_limit(),
-            Cause::StopFile => turn.report_suspension(),
-            _ => {}
+        } else {
+            raise_need_for_remedy(turn, incident, gate, cause);
         }
     }
+    // One approval opens all of these gates, so they share one need.
     if !approvable.is_empty() {
         let message = format!(
             "fencing needs approval ({}); check `compute-ha explain {host}`, then run `compute-ha approve {id}`",
             approvable.join("; ")
         );
         turn.raise_need(NeedCode::Approval, message);
+    }
+}
+
+/// Asks an operator to remove the cause of a closed gate that no approval opens.
+fn raise_need_for_remedy(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    gate: &GateReport,
+    cause: Cause,
+) {
+    let id = incident.id;
+    let host = &incident.host;
+    let opens_by_waiting = gate.opened_by == Some(Opener::Waiting);
+    if gate.gate == Gate::Identity && !opens_by_waiting {
+        let message = format!(
+            "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id} --reason 'powered off by hand'`",
+            gate.remedy
+        );
+        turn.raise_need_with_cause(NeedCode::Identity, Some(cause), message);
+        return;
+    }
+    let is_openstack_overdue =
+        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
+    match cause {
+        Cause::OpenStackUnavailable if is_openstack_overdue => {
+            let message = format!(
+                "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
+            );
+            turn.raise_need(NeedCode::NovaRefuses, message);
+        }
+        Cause::OwnHost => turn.report_own_host(),
+        Cause::PowerOffLimit => turn.report_power_off_limit(),
+        Cause::StopFile => turn.report_suspension(),
+        // If any other cause lasts, the watchdog reports that the host stays unfenced.
+        _ => {}
     }
 }
 
@@ -246,8 +280,8 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
     // A host that has merely come back must stay healthy for `cancel_after`, in case it fails again. After a reboot its
-    // guests are down, and that wait would only keep them down longer, so it is skipped. The same applies if the ledger
-    // already has a guest to start or stop.
+    // guests are down, and that wait would only keep them down longer. A host with a guest to start or stop counts as
+    // rebooted.
     let has_rebooted =
         incident.has_guests_to_start_or_stop() || turn.has_rebooted(incident.boot_id.as_ref());
     if !has_rebooted && turn.timer.observed_for(healthy_since) < turn.case.policy.cancel_after {
@@ -265,15 +299,20 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     let how = if has_rebooted { "rebooted and " } else { "" };
     let why = format!("the host {how}came back by itself after {outage} s");
     ledger::record_return(turn, incident, has_rebooted);
-    let has_changes_to_undo =
-        incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
-    let has_tracked_guests =
-        incident.has_guests_to_start_or_stop() || !incident.instances.is_empty();
-    if has_changes_to_undo || has_tracked_guests || incident.resumes_drain() {
+    if has_work_for_releasing(incident) {
         turn.enter_phase(incident, Phase::Releasing, &why);
     } else {
         turn.close_incident(incident, Ending::Cancelled, why);
     }
+}
+
+/// Whether anything is left for the last phase, `releasing`, so that the incident cannot be closed at once.
+fn has_work_for_releasing(incident: &Incident) -> bool {
+    let has_changes_to_undo =
+        incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
+    let has_tracked_guests =
+        incident.has_guests_to_start_or_stop() || !incident.instances.is_empty();
+    has_changes_to_undo || has_tracked_guests || incident.resumes_drain()
 }
 
 /// Whether the incident must wait for a survey that was sent after the host became healthy. Someone may have evacuated
@@ -283,7 +322,8 @@ fn awaits_survey(turn: &Turn<'_>, healthy_since: UtcTime) -> bool {
         && !turn.is_unknown_to_nova()
         && turn.case.mode() != Mode::Observe;
     let is_surveyed = turn.memory.reads.last_survey().is_some_and(|survey| {
-        survey.result.is_ok() && turn.timer.age(survey.sent_at) <= turn.timer.age(healthy_since)
+        let was_sent_since_return = turn.timer.age(survey.sent_at) <= turn.timer.age(healthy_since);
+        survey.result.is_ok() && was_sent_since_return
     });
     needs_survey && !is_surveyed
 }

@@ -3,8 +3,8 @@
 //! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
 //! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
 //!
-//! Every `recheck` function returns true if the fence may go ahead. Otherwise it either records what the fence waits
-//! for, or moves the incident to another phase. There are two situations:
+//! To *fence* a host is to power it off or to blocklist it in Ceph, and a *level* is one configured way to do so.
+//! [`recheck`] reaches a [`Decision`] and applies it. There are two situations:
 //!
 //! - The host was never fenced. Then the usual conditions must still hold: a failure *verdict*, an ended grace period,
 //!   and open *gates* (the safety checks).
@@ -19,15 +19,41 @@ use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Cause, Guest, Incident, InstanceState, NeedCode, Opener, Phase, Service, Verdict,
-    seconds,
+    Action, Assessment, Cause, Guest, Host, Incident, InstanceState, NeedCode, Opener, Phase,
+    Service, Verdict, seconds,
 };
 
 /// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
 const NOVA_WAIT: Duration = seconds(30);
 
+/// How often Nova is read while the decider may not act, for example because of the stop file.
+const SUSPENDED_POLL_INTERVAL: Duration = seconds(30);
+
+/// What becomes of the fence in this step.
+enum Decision {
+    Proceed,
+    /// Nothing is sent, and the fence is checked again in the next step.
+    Wait,
+    /// The host has never been fenced, and no longer may be, for this reason.
+    BackToFailed(String),
+    /// The host is booting safely, and its incident has already moved to `recovering`.
+    LeftBooting,
+    /// The host is running again, and endangers no disk.
+    GiveUp,
+}
+
 /// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
 pub(crate) fn recheck(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    match decide(turn, incident) {
+        Decision::Proceed => return true,
+        Decision::Wait | Decision::LeftBooting => {}
+        Decision::BackToFailed(why) => turn.enter_phase(incident, Phase::Failed, &why),
+        Decision::GiveUp => give_up_fence(turn, incident),
+    }
+    false
+}
+
+fn decide(turn: &mut Turn<'_>, incident: &mut Incident) -> Decision {
     // A request that has been sent cannot be taken back, so it is followed to its end.
     let has_sent_fence_request = turn
         .memory
@@ -35,136 +61,143 @@ pub(crate) fn recheck(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         .actions()
         .any(|action| matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }));
     if has_sent_fence_request {
-        return true;
+        return Decision::Proceed;
     }
-    // A round tries each fence level once, and a pause follows if all have failed. During that pause no level is left
-    // to try, so returning true sends nothing and only lets the caller wait for the next round.
+    // A round tries each level once, and a pause follows if all have failed. Proceeding during that pause sends
+    // nothing, and only lets the caller start the next round when it is due.
     let is_between_rounds =
         fencing::next_level(turn).is_none() && storage_fence::due_level(turn, incident).is_none();
 
     let was_never_fenced = incident.fenced_at.is_none() && incident.blocklist.is_none();
     if was_never_fenced {
-        // A drill fences a healthy host, so no verdict applies.
-        incident.drill.is_some() || recheck_still_due(turn, incident, is_between_rounds)
-    } else {
-        is_between_rounds || turn.is_fence_recent() || recheck_protects_a_disk(turn, incident)
+        return decide_first_fence(turn, incident, is_between_rounds);
     }
+    // A host whose fence has only just been confirmed cannot have been returned to service since.
+    if is_between_rounds || turn.is_fence_recent() {
+        return Decision::Proceed;
+    }
+    decide_repeated_fence(turn, incident)
 }
 
-/// Whether a fence that has never been confirmed is still due. Nothing has been evacuated yet, so the verdict, the
-/// grace period and the gates still apply. `is_between_rounds` means that no level is left in this round, so that
-/// proceeding sends nothing.
-fn recheck_still_due(
+/// Decides about a fence that has never been confirmed. Nothing has been evacuated yet, so the verdict, the grace
+/// period and the gates still apply. While `is_between_rounds`, proceeding sends nothing.
+fn decide_first_fence(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     is_between_rounds: bool,
-) -> bool {
+) -> Decision {
+    // A drill fences a healthy host, so no verdict applies.
+    if incident.drill.is_some() {
+        return Decision::Proceed;
+    }
     failed::gather_for_incident(turn, incident);
     let assessment = turn.case.assess();
-    if !assessment.is_due() {
-        // The fence is no longer due, but the host answers nowhere. For example, it had lost its storage and has now
-        // been powered off, perhaps by an operator who is about to run `confirm-off`. The incident stays in `fencing`,
-        // and sends nothing until the fence is due again.
-        let host = &turn.case.host;
+    let is_due = assessment.is_due();
+    if !is_due {
         let verdict = assessment.verdict;
-        let is_undecided = verdict == Verdict::Unknown || verdict.is_failure();
-        if is_undecided && host.is_silent() && !host.answers_pings() {
-            turn.note_wait("the host has fallen silent, and does not count as dead yet");
-            return is_between_rounds;
+        if !may_soon_count_as_dead(&turn.case.host, verdict) {
+            let why = format!("no fence was confirmed, and the verdict is now {verdict}");
+            return Decision::BackToFailed(why);
         }
-        let why = format!("no fence was confirmed, and the verdict is now {verdict}");
-        turn.enter_phase(incident, Phase::Failed, &why);
-        return false;
+        turn.note_wait("the host has fallen silent, and does not count as dead yet");
     }
     if is_between_rounds {
-        return true;
+        Decision::Proceed
+    } else if is_due {
+        decide_by_gates(turn, &assessment)
+    } else {
+        Decision::Wait
     }
-    // A gate that opens by waiting, or the stop file, only delays the fence. Any other closed gate sends the incident
-    // back to `failed`.
-    let mut are_gates_open = true;
+}
+
+/// Whether the host answers nowhere, and nothing shows that it works. For example, it had lost its storage and has now
+/// been powered off, perhaps by an operator who is about to run `confirm-off`. Its incident then stays in `fencing`.
+fn may_soon_count_as_dead(host: &Host, verdict: Verdict) -> bool {
+    let may_have_failed = verdict == Verdict::Unknown || verdict.is_failure();
+    may_have_failed && host.is_silent() && !host.answers_pings()
+}
+
+/// A gate that opens by waiting, or the stop file, only delays the fence. Any other closed gate ends it.
+fn decide_by_gates(turn: &mut Turn<'_>, assessment: &Assessment) -> Decision {
+    let mut decision = Decision::Proceed;
     for gate in assessment.closed_gates() {
         let Some(cause) = gate.cause else { continue };
         let only_delays = gate.opened_by == Some(Opener::Waiting) || cause == Cause::StopFile;
         if !only_delays {
             let why = format!("no fence was confirmed, and {}", cause.summary());
-            turn.enter_phase(incident, Phase::Failed, &why);
-            return false;
+            return Decision::BackToFailed(why);
         }
         turn.note_wait(cause.summary());
-        are_gates_open = false;
+        decision = Decision::Wait;
     }
-    are_gates_open
+    decision
 }
 
-/// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
-/// running a guest that belongs on another host, or may be about to start one.
-fn recheck_protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+/// Decides whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host
+/// may be running a guest that belongs on another host, or may be about to start one.
+fn decide_repeated_fence(turn: &mut Turn<'_>, incident: &mut Incident) -> Decision {
     let pace = if turn.may_act() {
         Pace::URGENT
     } else {
-        Pace::Urgent(seconds(30))
+        Pace::Urgent(SUSPENDED_POLL_INTERVAL)
     };
     turn.poll_services(pace);
     ledger::poll_survey(turn, Some(incident), pace);
     let runs_second_copy = turn.case.misplaced > 0;
     if runs_second_copy || power::runs_stray_guest(turn, incident) {
-        return true;
+        return Decision::Proceed;
     }
-    let has_queued_request = incident.describe_queued_requests().is_some();
     // The host would execute a queued request as soon as its nova-compute starts, so there is no time to wait for Nova.
-    // Nova is needed only to rule out an outdated incident from a backup, and this leader has seen the fence confirmed
-    // itself.
-    if has_queued_request && turn.memory.observed.confirmed_at().is_some() {
-        return true;
+    // Nova is needed only to rule out an outdated incident from a backup, which a leader that saw the fence cannot
+    // have.
+    let has_leader_seen_fence = turn.memory.observed.confirmed_at().is_some();
+    if incident.has_queued_request() && has_leader_seen_fence {
+        return Decision::Proceed;
     }
     match (turn.fresh_host_instances(), turn.fresh_service()) {
         (Some(host_instances), Some(service)) => {
-            recheck_with_nova(turn, incident, host_instances, service)
+            decide_with_nova(turn, incident, host_instances, service)
         }
-        _ => recheck_without_nova(turn, incident),
+        _ => decide_without_nova(turn, incident),
     }
 }
 
-/// Decides from Nova's fresh data whether to repeat the fence. If the host may stay on, the incident changes its phase.
-fn recheck_with_nova(
+/// Decides from Nova's fresh data whether to repeat the fence.
+fn decide_with_nova(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
     service: &Service,
-) -> bool {
+) -> Decision {
     // The host may be starting, and may be safe to leave on. That is checked again here, because a new leader has only
     // now read Nova, and a host whose boot took too long may have come up since.
-    let is_starting = is_coming_back(turn, incident);
-    let is_restoring_entries = turn.memory.round.is_storage_first();
-    if is_starting && !is_restoring_entries {
+    let is_restoring_blocklist = turn.memory.round.is_storage_first();
+    if is_coming_back(turn, incident) && !is_restoring_blocklist {
         let is_left_on = power::try_leave_on(turn, incident);
         if is_left_on {
-            return false;
+            return Decision::LeftBooting;
         }
     }
 
-    // A host that has failed to come back, and that nobody has returned to service, is powered off again.
-    let has_stayed_down = incident.tried_return_at.is_some()
+    // A service that is still forced down shows that nobody has returned the host to service.
+    let has_failed_to_return = incident.tried_return_at.is_some()
         && service.is_forced_down
         && !turn.case.host.is_healthy();
-    if has_stayed_down || may_run_evacuated_guest(incident, host_instances, service) {
-        return true;
+    if has_failed_to_return || may_run_evacuated_guest(incident, host_instances, service) {
+        return Decision::Proceed;
     }
-    if service.is_forced_down && !incident.is_queue_harmless() {
-        let has_queued_request = incident.describe_queued_requests().is_some();
-        if !has_queued_request {
-            turn.note_wait("Nova has not shown whether a request is queued for the host");
-        }
-        return has_queued_request;
+    if service.is_forced_down && incident.has_queued_request() {
+        return Decision::Proceed;
     }
-
-    // Nothing suggests that the host runs or will start an evacuated guest. Someone has returned it to service, or the
-    // incident was restored from a backup.
+    if service.is_forced_down && incident.is_queue_unknown() {
+        turn.note_wait("Nova has not shown whether a request is queued for the host");
+        return Decision::Wait;
+    }
     if needs_reboot_after_blocklist(turn, incident, service) {
-        return true;
+        return Decision::Proceed;
     }
-    give_up_fence(turn, incident);
-    false
+    // Someone has returned the host to service, or the incident was restored from a backup.
+    Decision::GiveUp
 }
 
 /// Whether there is a sign that the host runs. After a failed return or under a blocklist, it must even be healthy.
@@ -222,45 +255,52 @@ fn may_run_evacuated_guest(
     has_open_evacuation
         || host_instances.own_guests().any(|guest| {
             let has_left = host_instances.resident(&guest.instance).is_none();
-            has_left && is_evacuated(incident, guest)
+            has_left && is_active_despite_evacuation(incident, guest)
         })
 }
 
 /// Decides whether to repeat the fence when Nova's data is unavailable, and only the agent's list is left.
-fn recheck_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+fn decide_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> Decision {
     turn.note_wait("Nova has not shown whether the host has evacuated guests");
     let will_nova_answer = turn.case.nova.error.is_none() && turn.service().is_some();
     if will_nova_answer {
-        return false;
+        return Decision::Wait;
     }
     turn.poll_guests();
-    if let Some(list) = turn.guests_since(incident.phase_since)
-        && list.is_complete
-    {
-        // An active guest that this incident does not know suggests that the host has received instances since. It is
-        // then back in service, and its nova-compute has already taken whatever was queued.
-        let runs_unknown_guest = list
-            .guests
-            .iter()
-            .any(|guest| guest.is_active() && !incident.instances.contains_key(&guest.instance));
-        let may_have_queued_request = !incident.is_queue_harmless() && !runs_unknown_guest;
-        let runs_evacuated_guest = list
-            .guests
-            .iter()
-            .any(|guest| is_evacuated(incident, guest));
-        if may_have_queued_request || runs_evacuated_guest {
-            return true;
-        }
+    if does_guest_list_show_danger(turn, incident) {
+        return Decision::Proceed;
     }
     if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
         let message = "the fenced host is running, and Nova does not show whether someone has returned it to service; unless they have, power it off";
         turn.raise_need(NeedCode::NovaRefuses, message);
     }
-    false
+    Decision::Wait
+}
+
+/// Whether the agent's complete list of guests shows that the host runs an evacuated guest, or may yet start one.
+fn does_guest_list_show_danger(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let Some(list) = turn.guests_since(incident.phase_since) else {
+        return false;
+    };
+    if !list.is_complete {
+        return false;
+    }
+    // An active guest that this incident does not know suggests that the host has received instances since. It is then
+    // back in service, and its nova-compute has already taken whatever was queued.
+    let seems_back_in_service = list
+        .guests
+        .iter()
+        .any(|guest| guest.is_active() && !incident.instances.contains_key(&guest.instance));
+    let may_have_queued_request = !incident.is_queue_harmless() && !seems_back_in_service;
+    let runs_evacuated_guest = list
+        .guests
+        .iter()
+        .any(|guest| is_active_despite_evacuation(incident, guest));
+    may_have_queued_request || runs_evacuated_guest
 }
 
 /// Whether a guest is active although this incident has requested or observed its evacuation.
-fn is_evacuated(incident: &Incident, guest: &Guest) -> bool {
+fn is_active_despite_evacuation(incident: &Incident, guest: &Guest) -> bool {
     let instance = incident.instances.get(&guest.instance);
     guest.is_current
         && guest.is_active()

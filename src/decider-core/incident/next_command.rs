@@ -81,6 +81,7 @@ impl Incident {
             .iter()
             .filter_map(|need| self.command_for(need))
             .collect();
+        // `command_for` gives one command per need. An unverified fence device has this second way out.
         if self.has_need_caused_by(Cause::IdentityUnverified) {
             commands.push(NextCommand::ConfirmIdentity);
         }
@@ -139,6 +140,7 @@ impl Incident {
             accepts_disks: may_hold_original_disk,
             is_queue_purged: may_have_queued_request,
         };
+        // For a drained host, `recover` only ends the drain, so none of the checks below applies.
         if self.phase == Phase::Drained {
             return Some(recover);
         }
@@ -175,18 +177,23 @@ impl Incident {
         let has_unsuccessful_evacuation = self.any_instance(|instance| {
             matches!(instance.state, NoCapacity | Refused | Unanswered | Failed)
         });
-        // A host that is booting without an operator's command can still be fenced again and evacuated.
-        let can_still_evacuate = self.is_evacuating() || self.is_returning_by_itself();
-        (has_unsuccessful_evacuation && can_still_evacuate).then_some(NextCommand::RetryEvacuations)
+        let can_retry = has_unsuccessful_evacuation && self.can_still_evacuate();
+        can_retry.then_some(NextCommand::RetryEvacuations)
+    }
+
+    /// Whether the incident is evacuating, or can go back to that. A host that is booting without an operator's command
+    /// can still be fenced again and evacuated.
+    pub(super) fn can_still_evacuate(&self) -> bool {
+        self.is_evacuating() || self.is_returning_by_itself()
     }
 
     /// Whether an approval would allow a fence or a drain, as opposed to a retry.
     pub(super) fn can_approve_fence_or_drain(&self) -> bool {
-        let has_not_begun = matches!(self.phase, Phase::Failed | Phase::Degraded);
+        let awaits_fence_or_drain = matches!(self.phase, Phase::Failed | Phase::Degraded);
         // Powering a blocklisted host off needs approval if it also has a storage or control role, and another host
         // with that role is down.
         let awaits_power_off = self.is_storage_fenced() && self.has_need_caused_by(Cause::RoleDown);
-        has_not_begun || awaits_power_off
+        awaits_fence_or_drain || awaits_power_off
     }
 
     /// Whether `confirm-off` applies: the host is not fenced yet, or is only blocklisted and not being recovered.

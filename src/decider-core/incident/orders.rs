@@ -27,36 +27,39 @@ pub(crate) fn resolve_hosts(
     stored: &Stored,
     now: UtcTime,
 ) -> Result<Vec<String>, String> {
-    let host = match order {
-        Order::RefreshCoverage | Order::CheckDevices { .. } => return Ok(Vec::new()),
-        Order::Approve { incidents, .. } if incidents.is_empty() => {
-            return Err("no incident was named".to_owned());
-        }
-        Order::Approve { until, .. } if *until <= now => {
-            return Err("the approval has already expired".to_owned());
-        }
-        Order::Approve { incidents, .. } => {
-            return incidents
-                .iter()
-                .map(|id| {
-                    let incident = find_active_incident(stored, policy, *id)?;
-                    approvable_host(incident, now)
-                })
-                .collect();
+    match order {
+        Order::RefreshCoverage | Order::CheckDevices { .. } => Ok(Vec::new()),
+        Order::Approve {
+            incidents, until, ..
+        } => {
+            if incidents.is_empty() {
+                return Err("no incident was named".to_owned());
+            }
+            if *until <= now {
+                return Err("the approval has already expired".to_owned());
+            }
+            let mut hosts = Vec::new();
+            for id in incidents {
+                let incident = find_actionable_incident(stored, policy, *id)?;
+                require_something_to_approve(incident, now)?;
+                hosts.push(incident.host.clone());
+            }
+            Ok(hosts)
         }
         Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
-            resolve_compute_host(facts, host)?
+            Ok(vec![resolve_compute_host(facts, host)?])
         }
-        Order::Drain(drain) => resolve_compute_host(facts, &drain.host)?,
-        Order::ConfirmOff { incident } | Order::Recover { incident, .. } => {
-            find_active_incident(stored, policy, *incident)?
-                .host
-                .clone()
+        Order::Drain(drain) => Ok(vec![resolve_compute_host(facts, &drain.host)?]),
+        Order::Drill(drill) => Ok(vec![resolve_compute_host(facts, &drill.host)?]),
+        Order::ConfirmOff { incident: id } | Order::Recover { incident: id, .. } => {
+            let incident = find_actionable_incident(stored, policy, *id)?;
+            Ok(vec![incident.host.clone()])
         }
-        Order::Drill(drill) => resolve_compute_host(facts, &drill.host)?,
-        Order::Abandon { incident } => find_open_incident(stored, *incident)?.host.clone(),
-    };
-    Ok(vec![host])
+        Order::Abandon { incident: id } => {
+            let incident = find_open_incident(stored, *id)?;
+            Ok(vec![incident.host.clone()])
+        }
+    }
 }
 
 /// Returns the open incident with this ID. The error says whether it is closed or has never existed.
@@ -71,7 +74,7 @@ fn find_open_incident(stored: &Stored, id: u64) -> Result<&Incident, String> {
 }
 
 /// Returns an open incident on which the decider may act.
-fn find_active_incident<'a>(
+fn find_actionable_incident<'a>(
     stored: &'a Stored,
     policy: &Policy,
     id: u64,
@@ -98,19 +101,18 @@ fn resolve_compute_host(facts: &Facts, name: &str) -> Result<String, String> {
     }
 }
 
-/// Returns the incident's host, if the incident has something to approve.
-fn approvable_host(incident: &Incident, now: UtcTime) -> Result<String, String> {
-    let may_evacuate = incident.is_evacuating() || incident.is_returning_by_itself();
-    let can_retry = may_evacuate && incident.any_instance(|instance| instance.is_retryable(now));
-    if incident.can_approve_fence_or_drain() || can_retry || incident.has_need(NeedCode::NotRunning)
-    {
-        Ok(incident.host.clone())
-    } else {
-        Err(format!(
-            "incident {} is {} and has nothing to approve",
-            incident.id, incident.phase
-        ))
+/// Fails unless the incident has a fence, a drain, an evacuation or the start of a guest to approve.
+fn require_something_to_approve(incident: &Incident, now: UtcTime) -> Result<(), String> {
+    let can_retry_evacuation = incident.can_still_evacuate()
+        && incident.any_instance(|instance| instance.is_retryable(now));
+    let can_retry_start = incident.has_need(NeedCode::NotRunning);
+    if incident.can_approve_fence_or_drain() || can_retry_evacuation || can_retry_start {
+        return Ok(());
     }
+    Err(format!(
+        "incident {} is {} and has nothing to approve",
+        incident.id, incident.phase
+    ))
 }
 
 /// Applies a command other than `Explain`, `Drill` and `Drain` to the turn's host, and describes the result.
@@ -119,20 +121,21 @@ pub(crate) fn apply(
     incident: Option<&mut Incident>,
     command: &Command,
 ) -> Result<String, String> {
-    let incident = incident.filter(|incident| incident.closed.is_none());
-    match (&command.order, incident) {
-        (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, &command.by),
-        (Order::EndDrain { .. }, incident) => drain_order::end(turn, incident, &command.by),
-        (Order::Recover { .. }, Some(incident)) if incident.is_draining() => {
-            drain_order::end(turn, Some(incident), &command.by)
+    let by = &command.by;
+    let open_incident = incident.filter(|incident| incident.closed.is_none());
+    match (&command.order, open_incident) {
+        (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, by),
+        (Order::EndDrain { .. }, incident) => drain_order::end(turn, incident, by),
+        (Order::Approve { until, .. }, Some(incident)) => {
+            if incident.can_approve_fence_or_drain() {
+                Ok(approve_fence_or_drain(
+                    turn.timer, incident, command, *until,
+                ))
+            } else {
+                approve_retries(turn, incident)
+            }
         }
-        (Order::Approve { until, .. }, Some(incident)) if incident.can_approve_fence_or_drain() => {
-            Ok(approve_fence_or_drain(
-                turn.timer, incident, command, *until,
-            ))
-        }
-        (Order::Approve { .. }, Some(incident)) => approve_retries(turn, incident),
-        (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
+        (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, by),
         (
             &Order::Recover {
                 accepts_disks,
@@ -141,42 +144,46 @@ pub(crate) fn apply(
             },
             Some(incident),
         ) => {
-            let assurances = Assurances {
+            if incident.is_draining() {
+                return drain_order::end(turn, Some(incident), by);
+            }
+            let options = RecoverOptions {
                 accepts_disks,
                 is_queue_purged,
             };
-            let assured = with_assurances(turn, incident, assurances);
-            recover(turn, incident, assured, &command.by)
+            recover(turn, incident, options, by)
         }
-        (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, &command.by)),
+        (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, by)),
+        // The incident was still open when `resolve_hosts` found it.
         _ => Err("the incident has just been closed".to_owned()),
     }
 }
 
 /// What an operator states with the options of `recover`.
 #[derive(Clone, Copy)]
-struct Assurances {
+struct RecoverOptions {
     /// The host may delete the original disks of evacuated instances.
     accepts_disks: bool,
     /// The host's message queue was deleted.
     is_queue_purged: bool,
 }
 
-/// Applies the assurances to a copy of the incident, because `recover` may still be refused.
-fn with_assurances(turn: &Turn<'_>, incident: &Incident, assurances: Assurances) -> Incident {
-    let mut assured = incident.clone();
-    queued::track_departures(turn, &mut assured);
-    if assurances.is_queue_purged {
-        assured.clear_queue();
+/// Returns a copy of the incident with the options of `recover` applied.
+fn with_options(turn: &Turn<'_>, incident: &Incident, options: RecoverOptions) -> Incident {
+    let mut updated = incident.clone();
+    // `--queue-purged` must also cover the instances that the latest survey shows to have left.
+    queued::track_departures(turn, &mut updated);
+    if options.is_queue_purged {
+        updated.clear_queue();
     }
-    if assurances.accepts_disks {
-        for instance in assured.instances.values_mut() {
+    if options.accepts_disks {
+        for instance in updated.instances.values_mut() {
             if instance.may_have_left_a_disk() {
                 instance.are_disks_accepted = true;
             }
         }
     }
-    assured
+    updated
 }
 
 /// Stores an approval that is valid up to `until`, and describes it.
@@ -211,16 +218,16 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
     let host_instances = turn
         .host_instances()
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
-    let has_not_running_need = incident.has_need(NeedCode::NotRunning);
+    let retries_starts = incident.has_need(NeedCode::NotRunning);
     // A host that is still booting is fenced again for an approved evacuation.
     let is_booting = incident.is_returning_by_itself() && !turn.case.host.is_alive();
     let can_evacuate = incident.is_evacuating() || is_booting;
-    let retryable: Vec<(&String, &mut Instance)> = incident
-        .instances
-        .iter_mut()
-        .filter(|(_, instance)| can_evacuate && instance.is_retryable(now))
-        .collect();
-    if retryable.is_empty() && !has_not_running_need {
+    let mut retryable: Vec<(&String, &mut Instance)> = Vec::new();
+    if can_evacuate {
+        let all = incident.instances.iter_mut();
+        retryable.extend(all.filter(|(_, instance)| instance.is_retryable(now)));
+    }
+    if retryable.is_empty() && !retries_starts {
         return Err(format!(
             "{} is back, and its instances will be started there",
             incident.host
@@ -231,7 +238,8 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
     } else {
         "evacuations"
     };
-    // All instances are checked before any is changed, because a refused command must change nothing.
+    // An earlier attempt may have left the guest running on its target, and a retry would start a second one. All
+    // instances are checked before any is changed, because a refused command must change nothing.
     for (id, instance) in &retryable {
         if let Some(copy) = host_instances.copies(id).next() {
             return Err(format!(
@@ -243,7 +251,7 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
     for (id, instance) in retryable {
         retry_with_approval(turn, id, instance, host_instances);
     }
-    if has_not_running_need {
+    if retries_starts {
         for entry in incident.ledger.values_mut() {
             if entry.goal == Goal::Start {
                 entry.is_approved = true;
@@ -296,23 +304,23 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
 }
 
 /// Begins to return a fenced host to service, unless something requires it to stay off.
-///
-/// `assured` is a copy of the incident with `--accept-disks` and `--queue-purged` applied, if they were given. It
-/// replaces `incident` only if the command succeeds.
 fn recover(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
-    assured: Incident,
+    options: RecoverOptions,
     by: &str,
 ) -> Result<String, String> {
+    // The checks run on a copy, which replaces the incident only if the command succeeds.
+    let updated = with_options(turn, incident, options);
     let id = incident.id;
     let host = incident.host.clone();
+    // A recovery that has begun can stall on a queued request. `--queue-purged` lets it go on.
     let is_held_by_queue = incident.phase == Phase::Recovering && !incident.is_queue_harmless();
-    if is_held_by_queue && assured.is_queue_harmless() {
-        *incident = assured;
+    if is_held_by_queue && updated.is_queue_harmless() {
+        *incident = updated;
         return Ok(format!("incident {id}: the recovery of {host} continues"));
     }
-    if !matches!(incident.phase, Phase::Evacuating | Phase::Evacuated) {
+    if !incident.is_evacuating() {
         return Err(match incident.phase {
             Phase::Failed | Phase::Fencing => {
                 format!("{host} has not been fenced, so there is nothing to recover")
@@ -321,17 +329,17 @@ fn recover(
             _ => format!("{host} is already being returned to service"),
         });
     }
-    if let Some(requests) = assured.describe_queued_requests() {
+    if let Some(requests) = updated.describe_queued_requests() {
         let remedy = queued::recovery_advice(turn, incident);
         return Err(format!("{host} must stay off: {requests}; {remedy}"));
     }
     // The next phase checks again with a fresh survey.
     if let Some(host_instances) = turn.host_instances()
-        && let Some(blocker) = power::power_on_blocker(turn, &assured, host_instances)
+        && let Some(blocker) = power::power_on_blocker(turn, &updated, host_instances)
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }
-    *incident = assured;
+    *incident = updated;
     turn.enter_phase(incident, Phase::Recovering, &format!("ordered by {by}"));
     let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
     let how = if has_device {
@@ -368,17 +376,24 @@ fn describe_what_is_left(turn: &Turn<'_>, incident: &Incident) -> String {
     if turn.case.record.has_maintenance {
         text += "; the drain's maintenance ends";
     }
-    let is_evacuating =
-        incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
-    let mut problem = incident.describe_queued_requests();
-    if problem.is_none() && (is_evacuating || incident.is_queue_unknown()) {
-        problem = Some("its queue may hold a request for an evacuated instance".to_owned());
-    }
-    if let Some(problem) = problem {
+    if let Some(problem) = describe_queue_risk(incident) {
         let deletion = queued::deletion_advice(turn);
         text += &format!(". Before the host starts, {deletion}: {problem}");
     }
     text
+}
+
+/// Describes why the host's message queue may hold a harmful request; None if it cannot.
+fn describe_queue_risk(incident: &Incident) -> Option<String> {
+    if let Some(requests) = incident.describe_queued_requests() {
+        return Some(requests);
+    }
+    let is_evacuation_running =
+        incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
+    if is_evacuation_running || incident.is_queue_unknown() {
+        return Some("its queue may hold a request for an evacuated instance".to_owned());
+    }
+    None
 }
 
 /// Verifies all of the host's fence levels in the operator's name, unless a power level is known to be the wrong

@@ -98,11 +98,19 @@ pub(crate) fn handle_reboot(
 
 /// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if turn.is_handing_over() && (turn.must_be_fenced() || incident.phase == Phase::Fencing) {
-        turn.send_read(Action::HandOver, Pace::URGENT);
+    // A decider never fences its own host, so it releases its lease for a standby to do that.
+    if turn.is_handing_over() {
+        let needs_fence = turn.must_be_fenced() || incident.phase == Phase::Fencing;
+        if needs_fence {
+            turn.send_read(Action::HandOver, Pace::URGENT);
+        }
     }
     queued::track_departures(turn, incident);
-    power::track_power_and_evacuations(turn, incident);
+    if let Some(host_instances) = turn.host_instances() {
+        let is_cleaned_up = host_instances.is_cleaned_up();
+        turn.memory.observed.on_evacuations_surveyed(is_cleaned_up);
+    }
+    power::track_power(turn, incident);
     turn.copy_incident_to_case(Some(incident));
     run_phases_until_one_waits(turn, incident);
 
@@ -112,7 +120,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     reserves::advance(turn, incident);
     queued::advance(turn, incident);
-    if incident.fenced_at.is_some() && incident.phase < Phase::Releasing {
+    let is_fenced_and_not_back = incident.fenced_at.is_some() && incident.phase < Phase::Releasing;
+    if is_fenced_and_not_back {
         connections::watch_volumes(turn, incident);
         shared_directory::report_hazard(turn, incident);
     }
@@ -167,6 +176,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
 
+    // Each phase wants the host in a certain state. In `fenced`, for example, its Nova service must be forced down.
     let is_as_wanted = wanted::reconcile(turn, incident);
     match incident.phase {
         Phase::Failed => advance_failed(turn, incident),
@@ -176,14 +186,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             turn.enter_phase(incident, Phase::Evacuating, why);
         }
         Phase::Fenced => read_for_evacuation(turn, incident),
-        Phase::Evacuated if incident.drill.is_some() => {
-            // A drill ends by bringing the host back. A host that is only blocklisted must reboot first, so the drill
-            // waits here until it has been powered off, or a round of attempts to do so has failed.
-            if !incident.is_storage_fenced() || turn.memory.round.has_any_round_failed() {
-                let why = "the drill brings the host back";
-                turn.enter_phase(incident, Phase::Recovering, why);
-            }
-        }
+        Phase::Evacuated if incident.drill.is_some() => return_drilled_host(turn, incident),
         Phase::Evacuating | Phase::Evacuated => {
             evacuating::advance(turn, incident);
             power::return_if_wanted(turn, incident);
@@ -191,6 +194,17 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Recovering => recovering::advance(turn, incident),
         Phase::Releasing => releasing::advance(turn, incident, is_as_wanted),
         Phase::Degraded | Phase::Draining | Phase::Drained => draining::advance(turn, incident),
+    }
+}
+
+/// Ends a drill by bringing the host back. A host that is only blocklisted must reboot first, so the drill waits until
+/// it has been powered off, or every attempt to do so has failed once.
+fn return_drilled_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let awaits_power_off =
+        incident.is_storage_fenced() && !turn.memory.round.has_any_round_failed();
+    if !awaits_power_off {
+        let why = "the drill brings the host back";
+        turn.enter_phase(incident, Phase::Recovering, why);
     }
 }
 
@@ -233,7 +247,8 @@ fn watch_blocklisted_host(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn watch_recovering_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     // A duplicate is a guest that runs both here and on the host where Nova has it. While this host is blocklisted, its
     // copy cannot write to Ceph, so a duplicate alone is a reason to fence only without a blocklist.
-    if turn.case.misplaced > 0
+    let runs_second_copy = turn.case.misplaced > 0;
+    if runs_second_copy
         && incident.blocklist.is_none()
         && let Some(why) = turn.case.describe_duplicates()
     {
@@ -245,18 +260,18 @@ fn watch_recovering_host(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Returns the incident to `failed` after a new failure, a long time without a sign of the host, or a duplicate.
 fn watch_released_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let runs_second_copy = turn.case.misplaced > 0;
     if turn.finding.verdict.is_failure() || turn.is_missing() {
         turn.fail_again(incident, "the host has failed again");
-    } else if turn.case.misplaced > 0
-        && let Some(why) = turn.case.describe_duplicates()
-    {
+    } else if runs_second_copy && let Some(why) = turn.case.describe_duplicates() {
         turn.fail_again(incident, why);
     }
 }
 
 /// Runs the phase `failed`, either for a drill or for a real failure.
 fn advance_failed(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_real_failure = turn.finding.verdict.is_failure() || turn.case.misplaced > 0;
+    let runs_second_copy = turn.case.misplaced > 0;
+    let is_real_failure = turn.finding.verdict.is_failure() || runs_second_copy;
     if !is_real_failure && let Some(drill) = incident.drill.clone() {
         drill::prepare(turn, incident, &drill);
         return;

@@ -1,16 +1,14 @@
-//! Derives whether a fenced host should have power.
+//! Decides whether a fenced host should have power.
 //!
-//! | the host | is on if |
-//! |---|---|
-//! | boots by itself | nothing is a reason to keep it off |
-//! | was switched off by the decider | the same, and a guest needs it or `return_fenced_after` has passed |
-//! | was found off | the same, and a guest needs it and `return_stranded_after` has passed |
+//! A host must stay off while its boot is not safe: an evacuation is open, a second copy of a guest could start, or the
+//! boot could delete a disk. Otherwise:
 //!
-//! The reasons are an open evacuation, a copy that could start, a disk that the boot could delete, and an
-//! operator's word. `booting` watches the host from there.
+//! - A host that starts by itself is left on ([`try_leave_on`]).
+//! - A host that the decider has switched off is powered on when a guest needs it, or after `return_fenced_after`.
+//! - A host that was found off is powered on when a guest needs it and `return_stranded_after` has passed.
 //!
-//! [`return_if_wanted`] powers such a host on, and [`try_leave_on`] accepts one that has started by itself. Both move
-//! the incident to the phase `recovering`.
+//! [`return_if_wanted`] handles the last two. In all three cases the incident moves to the phase `recovering`, where
+//! `booting` watches the host.
 //!
 //! A host is *fenced* when it is confirmed off, or is blocklisted in Ceph; a *level* is a device that does so. A
 //! *stray* domain is one on this host whose instance has left. An instance is *stranded* if no other host can take it.
@@ -36,6 +34,7 @@ const PLACING_WAIT: Duration = seconds(75);
 impl Incident {
     /// Whether the host is returning without a command, so that the decider may also end that return.
     pub(crate) fn is_returning_by_itself(&self) -> bool {
+        // The two times are equal if it was `begin_return` that entered this phase.
         self.phase == Phase::Recovering && self.tried_return_at == Some(self.phase_since)
     }
 
@@ -51,18 +50,14 @@ impl Incident {
 pub(crate) fn update_boot_safety(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
         incident.is_boot_safe = is_boot_safe(turn, incident, host_instances);
+        // An operator may overrule some reasons against a boot. `must_stay_off` is only for those that they may not.
         incident.must_stay_off = !incident.is_boot_safe
             && unconditional_blocker(turn, incident, host_instances).is_some();
     }
 }
 
-/// Records when the host was found off, and whether Nova has evacuated it.
-pub(crate) fn track_power_and_evacuations(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if let Some(host_instances) = turn.host_instances() {
-        turn.memory
-            .observed
-            .on_evacuations_surveyed(host_instances.is_cleaned_up());
-    }
+/// Records when the host was found off, and whether it is the decider that switches it off.
+pub(crate) fn track_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     // A host is blocklisted when its power levels fail, for example because its BMC has lost power with it. A new
     // leader has not seen that happen. If the host does not respond, it therefore assumes in its first step that the
     // host has no power.
@@ -92,7 +87,9 @@ pub(crate) fn track_power_and_evacuations(turn: &mut Turn<'_>, incident: &mut In
 
 /// Whether a fenced host shows that it is starting, or has started.
 pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
-    if !incident.is_storage_fenced() || turn.case.host.is_alive() {
+    let is_blocklisted_without_heartbeats =
+        incident.is_storage_fenced() && !turn.case.host.is_alive();
+    if !is_blocklisted_without_heartbeats {
         return fencing::evidence_of_running(turn, incident).is_some();
     }
     // A blocklisted host without heartbeats may have been running all along, so a sign of it does not prove a boot. It
@@ -101,9 +98,9 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
     let can_leave = |instance: &Instance| {
         instance.is_planned_without_hold() || instance.is_planned_with_hold(Some(Hold::Withheld))
     };
-    turn.memory.observed.powered_at().is_some()
-        && !incident.instances.is_empty()
-        && !incident.any_instance(can_leave)
+    let has_power_returned = turn.memory.observed.powered_at().is_some();
+    let are_instances_listed = !incident.instances.is_empty();
+    has_power_returned && are_instances_listed && !incident.any_instance(can_leave)
 }
 
 /// Moves the incident of a fenced host that is starting to `recovering`, unless the host must be off. Returns whether
@@ -153,7 +150,8 @@ pub(crate) fn runs_old_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Begins to power a fenced host on if it is wanted, and nothing requires it to be off.
 pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if !incident.is_evacuating() || !turn.may_act() || turn.case.host.excuse.is_some() {
+    let is_down_on_purpose = turn.case.host.excuse.is_some();
+    if !incident.is_evacuating() || !turn.may_act() || is_down_on_purpose {
         return;
     }
     let is_auto_recovery_due =
@@ -208,23 +206,32 @@ fn reason_to_power_on(turn: &Turn<'_>, incident: &Incident) -> Option<&'static s
         return None;
     }
 
-    if may_return_for_guests(turn, incident, fence) && !is_still_placing(turn, incident) {
-        // An instance needs this host if no other host can take it for now. That excludes one whose volumes an
-        // evacuation has already taken away: it cannot start here, and can only be evacuated.
-        let is_needed_by_own_guest = incident.waiting_instances().any(|(id, instance)| {
-            instance.is_stranded() && connections::can_start_at_home(turn, id)
-        });
-        if is_needed_by_own_guest {
-            return Some("the remaining instances can run nowhere else");
-        }
-        if incident.phase == Phase::Evacuated && is_room_needed(turn, incident) {
-            return Some("the guests of another host need room");
-        }
+    if may_return_for_guests(turn, incident, fence)
+        && !may_guest_leave_soon(turn, incident)
+        && let Some(why) = reason_guests_need_host(turn, incident)
+    {
+        return Some(why);
     }
     // If `auto_recover_after` is set, it replaces `return_fenced_after`.
     let returns_routinely = incident.is_switched_off && policy.auto_recover_after.is_none();
     if returns_routinely && is_evacuated_for(turn.timer, incident, policy.return_fenced_after) {
         return Some("automatic recovery is due");
+    }
+    None
+}
+
+/// Returns why guests need this host, if they do: its own, or those of another failed host.
+fn reason_guests_need_host(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
+    // An instance needs this host if no other host can take it for now. That excludes one whose volumes an evacuation
+    // has already taken away: it cannot start here, and can only be evacuated.
+    let is_needed_by_own_guest = incident
+        .waiting_instances()
+        .any(|(id, instance)| instance.is_stranded() && connections::can_start_at_home(turn, id));
+    if is_needed_by_own_guest {
+        return Some("the remaining instances can run nowhere else");
+    }
+    if incident.phase == Phase::Evacuated && is_room_needed(turn, incident) {
+        return Some("the guests of another host need room");
     }
     None
 }
@@ -250,22 +257,23 @@ fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) ->
 
 /// Whether a guest that should run may be about to leave. The power-on waits for such a guest, because nothing is
 /// evacuated while the host boots.
-fn is_still_placing(turn: &Turn<'_>, incident: &Incident) -> bool {
+fn may_guest_leave_soon(turn: &Turn<'_>, incident: &Incident) -> bool {
+    // Without a fresh survey, the states of the instances may be outdated.
+    if incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none() {
+        return true;
+    }
     let has_reserve = turn.case.nova.reserves > 0 || !incident.reserves.is_empty();
     let awaits_reserve = has_reserve && turn.timer.age(incident.changed_at()) < PLACING_WAIT;
     let is_just_fenced = incident
         .fence
         .as_ref()
         .is_some_and(|fence| turn.timer.age(fence.at) < PLACING_WAIT);
-    // Without a fresh survey, the states of the instances may be outdated.
-    if incident.phase == Phase::Evacuating && turn.fresh_host_instances().is_none() {
-        return true;
-    }
     incident.waiting_instances().any(|(_, instance)| {
         let will_be_requested = instance.is_planned_without_hold() || instance.will_be_retried();
         let may_get_room = awaits_reserve && instance.lacks_room();
-        let may_be_released = is_just_fenced && instance.is_planned_with_hold(Some(Hold::Busy));
-        will_be_requested || may_get_room || may_be_released
+        let may_become_unblocked =
+            is_just_fenced && instance.is_planned_with_hold(Some(Hold::Busy));
+        will_be_requested || may_get_room || may_become_unblocked
     })
 }
 
@@ -280,27 +288,34 @@ pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
     if !would_be_enabled || turn.case.nova.reserves > 0 {
         return false;
     }
+    turn.other_incidents
+        .values()
+        .any(|other| is_failed_neighbour(turn, other) && has_guests_without_room(turn, other))
+}
+
+/// Whether the host of the `other` incident is unhealthy, and in the same cluster and cell as this one.
+fn is_failed_neighbour(turn: &Turn<'_>, other: &Incident) -> bool {
+    let Some(other_host) = turn.facts.hosts.get(&other.host) else {
+        return false;
+    };
     let this_host = &turn.case.host;
-    turn.other_incidents.values().any(|other| {
-        let host = turn.facts.hosts.get(&other.host);
-        let is_failed_peer = host.is_some_and(|host| {
-            !host.is_healthy()
-                && host.cluster == this_host.cluster
-                && host.hosting.cell == this_host.hosting.cell
-        });
-        if !is_failed_peer {
-            return false;
-        }
-        // If no host at all could take its guests, the gate `benefit` keeps the other host from being fenced. None of
-        // its instances is then marked as lacking room, so its ledger is checked for guests that should run.
-        let has_no_target = other.phase == Phase::Failed
-            && turn.case.nova.targets == 0
-            && other.ledger.values().any(Entry::should_run);
-        has_no_target
-            || other
-                .waiting_instances()
-                .any(|(_, instance)| instance.lacks_room())
-    })
+    !other_host.is_healthy()
+        && other_host.cluster == this_host.cluster
+        && other_host.hosting.cell == this_host.hosting.cell
+}
+
+/// Whether the `other` incident has a guest that should run, and that no host has room for.
+fn has_guests_without_room(turn: &Turn<'_>, other: &Incident) -> bool {
+    // If no host at all could take its guests, the gate `benefit` keeps the other host from being fenced. None of its
+    // instances is then marked as lacking room, so its ledger is checked for guests that should run.
+    let is_unfenced_for_lack_of_targets =
+        other.phase == Phase::Failed && turn.case.nova.targets == 0;
+    if is_unfenced_for_lack_of_targets && other.ledger.values().any(Entry::should_run) {
+        return true;
+    }
+    other
+        .waiting_instances()
+        .any(|(_, instance)| instance.lacks_room())
 }
 
 /// Whether the host can boot without an operator's judgement.
@@ -368,11 +383,11 @@ pub(crate) fn power_on_blocker(
     incident: &Incident,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    unconditional_blocker(turn, incident, host_instances).or_else(|| missing_assurance(incident))
+    unconditional_blocker(turn, incident, host_instances).or_else(|| overridable_blocker(incident))
 }
 
 /// Returns a reason to keep the host off that an option of `recover` lifts.
-fn missing_assurance(incident: &Incident) -> Option<String> {
+fn overridable_blocker(incident: &Incident) -> Option<String> {
     for instance in incident.instances.values() {
         if instance.may_have_left_a_disk() {
             return Some(format!(
@@ -409,10 +424,15 @@ fn unconditional_blocker(
     if let Some(hazard) = shared_directory::find_hazard(turn, incident, host_instances) {
         return Some(hazard.description);
     }
-    let failed = host_instances
-        .evacuations()
-        .find(|migration| may_have_left_a_copy(migration, incident, host_instances))?;
-    Some(format!("{} failed, and a copy may run", describe(failed)))
+    for migration in host_instances.evacuations() {
+        if may_have_left_a_copy(migration, incident, host_instances) {
+            return Some(format!(
+                "{} failed, and a copy may run",
+                describe(migration)
+            ));
+        }
+    }
+    None
 }
 
 /// Whether this is the latest evacuation of its instance, has failed, and may have left a guest on its target.
@@ -422,7 +442,11 @@ fn may_have_left_a_copy(
     host_instances: HostInstances<'_>,
 ) -> bool {
     let id = &migration.instance;
-    if migration.status != "failed" || migration.id < host_instances.last_evacuation_of(id) {
+    if migration.status != "failed" {
+        return false;
+    }
+    let is_superseded = migration.id < host_instances.last_evacuation_of(id);
+    if is_superseded {
         return false;
     }
     if let Some(instance) = incident.instances.get(id) {
@@ -436,6 +460,6 @@ fn may_have_left_a_copy(
             return false;
         }
     }
-    // Migrations with an ID up to `migration_floor` predate this incident.
-    migration.id > incident.migration_floor.unwrap_or(0)
+    let last_id_before_incident = incident.migration_floor.unwrap_or(0);
+    migration.id > last_id_before_incident
 }

@@ -4,8 +4,8 @@
 //! see the queue, but the instance's action history shows a request that no host has taken. That doubt ends when the
 //! host has taken the request, an operator has deleted the queue, or someone has returned the host to service.
 //!
-//! A queued stop keeps no host off. Once the host has executed it, the instance gets the goal `start`, which its
-//! owner's latest order then confirms or overrules.
+//! A queued *stop* harms no disk, and so keeps no host off. But when the old host executes it, the guest ends up
+//! stopped on its new host. The decider then starts the guest again, unless its owner's latest order was to stop it.
 //!
 //! A `Departure` records one evacuated instance, and what is known to be queued for it. A *search* reads the action
 //! histories of such instances from Nova. An evacuation is *cleaned up* once the old host's nova-compute has destroyed
@@ -51,6 +51,13 @@ impl Incident {
         ))
     }
 
+    /// Whether an action history shows a harmful request that the host has not taken.
+    pub(crate) fn has_queued_request(&self) -> bool {
+        self.departures
+            .values()
+            .any(|departure| matches!(departure.queued, Queued::Request(_)))
+    }
+
     /// The instances that have left, and that the host will mark as stopped when it returns.
     fn queued_stops(&self) -> impl Iterator<Item = &String> {
         self.departures
@@ -68,7 +75,7 @@ impl Incident {
 
     /// Whether the history of every instance that has left has been read, and none shows a harmful request.
     pub(crate) fn is_queue_harmless(&self) -> bool {
-        !self.is_queue_unknown() && self.describe_queued_requests().is_none()
+        !self.is_queue_unknown() && !self.has_queued_request()
     }
 
     /// Records that the queue holds no request for the instances that have left so far.
@@ -84,15 +91,19 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
     }
-    let stops: Vec<String> = incident.queued_stops().cloned().collect();
+    let previously_queued_stops: Vec<String> = incident.queued_stops().cloned().collect();
     apply_search(turn, incident);
     if let Some(host_instances) = turn.host_instances() {
         note_departures(incident, host_instances);
         clear_queue_if_host_is_back(turn, incident, host_instances);
     }
-    // If a stop is no longer queued, the old host may have executed it, which makes the new host stop the guest. The
-    // guest therefore gets the goal `start`. Its owner's latest order may still overrule that.
-    for id in stops {
+    restart_after_executed_stops(turn, incident, previously_queued_stops);
+}
+
+/// Gives the goal `start` to each of these instances whose stop is no longer queued, since the old host may have
+/// executed it. The owner's latest order may still overrule that goal.
+fn restart_after_executed_stops(turn: &Turn<'_>, incident: &mut Incident, ids: Vec<String>) {
+    for id in ids {
         let departure = incident.departures.get(&id);
         if departure.is_some_and(|departure| departure.queued == Queued::Nothing) {
             let entry = incident.ledger.entry(id).or_default();
@@ -103,18 +114,20 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
 
 /// Stores what the latest search has found for each departure.
 fn apply_search(turn: &Turn<'_>, incident: &mut Incident) {
-    if let Some(search) = turn.memory.reads.queued()
-        && let Ok(results) = &search.result
-    {
-        for (id, searched) in results {
-            // A result applies only to the evacuation that was searched. It is ignored once the queue is known to hold
-            // nothing for that instance.
-            if let Some(departure) = incident.departures.get_mut(id)
-                && departure.migration == searched.migration
-                && departure.queued != Queued::Nothing
-            {
-                departure.queued.clone_from(&searched.queued);
-            }
+    let Some(search) = turn.memory.reads.queued() else {
+        return;
+    };
+    let Ok(results) = &search.result else {
+        return;
+    };
+    for (id, searched) in results {
+        let Some(departure) = incident.departures.get_mut(id) else {
+            continue;
+        };
+        let is_same_evacuation = departure.migration == searched.migration;
+        // `Nothing` is final: an operator may have deleted the queue, which the action history does not show.
+        if is_same_evacuation && departure.queued != Queued::Nothing {
+            departure.queued.clone_from(&searched.queued);
         }
     }
 }
@@ -152,10 +165,14 @@ fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
         if !is_of_this_incident && !awaits_clean_up {
             continue;
         }
-        let recorded = incident.departures.get(&migration.instance);
-        if host_instances.resident(&migration.instance).is_some() {
+        let is_still_on_host = host_instances.resident(&migration.instance).is_some();
+        if is_still_on_host {
             incident.departures.remove(&migration.instance);
-        } else if recorded.is_none_or(|recorded| recorded.migration < migration.id) {
+            continue;
+        }
+        let recorded = incident.departures.get(&migration.instance);
+        let is_new_evacuation = recorded.is_none_or(|recorded| recorded.migration < migration.id);
+        if is_new_evacuation {
             let departure = Departure {
                 migration: migration.id,
                 requested_at: migration.created_at,
@@ -174,26 +191,31 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if incident.phase == Phase::Releasing {
+        // The host is back, so all that remains is to see when it has executed a stop.
         if incident.queued_stops().next().is_some() {
             search_action_histories(turn, incident);
         }
         return;
     }
     search_action_histories(turn, incident);
-    let has_search_failed = turn
-        .memory
-        .reads
-        .queued()
-        .is_some_and(|search| search.result.is_err());
-    let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
-    let problem = if let Some(requests) = incident.describe_queued_requests() {
+    if let Some(requests) = incident.describe_queued_requests() {
         storage_fence::blocklist_while_off(turn, incident);
-        requests
-    } else if incident.is_queue_unknown() && has_search_failed && is_overdue {
-        "Nova does not list the actions of its evacuated instances, so its queue may hold a request for one".to_owned()
-    } else {
-        return;
-    };
+        warn_against_starting(turn, incident, &requests);
+    } else if has_search_failed_too_long(turn, incident) {
+        let problem = "Nova does not list the actions of its evacuated instances, so its queue may hold a request for one";
+        warn_against_starting(turn, incident, problem);
+    }
+}
+
+/// Whether an action history is still unread after `UNKNOWN_MAX`, and the latest search has failed.
+fn has_search_failed_too_long(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let latest_search = turn.memory.reads.queued();
+    let has_search_failed = latest_search.is_some_and(|search| search.result.is_err());
+    let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
+    incident.is_queue_unknown() && has_search_failed && is_overdue
+}
+
+fn warn_against_starting(turn: &mut Turn<'_>, incident: &Incident, problem: &str) {
     let message = format!(
         "do not start the host: {problem}; {}",
         recovery_advice(turn, incident)
@@ -223,35 +245,15 @@ pub(crate) fn recovery_advice(turn: &Turn<'_>, incident: &Incident) -> String {
 
 /// Reads the action histories of the instances that have left, for as long as a request may be queued for them.
 fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
-    // The search and the evacuations both use Nova's API, and the evacuations are more urgent. The search waits while
-    // one is in progress or ready to be sent, unless the incident has not changed for `REVIEW_INTERVAL`.
-    let is_moving_or_ready =
-        |instance: &Instance| instance.is_in_flight() || instance.is_planned_without_hold();
-    let yields_to_evacuations = incident.phase == Phase::Evacuating
-        && incident.any_instance(is_moving_or_ready)
-        && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL;
-    if yields_to_evacuations {
+    if must_yield_to_evacuations(turn, incident) {
         return;
     }
     let Some(service) = turn.service() else {
         return;
     };
-    // Histories that have never been read come before the review of known requests.
-    let has_unread_history = incident.is_queue_unknown();
-    let needs_search = |queued: &Queued| match queued {
-        Queued::Unknown => true,
-        Queued::Request(_) => !has_unread_history,
-        Queued::Stop => !has_unread_history && turn.case.host.responds(),
-        Queued::Nothing => false,
-    };
-    let departures: BTreeMap<String, Departure> = incident
-        .departures
-        .iter()
-        .filter(|(_, departure)| needs_search(&departure.queued))
-        .take(SEARCHED_MAX)
-        .map(|(id, departure)| (id.clone(), departure.clone()))
-        .collect();
-    let pace = if has_unread_history || turn.case.host.responds() {
+    let departures = departures_to_search(turn, incident);
+    // A known request changes only when the host takes it, so it is searched less often while the host is down.
+    let pace = if incident.is_queue_unknown() || turn.case.host.responds() {
         Pace::Urgent(backoff(turn.timer.age(incident.changed_at())))
     } else {
         Pace::Urgent(REVIEW_INTERVAL)
@@ -263,4 +265,33 @@ fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
         };
         turn.send_read(action, pace);
     }
+}
+
+/// The search and the evacuations both use Nova's API, and the evacuations are more urgent. The search waits while one
+/// is in progress or ready to be sent, unless the incident has not changed for `REVIEW_INTERVAL`.
+fn must_yield_to_evacuations(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let is_moving_or_ready =
+        |instance: &Instance| instance.is_in_flight() || instance.is_planned_without_hold();
+    incident.phase == Phase::Evacuating
+        && incident.any_instance(is_moving_or_ready)
+        && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL
+}
+
+/// Selects the departures for the next search. Histories that have never been read come before all others.
+fn departures_to_search(turn: &Turn<'_>, incident: &Incident) -> BTreeMap<String, Departure> {
+    let are_all_histories_read = !incident.is_queue_unknown();
+    let needs_search = |queued: &Queued| match queued {
+        Queued::Unknown => true,
+        Queued::Request(_) => are_all_histories_read,
+        // Only a running host can have executed a stop.
+        Queued::Stop => are_all_histories_read && turn.case.host.responds(),
+        Queued::Nothing => false,
+    };
+    incident
+        .departures
+        .iter()
+        .filter(|(_, departure)| needs_search(&departure.queued))
+        .take(SEARCHED_MAX)
+        .map(|(id, departure)| (id.clone(), departure.clone()))
+        .collect()
 }

@@ -21,6 +21,9 @@ use crate::{Incident, NeedCode, Phase, backoff, seconds};
 /// How long a host may take to boot before an operator is notified.
 pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
 
+/// The longest interval between readings of Nova or of the blocklist in this phase.
+const POLL_INTERVAL_MAX: Duration = seconds(10);
+
 /// Powers the host on and waits for its probation period to pass.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
@@ -37,7 +40,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         instance_needs::raise_needs(turn, incident);
     }
 
-    let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
+    let pace = Pace::Urgent(backoff(waited).min(POLL_INTERVAL_MAX));
     ledger::poll_survey(turn, Some(incident), pace);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
@@ -47,26 +50,22 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     reconciler::advance(turn, incident);
 
-    let is_safe_to_return = match host_instances {
-        // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
-        None => false,
-        Some(host_instances) => {
-            if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
-                fencing::fence_again(turn, incident, &why);
-                return;
-            }
-            let is_still_fenced = incident.fence.is_some();
-            match power_on_blocker(turn, incident, host_instances) {
-                Some(blocker) if is_still_fenced => {
-                    let why = format!("not powering on: {blocker}");
-                    turn.enter_phase(incident, Phase::Evacuating, &why);
-                    return;
-                }
-                Some(_) => false,
-                None => incident.is_queue_harmless(),
-            }
+    // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
+    let mut is_safe_to_return = false;
+    if let Some(host_instances) = host_instances {
+        if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
+            fencing::fence_again(turn, incident, &why);
+            return;
         }
-    };
+        let blocker = power_on_blocker(turn, incident, host_instances);
+        let is_still_fenced = incident.fence.is_some();
+        if is_still_fenced && let Some(blocker) = &blocker {
+            let why = format!("not powering on: {blocker}");
+            turn.enter_phase(incident, Phase::Evacuating, &why);
+            return;
+        }
+        is_safe_to_return = blocker.is_none() && incident.is_queue_harmless();
+    }
     if turn.is_return_held_by_maintenance(incident) {
         turn.note_wait("the host's maintenance has not ended");
         return;
@@ -101,7 +100,9 @@ fn was_returned_to_service(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Ends a return that no operator has ordered, if the host is in maintenance or must be fenced again.
 fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if incident.fence.is_some() && turn.case.host.excuse.is_some() {
+    let is_still_fenced = incident.fence.is_some();
+    let is_down_on_purpose = turn.case.host.excuse.is_some();
+    if is_still_fenced && is_down_on_purpose {
         let why = "not powering on: the host is in maintenance";
         turn.enter_phase(incident, Phase::Evacuating, why);
         return;
@@ -110,9 +111,14 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
         fencing::fence_again(turn, incident, &why);
         return;
     }
-    // The host may still have the old copy of a guest that now runs elsewhere, until its nova-compute destroys that
-    // copy. Meanwhile the Ceph blocklist may be all that keeps the copy from writing to the guest's disks. The
-    // blocklist is therefore read regularly, and the host is fenced again if an entry is missing.
+    watch_blocklist(turn, incident);
+}
+
+/// Fences the host again if a blocklist entry goes missing while it is still needed.
+///
+/// The host may have the old copy of a guest that now runs elsewhere, until its nova-compute destroys that copy.
+/// Meanwhile the Ceph blocklist may be all that keeps the copy from writing to the guest's disks.
+fn watch_blocklist(turn: &mut Turn<'_>, incident: &mut Incident) {
     let has_old_guests = turn.host_instances().is_some_and(|host_instances| {
         !host_instances.is_cleaned_up()
             && host_instances
@@ -120,7 +126,7 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
                 .any(|guest| incident.has_moved(&guest.instance))
     });
     if has_old_guests && let Some(blocklist) = &incident.blocklist {
-        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(seconds(10)));
+        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(POLL_INTERVAL_MAX));
         storage_fence::fence_again_if_entry_missing(turn, incident);
     }
 }
@@ -151,7 +157,8 @@ fn reason_to_fence_again(
 
 /// Removes any blocklist entries, and enters `releasing` once the host is back. Otherwise reports what it lacks.
 ///
-/// `waited` is the time in this phase, and `is_safe_to_return` is as for [`unblocking::remove_entries`].
+/// `waited` is the time in this phase. The entries are removed only if `is_safe_to_return`: a fresh survey shows no
+/// reason to keep the host off.
 fn await_return(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -159,54 +166,97 @@ fn await_return(
     waited: Duration,
     is_safe_to_return: bool,
 ) {
-    let is_stable = turn.has_passed_probation();
-    let probation_extension = turn.probation() - turn.case.policy.recovery_probation;
-    let is_overdue = waited >= BOOT_TIMEOUT + probation_extension;
-    let has_had_time_to_clean_up = is_stable || is_overdue;
+    let progress = Progress::assess(turn, incident, host_instances, waited);
+    let has_had_time_to_clean_up = progress.has_passed_probation || progress.is_overdue;
     let removal_problem =
         unblocking::remove_entries(turn, incident, has_had_time_to_clean_up, is_safe_to_return);
-    if let Some(stall) = removal_problem {
-        turn.raise_need(NeedCode::RecoveryStalled, stall);
+    if let Some(problem) = removal_problem {
+        turn.raise_need(NeedCode::RecoveryStalled, problem);
         return;
     }
 
-    let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
     let is_fence_undone = incident.blocklist.is_none() && incident.levels_off.is_empty();
-    let is_back = turn.case.host.is_healthy() && is_new_boot && is_fence_undone;
-    // nova-compute cleans up by destroying its old copies of the evacuated guests. Without a survey, neither is known.
-    let has_cleaned_up = host_instances.is_some_and(HostInstances::is_cleaned_up);
-    let has_yet_to_clean_up = host_instances.is_some() && !has_cleaned_up;
-    let has_recovered = is_stable && has_cleaned_up;
-    // Guests that are still on this host stay down until `releasing` starts them, so they do not wait for the
-    // probation. Nor do they wait for Nova to complete a migration that is stuck in `done`, provided the agent no
-    // longer lists the old copy.
-    let can_start_waiting_guests = incident.fence.is_none()
-        && incident.has_waiting_guests()
-        && host_instances.is_some_and(HostInstances::has_no_old_guest);
-    if is_back && (has_recovered || can_start_waiting_guests) {
-        incident.fence = None;
-        incident.is_on_probation = !is_stable;
-        let why = if is_stable {
-            "the host has booted and its storage is stable"
-        } else {
-            "the host has booted, and its guests need not wait for its probation"
-        };
-        turn.enter_phase(incident, Phase::Releasing, why);
-        return;
+    let is_back = turn.case.host.is_healthy() && progress.has_rebooted && is_fence_undone;
+    let may_release = progress.is_complete() || can_start_waiting_guests(incident, host_instances);
+    if is_back && may_release {
+        begin_releasing(turn, incident, &progress);
+    } else {
+        report_what_is_missing(turn, incident, &progress);
+    }
+}
+
+/// How far the host has come on its way back.
+struct Progress {
+    /// Also true if the host's boot ID at its failure is unknown.
+    has_rebooted: bool,
+    has_passed_probation: bool,
+    /// Whether nova-compute has destroyed its old copies of the evacuated guests; None without a fresh survey.
+    has_cleaned_up: Option<bool>,
+    /// Whether the return has taken so long that an operator should look at it.
+    is_overdue: bool,
+}
+
+impl Progress {
+    fn assess(
+        turn: &Turn<'_>,
+        incident: &Incident,
+        host_instances: Option<HostInstances<'_>>,
+        waited: Duration,
+    ) -> Progress {
+        // A host that was fenced repeatedly has a longer probation, and gets that much more time.
+        let probation_extension = turn.probation() - turn.case.policy.recovery_probation;
+        Progress {
+            has_rebooted: incident.boot_id.is_none()
+                || turn.has_rebooted(incident.boot_id.as_ref()),
+            has_passed_probation: turn.has_passed_probation(),
+            has_cleaned_up: host_instances.map(HostInstances::is_cleaned_up),
+            is_overdue: waited >= BOOT_TIMEOUT + probation_extension,
+        }
     }
 
-    // The host has recovered, and only its blocklist entries remain to be removed. Any problem with that was reported
-    // above, so there is nothing to add.
-    if has_recovered && is_new_boot && incident.blocklist.is_some() {
+    fn is_complete(&self) -> bool {
+        self.has_rebooted && self.has_passed_probation && self.has_cleaned_up == Some(true)
+    }
+}
+
+/// Whether guests wait on the host, and may be started now. They stay down until `releasing` starts them, so they do
+/// not wait for the probation. Nor do they wait for Nova to record the clean-up, if the agent no longer lists an old
+/// copy.
+fn can_start_waiting_guests(
+    incident: &Incident,
+    host_instances: Option<HostInstances<'_>>,
+) -> bool {
+    incident.fence.is_none()
+        && incident.has_waiting_guests()
+        && host_instances.is_some_and(HostInstances::has_no_old_guest)
+}
+
+fn begin_releasing(turn: &mut Turn<'_>, incident: &mut Incident, progress: &Progress) {
+    incident.fence = None;
+    incident.is_on_probation = !progress.has_passed_probation;
+    let why = if progress.has_passed_probation {
+        "the host has booted and its storage is stable"
+    } else {
+        "the host has booted, and its guests need not wait for its probation"
+    };
+    turn.enter_phase(incident, Phase::Releasing, why);
+}
+
+/// Raises a need if the return has stalled, and otherwise records what it waits for.
+fn report_what_is_missing(turn: &mut Turn<'_>, incident: &Incident, progress: &Progress) {
+    // Only the blocklist entries remain to be removed, and `await_return` reports any problem with that.
+    if progress.is_complete() && incident.blocklist.is_some() {
         return;
     }
-    let stall = if is_stable && !is_new_boot {
+    let is_stable = progress.has_passed_probation;
+    let stall = if is_stable && !progress.has_rebooted {
         "the host has not rebooted since it failed, so it may still run evacuated guests; reboot it"
-    } else if is_stable && has_yet_to_clean_up {
+    } else if is_stable && progress.has_cleaned_up == Some(false) {
         "nova-compute has not cleaned up the evacuated guests; restart it"
-    } else if is_overdue {
+    } else if progress.is_overdue {
         "the host is not back with stable storage; check its power and console"
     } else if is_stable && incident.has_need(NeedCode::RecoveryStalled) {
+        // An earlier stall stays reported while no fresh survey shows whether it has ended.
         "Nova does not list the host's migrations; check Nova"
     } else {
         turn.note_wait("the host has to boot and pass its probation");

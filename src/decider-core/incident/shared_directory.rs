@@ -7,7 +7,7 @@
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Guest, Host, Incident, InstanceState, NeedCode};
+use crate::{Guest, Host, Incident, Instance, InstanceState, NeedCode};
 
 /// A destination that could deny sharing an instance's directory.
 pub(crate) struct Hazard {
@@ -59,7 +59,8 @@ fn find_hazard_for_guest(
     let directory = guest
         .shared_stores()
         .find(|store| !store.starts_with("rbd:"))?;
-    if host_instances.resident(id).is_some() {
+    let has_left = host_instances.resident(id).is_none();
+    if !has_left {
         return None;
     }
     let instance = incident.instances.get(id);
@@ -73,16 +74,37 @@ fn find_hazard_for_guest(
         return None;
     }
 
-    // This finds the host that the returning nova-compute will ask about the directory. It asks the destination of the
-    // newest evacuation, or the instance's present host if that record names no destination.
+    let destination = destination_to_be_asked(id, instance, host_instances)?;
+    // A destination that does not answer is taken to see the file, so it is no hazard.
+    let host = answering_host(turn, destination)?;
+    let name = instance.map_or(id, |instance| &instance.name);
+    check_destination(turn, name, directory, destination, host)
+}
+
+/// Returns the Nova host that the returning nova-compute will ask about an instance's directory: the destination of the
+/// newest evacuation, or the instance's present host if that record names none. None if no evacuation awaits clean-up.
+fn destination_to_be_asked<'a>(
+    id: &'a str,
+    instance: Option<&'a Instance>,
+    host_instances: HostInstances<'a>,
+) -> Option<&'a String> {
     let newest = host_instances
         .evacuations_of(id)
         .filter(|migration| migration.status == "done" || migration.is_open())
         .max_by_key(|migration| migration.id)?;
-    let new_host = instance.and_then(|instance| instance.destination.as_ref());
-    let destination = newest.destination.as_ref().or(new_host)?;
-    let host = answering_host(turn, destination)?;
-    let name = instance.map_or(id, |instance| &instance.name);
+    let present_host = instance.and_then(|instance| instance.destination.as_ref());
+    newest.destination.as_ref().or(present_host)
+}
+
+/// Returns why `destination` could deny sharing the `directory` of the instance `name`; None if it would confirm it.
+/// `host` is what the destination's agent reports.
+fn check_destination(
+    turn: &Turn<'_>,
+    name: &str,
+    directory: &String,
+    destination: &str,
+    host: &Host,
+) -> Option<Hazard> {
     // nova-compute asks the destination about the directory's absolute path on the old host.
     if let Some(own_path) = &turn.case.host.instances_path
         && let Some(path) = &host.instances_path

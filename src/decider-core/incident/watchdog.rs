@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::recovering;
 use crate::drain::migrating;
 use crate::host::failure::UNFENCED_MAX;
@@ -15,8 +17,8 @@ use crate::{
     Assessment, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, Timer, between, seconds,
 };
 
-/// Extra delay before an unfenced host is escalated to an operator. It is added to the grace period, which may be
-/// longer than `UNFENCED_MAX`.
+/// How long a fence may take to begin once it is possible. An unfenced host is escalated to an operator no earlier than
+/// this long after its grace period, even if `UNFENCED_MAX` has passed.
 const GRACE_SLACK: Duration = seconds(60);
 
 /// How long an incident may go without progress.
@@ -36,33 +38,39 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident) {
         return;
     };
     let timer = turn.timer;
+    let stall_need = build_stall_need(incident, code);
+    // If the incident has another need, that already tells the operator why nothing moves. The watchdog stays quiet
+    // while that need lasts, and for `RESUMED_WITHIN` afterwards, so that the incident has time to move on.
+    let has_need_in_this_step = !turn.outbox.needs().is_empty();
+    let had_other_need_in_last_step = incident.needs.iter().any(|need| *need != stall_need);
+    if has_need_in_this_step || had_other_need_in_last_step {
+        turn.memory.watchdog.on_other_need(timer.now);
+    }
+    let other_need_at = turn.memory.watchdog.other_need_at();
+    if other_need_at.is_some_and(|at| timer.age(at) < RESUMED_WITHIN) {
+        return;
+    }
+    if between(last_progress_at(incident), timer.now) >= limit {
+        turn.raise_built_need(stall_need);
+    }
+}
+
+fn build_stall_need(incident: &Incident, code: NeedCode) -> Need {
     let message = format!(
         "the incident makes no progress; see `compute-ha incidents {}` and `compute-ha explain {}`",
         incident.id, incident.host
     );
-    let need = Need {
+    Need {
         code,
         message,
         cause: None,
-    };
-    // If the incident has another need, that already tells the operator why nothing moves. The watchdog stays quiet
-    // while that need lasts, and for `RESUMED_WITHIN` afterwards, so that the incident has time to move on.
-    let has_other_need =
-        !turn.outbox.needs().is_empty() || incident.needs.iter().any(|earlier| *earlier != need);
-    if has_other_need {
-        turn.memory.watchdog.on_other_need(timer.now);
     }
-    let changed_at = incident
-        .changed_at()
-        .max(incident.returned_at.unwrap_or(incident.opened_at));
-    let had_other_need_recently = turn
-        .memory
-        .watchdog
-        .other_need_at()
-        .is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
-    if between(changed_at, timer.now) >= limit && !had_other_need_recently {
-        turn.raise_built_need(need);
-    }
+}
+
+/// When the incident last changed, or its host came back by itself.
+fn last_progress_at(incident: &Incident) -> UtcTime {
+    let returned_or_opened_at = incident.returned_at.unwrap_or(incident.opened_at);
+    incident.changed_at().max(returned_or_opened_at)
 }
 
 /// Returns the need that a stalled incident gets, and after how long; None if it may stay as it is.
@@ -77,12 +85,15 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
     let is_in_harmless_maintenance =
         turn.is_return_held_by_maintenance(incident) && !incident.has_waiting_guests();
     match incident.phase {
+        // The guests have left, so the host may stay out of service for any length of time.
         Phase::Evacuated | Phase::Drained => None,
+        // No drain will start.
         Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => None,
         // Fencing an empty host has no benefit, and monitoring already reports its failure.
         Phase::Failed if is_empty_host => None,
         Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
         Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
+        // Someone is working on the host, and no guest waits for it.
         Phase::Recovering if is_in_harmless_maintenance => None,
         Phase::Recovering => Some((NeedCode::RecoveryStalled, boot_time)),
         Phase::Releasing if incident.is_on_probation => {
@@ -117,12 +128,12 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     if is_fence_under_way(turn.timer, incident, &assessment) {
         return;
     }
-    let period = assessment
+    let grace_period = assessment
         .grace
         .map_or(Duration::ZERO, |grace| seconds(grace.seconds));
     // A need that has been raised stays, even if the grace period has grown since.
     let was_reported = incident.has_need(NeedCode::NotFenced);
-    if was_reported || turn.is_overdue_for_escalation(period + GRACE_SLACK) {
+    if was_reported || turn.is_overdue_for_escalation(grace_period + GRACE_SLACK) {
         let message = format!(
             "the host is down, but has not been fenced; `compute-ha explain {}` shows why",
             incident.host
@@ -137,14 +148,12 @@ fn is_fence_under_way(timer: Timer, incident: &Incident, assessment: &Assessment
         return !timer.has_passed(incident.phase_since, UNFENCED_MAX);
     }
     // Only a host that must be fenced has a grace period.
-    if assessment.grace.is_none() {
-        return false;
-    }
-    if !timer.has_passed(incident.phase_since, GRACE_SLACK) {
-        return true;
-    }
-    assessment.is_due()
+    let must_be_fenced = assessment.grace.is_some();
+    let has_phase_just_begun = !timer.has_passed(incident.phase_since, GRACE_SLACK);
+    // Such a gate opens by itself when the host's Ceph sessions time out.
+    let awaits_only_ceph = assessment.is_due()
         && assessment
             .closed_gates()
-            .all(|gate| gate.cause == Some(Cause::AwaitingCeph))
+            .all(|gate| gate.cause == Some(Cause::AwaitingCeph));
+    must_be_fenced && (has_phase_just_begun || awaits_only_ceph)
 }

@@ -12,6 +12,9 @@ use sha2::{Digest, Sha256};
 
 use crate::{Action, Blocklist, CephCluster, Facts, Host, HostRecord, StorageLevel};
 
+/// How many bytes of the addresses' hash appear in a level's ID, such as `ceph main #1a2b3c`.
+const ID_HASH_BYTES: usize = 3;
+
 impl StorageLevel {
     /// Creates a level. Its ID changes with the addresses, so that an operator's confirmation covers only these
     /// addresses.
@@ -19,7 +22,7 @@ impl StorageLevel {
         let added = address_list(&addresses);
         let omitted = address_list(&ignored);
         let digest = Sha256::digest(format!("{cluster}\n{added}\n{omitted}"));
-        let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
+        let hash = base16ct::lower::encode_string(digest.get(..ID_HASH_BYTES).unwrap_or_default());
         StorageLevel {
             id: format!("ceph {cluster} #{hash}"),
             cluster: cluster.to_owned(),
@@ -29,9 +32,10 @@ impl StorageLevel {
         }
     }
 
-    /// The addresses to blocklist: the host's own among those that the agent reports, and the configured ones.
-    pub(crate) fn clients(&self, host: &Host, record: &HostRecord) -> BTreeSet<IpAddr> {
-        let reported = self.subnets(host).map(|subnet| subnet.address());
+    /// Returns the configured addresses, and those that the agent reports unless they are ignored or shared with
+    /// another host.
+    pub(crate) fn addresses_to_block(&self, host: &Host, record: &HostRecord) -> BTreeSet<IpAddr> {
+        let reported = self.unignored_subnets(host).map(|subnet| subnet.address());
         let unshared = reported.filter(|address| !record.shared_addresses.contains(address));
         unshared.chain(self.addresses.iter().copied()).collect()
     }
@@ -55,7 +59,7 @@ impl StorageLevel {
         if host.addresses.is_empty() && self.addresses.is_empty() {
             return Some("the agent has reported no address of the host".to_owned());
         }
-        if let Some(monitor) = self.monitor_without_source(host, &record.ceph_monitors) {
+        if let Some(monitor) = self.monitor_with_unknown_source(host, &record.ceph_monitors) {
             return Some(format!(
                 "the address from which the host reaches the monitor {monitor} is unknown; list it in addresses"
             ));
@@ -65,22 +69,27 @@ impl StorageLevel {
                 "{address} is also the address of a Ceph metadata server"
             ));
         }
-        let clients = self.clients(host, record);
-        let (other, address) =
-            addresses_of_others(name, facts).find(|(_, address)| clients.contains(address))?;
-        Some(format!("{address} is also an address of {other}"))
+        let blocked = self.addresses_to_block(host, record);
+        for (other, address) in addresses_of_others(name, facts) {
+            if blocked.contains(&address) {
+                return Some(format!("{address} is also an address of {other}"));
+            }
+        }
+        None
     }
 
-    /// Returns a monitor that the host may reach from an address that would not be listed. Through a router or with
-    /// IPv6, Linux may send from a /32 or a temporary address, so the agent or the operator has to name it. On an IPv4
-    /// subnet, it sends from the primary address, which every agent reports.
-    fn monitor_without_source(
+    /// Returns a monitor that the host may reach from a source address that the blocklist would miss.
+    ///
+    /// Ceph knows a client by the source address of its connection. Within an IPv4 subnet, Linux uses the primary
+    /// address, which every agent reports. Through a router or with IPv6, it may use a /32 or a temporary address, so
+    /// the agent or the operator has to name that one.
+    fn monitor_with_unknown_source(
         &self,
         host: &Host,
         monitors: &BTreeSet<SocketAddr>,
     ) -> Option<IpAddr> {
-        // The agent reports its source address for each monitor that the host is configured with. A client keeps the
-        // address that its first monitor saw, so those are enough, unless the level ignores one of them.
+        // The agent reports a source address for each monitor in the host's own configuration. The cluster may have
+        // more monitors, but a client keeps the address that its first monitor saw, so those sources are enough.
         let has_reported_sources = monitors
             .iter()
             .any(|monitor| host.ceph_monitors.contains(&monitor.ip()));
@@ -94,23 +103,25 @@ impl StorageLevel {
         monitors
             .iter()
             .map(SocketAddr::ip)
-            .find(|monitor| !self.has_source_for(host, *monitor))
+            .find(|monitor| !self.covers_source_for(host, *monitor))
     }
 
     /// Whether the blocklist is taken to include the address from which the host reaches `monitor`. That is so if the
     /// operator has listed an address of the same IP version, or if the host is on the monitor's IPv4 subnet.
-    fn has_source_for(&self, host: &Host, monitor: IpAddr) -> bool {
+    fn covers_source_for(&self, host: &Host, monitor: IpAddr) -> bool {
         let is_configured = self
             .addresses
             .iter()
             .any(|address| address.is_ipv4() == monitor.is_ipv4());
-        let is_on_subnet =
-            monitor.is_ipv4() && self.subnets(host).any(|subnet| subnet.contains(monitor));
+        let is_on_subnet = monitor.is_ipv4()
+            && self
+                .unignored_subnets(host)
+                .any(|subnet| subnet.contains(monitor));
         is_configured || is_on_subnet
     }
 
     /// The addresses that the agent reports, with their prefix lengths, except those that the level ignores.
-    fn subnets(&self, host: &Host) -> impl Iterator<Item = Subnet> {
+    fn unignored_subnets(&self, host: &Host) -> impl Iterator<Item = Subnet> {
         reported_subnets(host).filter(|subnet| !self.ignored.contains(&subnet.address()))
     }
 }
@@ -127,28 +138,11 @@ impl HostRecord {
     ) {
         self.ceph_fsid.clone_from(&cluster.fsid);
         self.ceph_monitors.clone_from(&cluster.monitors);
-        let may_be_source = |subnet: &Subnet| {
-            host.ceph_sources.contains(&subnet.address())
-                || cluster
-                    .monitors
-                    .iter()
-                    .any(|monitor| subnet.contains(monitor.ip()))
-        };
-        // Several hosts can have the same address, on a local bridge for example. Blocklisting it could cut off the
-        // other hosts too, so it is left out of the fence, unless this host may use it for Ceph.
-        let unused_for_ceph: BTreeSet<IpAddr> = level
-            .subnets(host)
-            .filter(|subnet| !may_be_source(subnet))
-            .map(|subnet| subnet.address())
-            .collect();
-        self.shared_addresses = addresses_of_others(name, facts)
-            .map(|(_, address)| address)
-            .filter(|address| unused_for_ceph.contains(address))
-            .collect();
+        self.shared_addresses = find_shared_addresses(name, host, level, facts, cluster);
         // A blocklist must not hit a metadata server. Ceph drops a dead one from its map before its host is fenced, so
         // an earlier finding is kept even if this inspection shows none.
-        let clients = level.clients(host, self);
-        if let Some(address) = clients.intersection(&cluster.metadata_servers).next() {
+        let blocked = level.addresses_to_block(host, self);
+        if let Some(address) = blocked.intersection(&cluster.metadata_servers).next() {
             self.metadata_server = Some(*address);
         }
     }
@@ -199,6 +193,32 @@ impl CephCluster {
     }
 }
 
+/// Returns the host's addresses that another host has too, on a local bridge for example. Blocklisting them could cut
+/// off that host, so they are left out of the fence. An address that this host may use for Ceph is never left out.
+fn find_shared_addresses(
+    name: &str,
+    host: &Host,
+    level: &StorageLevel,
+    facts: &Facts,
+    cluster: &CephCluster,
+) -> BTreeSet<IpAddr> {
+    let mut unused_for_ceph = BTreeSet::new();
+    for subnet in level.unignored_subnets(host) {
+        let is_reported_source = host.ceph_sources.contains(&subnet.address());
+        let has_monitor_on_subnet = cluster
+            .monitors
+            .iter()
+            .any(|monitor| subnet.contains(monitor.ip()));
+        if !is_reported_source && !has_monitor_on_subnet {
+            unused_for_ceph.insert(subnet.address());
+        }
+    }
+    addresses_of_others(name, facts)
+        .map(|(_, address)| address)
+        .filter(|address| unused_for_ceph.contains(address))
+        .collect()
+}
+
 /// The addresses that the host's agent reports, with their prefix lengths. Malformed ones are skipped.
 pub(crate) fn reported_subnets(host: &Host) -> impl Iterator<Item = Subnet> {
     let addresses = host.addresses.iter();
@@ -211,20 +231,21 @@ fn addresses_of_others<'a>(
     facts: &'a Facts,
 ) -> impl Iterator<Item = (&'a String, IpAddr)> {
     let others = facts.hosts.iter().filter(move |(other, _)| *other != name);
-    others.flat_map(|(other, host)| {
-        let level = facts
-            .devices
-            .get(other)
-            .and_then(|devices| devices.storage.as_ref());
-        let configured = level
-            .into_iter()
-            .flat_map(|level| &level.addresses)
-            .copied();
-        let all = reported_subnets(host)
-            .map(|subnet| subnet.address())
-            .chain(configured);
+    others.flat_map(move |(other, host)| {
+        let reported = reported_subnets(host).map(|subnet| subnet.address());
+        let all = reported.chain(configured_addresses(other, facts));
         all.map(move |address| (other, address))
     })
+}
+
+/// Returns the addresses that the devices file lists in a host's storage level, if it has one.
+fn configured_addresses(name: &str, facts: &Facts) -> impl Iterator<Item = IpAddr> {
+    let devices = facts.devices.get(name);
+    let level = devices.and_then(|devices| devices.storage.as_ref());
+    level
+        .into_iter()
+        .flat_map(|level| &level.addresses)
+        .copied()
 }
 
 fn address_list(addresses: &BTreeSet<IpAddr>) -> String {

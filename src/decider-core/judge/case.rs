@@ -152,9 +152,7 @@ impl Case {
     /// Returns who or what has approved the fence, as a phrase that follows "approved by"; None without approval.
     ///
     /// There are three sources, in this order: an operator's approval that is valid now, a power-off that this incident
-    /// has already carried out, and a duplicate (a guest that may run here although it belongs on another host). A
-    /// duplicate does not count in `approve` mode. If the host still responds, a duplicate counts only once the second
-    /// copy has been seen running.
+    /// has already carried out, and a duplicate (a guest that may run here although it belongs on another host).
     pub(crate) fn approver(&self) -> Option<&str> {
         let incident = self.incident.as_ref()?;
         // An approval is valid from when it was given until it expires.
@@ -169,10 +167,7 @@ impl Case {
         if is_off_after_our_request {
             return Some("the earlier power-off");
         }
-        if !self.has_duplicates() || self.mode() == Mode::Approve {
-            return None;
-        }
-        if self.host.responds() && !self.has_second_copy() {
+        if !self.do_duplicates_replace_approval() {
             return None;
         }
         if self.has_evacuated_guests() {
@@ -180,6 +175,16 @@ impl Case {
         } else {
             Some("a second copy of a guest")
         }
+    }
+
+    /// Two copies of a guest may write to one disk, so a duplicate allows a fence without waiting for an operator,
+    /// except in `approve` mode. A host that still responds is not fenced on suspicion: the second copy must have been
+    /// seen.
+    fn do_duplicates_replace_approval(&self) -> bool {
+        if !self.has_duplicates() || self.mode() == Mode::Approve {
+            return false;
+        }
+        self.has_second_copy() || !self.host.responds()
     }
 
     /// Whether the host runs guests that belong on another host, or may do so.
@@ -250,6 +255,7 @@ impl Case {
     pub(crate) fn failure_began_at(&self) -> Option<UtcTime> {
         match (&self.host.heartbeat, self.host.storage) {
             (Heartbeat::Silent { since }, _) => Some(*since),
+            // If the host has lost several backends, `lost_since` is for the one with the strongest evidence.
             (Heartbeat::Alive, Storage::Lost { since, .. }) => {
                 self.peers.lost_since.or(Some(since))
             }
@@ -305,6 +311,7 @@ impl Case {
     /// dead host counts from the most recent of them.
     pub(crate) fn last_signs(&self) -> Vec<UtcTime> {
         let mut signs = self.unreachable_since();
+        // No more than two observers are ever required, so a slower third one must not delay the fence.
         signs.truncate(2);
         signs.extend(self.answered_at);
         signs.extend(self.nova.report().map(|report| report.after.sent_at));
@@ -328,30 +335,34 @@ impl Case {
     /// Reports also stop when Nova's control plane fails, for example its message broker. A silent service therefore
     /// counts only if another host's service keeps reporting.
     pub(crate) fn is_service_stale(&self, period: Duration) -> bool {
+        let has_stopped_reporting = self
+            .time_without_nova_report()
+            .is_some_and(|no_report_for| no_report_for >= period);
+        // After an outage of all services, they reconnect one by one. This service gets a full `period` from when the
+        // first of them reported again.
+        let has_had_time_to_reconnect = self
+            .nova
+            .resumed_at
+            .is_none_or(|resumed_at| self.timer().age(resumed_at) >= period);
+        has_stopped_reporting && has_had_time_to_reconnect && self.does_other_service_report()
+    }
+
+    /// Whether another host's Nova service has reported since this one fell silent, and has not stopped since.
+    fn does_other_service_report(&self) -> bool {
         let nova = &self.nova;
         let (Some(history), Some(listing), Some(other_report)) =
             (&nova.history, nova.listing, nova.other_report)
         else {
             return false;
         };
-        let has_stopped_reporting = self
-            .time_without_nova_report()
-            .is_some_and(|no_report_for| no_report_for >= period);
-        // After an outage of all services, they reconnect one by one. This service gets a full `period` from when the
-        // first of them reported again.
-        let has_had_time_to_reconnect = nova
-            .resumed_at
-            .is_none_or(|resumed_at| self.timer().age(resumed_at) >= period);
-        // The other service must have reported after this one stopped. Its report was still missing from the listing
-        // `other_report.after`, so that listing must be no older than this service's silence.
+        // A report's exact time is unknown. It lies between the last listing without it and the first one with it.
+        let other_reported_no_earlier_than = other_report.after.at;
         let silence_began_at = history.still_since.min(listing.at);
-        let other_report_was_missing_at = other_report.after.at;
-        let other_reported_during_silence = other_report_was_missing_at >= silence_began_at;
-        // The other service must also not have stopped since.
+        let has_reported_during_silence = other_reported_no_earlier_than >= silence_began_at;
+
         let other_silent_for = between(other_report.seen_at, listing.at);
-        let other_still_reports = other_silent_for <= 2 * self.policy.nova_report_interval;
-        let is_control_plane_working = other_reported_during_silence && other_still_reports;
-        has_stopped_reporting && has_had_time_to_reconnect && is_control_plane_working
+        let still_reports = other_silent_for <= 2 * self.policy.nova_report_interval;
+        has_reported_during_silence && still_reports
     }
 
     /// How long a Nova service must be silent to count as stopped.
@@ -364,13 +375,11 @@ impl Case {
     /// It must not act if it is not the leader, if a request of the previous leader may still arrive while the host is
     /// being returned to service, or if its own evidence is older than `EVIDENCE_AGE_MAX`.
     pub(crate) fn reason_not_to_act(&self) -> Option<Cause> {
+        let incident = self.incident.as_ref();
+        let is_unsettled = incident.is_some_and(|incident| incident.is_unsettled);
         if self.decider.lease.is_none() {
             Some(Cause::NoLease)
-        } else if self
-            .incident
-            .as_ref()
-            .is_some_and(|incident| incident.is_unsettled)
-        {
+        } else if is_unsettled {
             Some(Cause::Unsettled)
         } else if self.timer().age(self.decider.read_at) > EVIDENCE_AGE_MAX {
             Some(Cause::StaleEvidence)

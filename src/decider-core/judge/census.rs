@@ -8,8 +8,6 @@
 //! - An *observer* is a host that pings other hosts, to confirm that a silent one is unreachable.
 //! - A *witness* is a host that still reaches the storage that another host has lost. It shows that the fault is in
 //!   that other host, and not in the storage.
-//! - A *gateway* is anything that an agent probes to check its storage: an address, a service or a path. A *backend* is
-//!   the storage system to which one or more gateways belong.
 //! - A *failure domain* is a group of hosts that can fail together, such as a rack.
 //! - A host has an *excuse* if it is down on purpose, and is *abandoned* if an operator has taken its failure over.
 
@@ -17,20 +15,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ha_model::UtcTime;
-use ha_model::storage_probe::backend;
 use serde::{Deserialize, Serialize};
 
+use super::witnesses::{WITNESS_AFTER, WitnessPool};
 use crate::memory::host_memory::HostMemory;
 use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::outages::has_companion;
 use crate::memory::storage_loss::{Losses, has_lost_storage};
 use crate::{
-    Facts, Gateway, Host, HostRecord, Incident, Phase, Policy, State, Storage, Timer, Verdict,
-    between, seconds, seek,
+    Facts, Host, HostRecord, Incident, Phase, Policy, State, Storage, Timer, Verdict, between,
+    seconds, seek,
 };
 
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
-const CONFIRMATIONS: usize = 2;
+pub(super) const CONFIRMATIONS: usize = 2;
 
 /// A fenced host that is still down counts as failed for this long after its fence.
 const RECENT_FENCE: Duration = seconds(30 * 60);
@@ -44,13 +42,6 @@ const UNRELATED_AFTER: Duration = seconds(30 * 60);
 /// How long after its fence a host still counts in [`FleetCounts`]. After that, its failure has been dealt with, and
 /// must not make a later failure look like an outage of most of the fleet.
 const HANDLED_AFTER: Duration = seconds(60);
-
-/// How long a host must have had access to its storage before it can be a witness. Hosts recover from a shared outage
-/// one by one, and the first to recover must not make the others look failed.
-const WITNESS_AFTER: Duration = seconds(10);
-
-/// How many hosts per gateway are considered when looking for witnesses in another failure domain.
-const WITNESS_CHOICES_MAX: usize = 32;
 
 /// The state of the other hosts, as far as it affects the assessment of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,7 +129,7 @@ struct Cluster<'a> {
     /// The number of compute hosts that Nova knows, and that are in service or failed.
     size: usize,
     failed: Failures,
-    gateways: BTreeMap<GatewayKey<'a>, GatewayUsers<'a>>,
+    witness_pool: WitnessPool<'a>,
 }
 
 /// The times at which the failed hosts of one cluster or failure domain failed, earliest first.
@@ -166,45 +157,6 @@ impl Failures {
             .partition_point(|other_began| between(*other_began, began) > UNRELATED_AFTER);
         self.count() - unrelated_count
     }
-}
-
-/// A probe's target: its name and, for a path, the backing storage, since one name can denote different storage.
-type GatewayKey<'a> = (&'a str, Option<&'a str>);
-
-/// The hosts in service that use one gateway.
-#[derive(Debug, Default)]
-struct GatewayUsers<'a> {
-    /// How many hosts probe this gateway, whether or not they reach it.
-    count: usize,
-    /// Those of them that could be witnesses, sorted by when they gained access.
-    witnesses: Vec<Candidate<'a>>,
-}
-
-/// A host that could be a witness for one gateway.
-#[derive(Debug)]
-struct Candidate<'a> {
-    name: &'a str,
-    host: &'a Host,
-    /// When it gained access to the storage.
-    since: UtcTime,
-}
-
-/// The witnesses for one storage backend that a host has lost.
-struct BackendWitnesses<'a> {
-    backend: &'a str,
-    lost_at: UtcTime,
-    witnesses: Vec<Witness>,
-    required: usize,
-}
-
-/// How weak the evidence is that a host is itself to blame for losing a backend. The derived order compares the fields
-/// from top to bottom, so the minimum is the strongest evidence.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Weakness {
-    lacks_required_witnesses: bool,
-    has_fewer_than_two: bool,
-    /// Since when the host has lacked the backend while all its witnesses have had it.
-    confirmed_since: UtcTime,
 }
 
 /// What the decider's state holds about one host.
@@ -246,8 +198,8 @@ impl<'a> Census<'a> {
             if !host.is_compute {
                 continue;
             }
-            // A host that Nova does not know is not counted. Anyone with an agent's secret could invent healthy hosts,
-            // and so make a mass failure look small, but could not invent their Nova services.
+            // A host that Nova does not know is taken out of the counts. Anyone with an agent's secret could invent
+            // healthy hosts, and so make a mass failure look small, but could not invent their Nova services.
             if state.services.unknown_agents.contains(name) {
                 census.cluster_of(host).size -= 1;
                 census.fleet_counts.expected -= 1;
@@ -374,6 +326,7 @@ impl<'a> Census<'a> {
             .iter()
             .map(|(_, host)| *host)
             .filter(|host| has_lost_storage(host));
+        // The first of those hosts that still lacks candidates. The ones before it have enough, and stay that way.
         let mut next_in_need = hosts_without_storage.next();
         for (name, host) in &facts.hosts {
             let Some(in_need) = next_in_need else {
@@ -384,7 +337,9 @@ impl<'a> Census<'a> {
             if !is_known_compute_host || self.is_expected_down(name) {
                 continue;
             }
-            self.cluster_of(host).add_user(name, host, timer);
+            self.cluster_of(host)
+                .witness_pool
+                .add_host(name, host, timer);
             // Only a healthy host can have added a candidate.
             if host.is_healthy() && self.has_enough_candidates(in_need) {
                 next_in_need =
@@ -396,7 +351,7 @@ impl<'a> Census<'a> {
     /// Whether the search for witnesses can stop for this host, because no further candidate could be better.
     fn has_enough_candidates(&self, host: &Host) -> bool {
         let cluster = self.clusters.get(&host.cluster_key());
-        cluster.is_none_or(|cluster| cluster.has_complete_candidates(host))
+        cluster.is_none_or(|cluster| cluster.witness_pool.is_complete_for(host))
     }
 
     pub(crate) fn counts_as_failed(&self, name: &str) -> bool {
@@ -453,15 +408,19 @@ impl<'a> Census<'a> {
         peers.cluster_size = cluster.size;
         peers.failed = cluster.failed.count();
         peers.failed_earlier = peers.failed - cluster.failed.count_related_to(began);
-        peers.worst_domain = host
-            .domains
+        peers.worst_domain = self.worst_domain(host, began);
+        peers
+    }
+
+    /// Returns the host's failure domain with the most failures that may be related to its own, and their number.
+    fn worst_domain(&self, host: &Host, began: UtcTime) -> Option<(String, usize)> {
+        host.domains
             .iter()
             .filter_map(|domain| {
                 let failures = self.domains.get(domain.as_str())?;
                 Some((domain.clone(), failures.count_related_to(began)))
             })
-            .max_by_key(|(_, count)| *count);
-        peers
+            .max_by_key(|(_, count)| *count)
     }
 
     /// Returns one of the host's roles, and another host with that role that is down.
@@ -479,30 +438,8 @@ impl<'a> Census<'a> {
         if !matches!(host.storage, Storage::Lost { .. }) {
             return;
         }
-        let Some(cluster) = self.clusters.get(&host.cluster_key()) else {
-            return;
-        };
-        let best = losses
-            .iter()
-            .map(|(backend, lost_at)| cluster.witnesses(host, backend, lost_at))
-            .min_by_key(BackendWitnesses::weakness);
-        peers.witnesses_required = 1;
-        if let Some(best) = best {
-            peers.lost_backend = Some(best.backend.to_owned());
-            peers.lost_since = Some(best.lost_at);
-            peers.witnesses = best.witnesses;
-            peers.witnesses_required = best.required;
-        }
-    }
-}
-
-impl BackendWitnesses<'_> {
-    fn weakness(&self) -> Weakness {
-        let access_times = self.witnesses.iter().map(|witness| witness.since);
-        Weakness {
-            lacks_required_witnesses: self.witnesses.len() < self.required,
-            has_fewer_than_two: self.witnesses.len() < CONFIRMATIONS,
-            confirmed_since: access_times.fold(self.lost_at, Ord::max),
+        if let Some(cluster) = self.clusters.get(&host.cluster_key()) {
+            cluster.witness_pool.choose_for(peers, host, losses);
         }
     }
 }
@@ -592,112 +529,6 @@ impl FleetCounts {
     }
 }
 
-impl<'a> Cluster<'a> {
-    /// Whether no further host could be a better witness for any gateway that `host` has lost.
-    ///
-    /// All witnesses that had access before the loss are equally good. The list is sorted by when access began, so it
-    /// cannot improve once it is full and even its last entry had access before the loss.
-    fn has_complete_candidates(&self, host: &Host) -> bool {
-        let Storage::Lost { since: lost_at, .. } = host.storage else {
-            return true;
-        };
-        host.lost_gateways().all(|gateway| {
-            let users = self.gateways.get(&gateway_key(gateway));
-            let last = users.and_then(|users| users.witnesses.get(WITNESS_CHOICES_MAX - 1));
-            last.is_some_and(|candidate| candidate.since <= lost_at)
-        })
-    }
-
-    /// Counts the host as a user of each of its gateways. It also becomes a witness candidate for each gateway that it
-    /// has reached for `WITNESS_AFTER`.
-    fn add_user(&mut self, name: &'a str, host: &'a Host, timer: Timer) {
-        // A local disk has no witness.
-        for gateway in host.gateways.iter().filter(|gateway| !gateway.is_local()) {
-            let users = self.gateways.entry(gateway_key(gateway)).or_default();
-            users.count += 1;
-            if host.is_alive()
-                && let Storage::Reachable { since } = host.storage
-                && let Some(up_since) = gateway.up_since
-            {
-                let since = since.max(up_since);
-                if timer.age(since) >= WITNESS_AFTER {
-                    users.add_witness(Candidate { name, host, since });
-                }
-            }
-        }
-    }
-
-    /// Returns the best witnesses for the failed probes of one backend, and the number of witnesses required.
-    fn witnesses<'b>(
-        &self,
-        host: &'a Host,
-        lost_backend: &'b str,
-        lost_at: UtcTime,
-    ) -> BackendWitnesses<'b> {
-        let users: Vec<&GatewayUsers<'_>> = host
-            .lost_gateways()
-            .filter(|gateway| backend(&gateway.address) == lost_backend)
-            .filter_map(|gateway| self.gateways.get(&gateway_key(gateway)))
-            .collect();
-        // The host is itself a user of each gateway. Two witnesses are required if some gateway has two other users.
-        let other_users = users.iter().map(|users| users.count.saturating_sub(1));
-        let required = other_users.max().unwrap_or(0).clamp(1, CONFIRMATIONS);
-
-        // Pool the candidates of all the backend's lost gateways.
-        let mut candidates: Vec<&Candidate<'_>> =
-            users.iter().flat_map(|users| &users.witnesses).collect();
-        // The grace period begins once the host has lost the storage and the witness has access to it. Prefer the
-        // candidates for which that is earliest, and then those in other failure domains.
-        candidates.sort_by_key(|candidate| {
-            let domains = &candidate.host.domains;
-            let shares_domain = domains.iter().any(|domain| host.domains.contains(domain));
-            let grace_start = lost_at.max(candidate.since);
-            (grace_start, shares_domain)
-        });
-        BackendWitnesses {
-            backend: lost_backend,
-            lost_at,
-            witnesses: first_distinct_witnesses(&candidates),
-            required,
-        }
-    }
-}
-
-/// Returns the first `CONFIRMATIONS` different hosts. A host is a candidate once for each gateway that it reaches.
-fn first_distinct_witnesses(candidates: &[&Candidate<'_>]) -> Vec<Witness> {
-    let mut witnesses: Vec<Witness> = Vec::new();
-    for candidate in candidates {
-        if witnesses.len() == CONFIRMATIONS {
-            break;
-        }
-        let is_chosen = witnesses
-            .iter()
-            .any(|witness| witness.host == candidate.name);
-        if !is_chosen {
-            witnesses.push(Witness {
-                host: candidate.name.to_owned(),
-                since: candidate.since,
-                read_at: candidate.host.read_at,
-            });
-        }
-    }
-    witnesses
-}
-
-impl<'a> GatewayUsers<'a> {
-    /// Adds a witness candidate. The list keeps the hosts that have had access to the storage the longest, in that
-    /// order.
-    fn add_witness(&mut self, candidate: Candidate<'a>) {
-        let index = self
-            .witnesses
-            .partition_point(|other| other.since <= candidate.since);
-        if index < WITNESS_CHOICES_MAX {
-            self.witnesses.truncate(WITNESS_CHOICES_MAX - 1);
-            self.witnesses.insert(index, candidate);
-        }
-    }
-}
-
 /// Returns the hosts that may be unhealthy or out of service, sorted by name.
 fn hosts_to_count<'a>(
     facts: &'a Facts,
@@ -737,11 +568,6 @@ fn missing_from<'a, 'n>(
         }
     }
     missing
-}
-
-/// Returns the key under which hosts that probe the same storage are grouped.
-fn gateway_key(gateway: &Gateway) -> GatewayKey<'_> {
-    (&gateway.address, gateway.source.as_deref())
 }
 
 /// Whether the host was fenced within `RECENT_FENCE`. A fence of a host that was already off does not count.

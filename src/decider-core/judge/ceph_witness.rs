@@ -1,7 +1,8 @@
 //! Asks Ceph whether the guests of a host that is down still work.
 //!
-//! QEMU has a monitor session for each RBD disk. A monitor ends it five minutes after its last keepalive, which a dead
-//! or stopped client no longer sends, and a busy one does. The answer only replaces an approval; it is no fence.
+//! QEMU keeps a session at a Ceph monitor for each RBD disk. The monitor ends a session five minutes after its last
+//! keepalive. So if a host's sessions have ended, its guests are dead or stopped, and not merely busy. The decider may
+//! then power the host off without an operator's approval. It still has to do so before any evacuation.
 //!
 //! [`poll_sessions`] requests the monitors' sessions, [`record_sessions`] stores each reading, and [`assess_sessions`]
 //! draws the conclusion for one host. The host's *storage level* names its Ceph cluster and addresses. A *bystander* is
@@ -21,24 +22,24 @@ use crate::{
 /// How long a host is down before the sessions are read. Most failed hosts are fenced by then, and until then even a
 /// dead host's sessions still exist.
 const READ_AFTER: Duration = seconds(60);
-/// The interval between readings while some host has been down for less than `ANSWER_WAIT`.
+/// The interval between readings while some host has been down for less than `SESSION_TIMEOUT_MAX`.
 const READ_INTERVAL: Duration = seconds(10);
-/// The interval once every host has been down for `ANSWER_WAIT`.
+/// The interval once every host has been down for `SESSION_TIMEOUT_MAX`.
 const IDLE_INTERVAL: Duration = seconds(30);
 
-/// How long after a failure Ceph should have answered, with its default `mon_session_timeout`.
-const ANSWER_WAIT: Duration = seconds(7 * 60);
+/// How long after a host's death its sessions have certainly timed out, with Ceph's default `mon_session_timeout`.
+const SESSION_TIMEOUT_MAX: Duration = seconds(7 * 60);
 
 /// Maximum number of healthy hosts whose sessions a reading must show.
 const BYSTANDERS_MAX: usize = 5;
 
 impl Case {
-    /// Whether something on the host still talks to Ceph. Had the host died when it was last seen, its sessions
-    /// would have timed out within `ANSWER_WAIT`, so a session that outlasts that time belongs to a running client.
+    /// Whether something on the host still talks to Ceph. Had the host died when it was last seen, its sessions would
+    /// have ended within `SESSION_TIMEOUT_MAX`, so a session that outlasts that time belongs to a running client.
     pub(crate) fn has_live_ceph_client(&self) -> bool {
-        let mut signs = self.last_signs().into_iter().chain(self.failure_began_at());
+        let mut last_seen_times = self.last_signs().into_iter().chain(self.failure_began_at());
         self.ceph_clients == CephClients::Connected
-            && signs.all(|at| self.timer().observed_for(at) >= ANSWER_WAIT)
+            && last_seen_times.all(|at| self.timer().observed_for(at) >= SESSION_TIMEOUT_MAX)
     }
 
     /// Whether the decider knows all addresses from which the host talks to Ceph. That needs a verified storage level,
@@ -54,6 +55,11 @@ impl Case {
 }
 
 impl HostRecord {
+    /// Records that a monitor shows a session at the host's addresses. That is known only for the host's current boot.
+    pub(crate) fn note_session(&mut self, host: &Host) {
+        self.ceph_client_boot.clone_from(&host.boot_id);
+    }
+
     /// Whether a monitor has shown a session at the host's addresses during its current boot.
     fn has_had_sessions(&self, host: &Host) -> bool {
         host.boot_id.is_some() && self.ceph_client_boot == host.boot_id
@@ -61,7 +67,7 @@ impl HostRecord {
 
     /// Whether Ceph's sessions can show that the guest is not working: it is inactive anyway, or it has a disk on the
     /// cluster of the host's storage level, and so needs a session there.
-    pub(crate) fn is_witnessed(&self, guest: &Guest) -> bool {
+    pub(crate) fn can_sessions_show_stop_of(&self, guest: &Guest) -> bool {
         !guest.is_active() || guest.uses_ceph(self.ceph())
     }
 }
@@ -82,39 +88,43 @@ pub(crate) fn assess_sessions(
         return CephClients::Unknown;
     }
     let history = state.sessions.get(&level.cluster);
-    let is_connected =
-        history.is_some_and(|history| history.shows(&level.clients(&case.host, &case.record)));
+    let is_connected = history
+        .is_some_and(|history| history.shows(&level.addresses_to_block(&case.host, &case.record)));
     if is_connected {
-        case.record.ceph_client_boot.clone_from(&case.host.boot_id);
+        case.record.note_session(&case.host);
     }
+    let is_certainly_absent =
+        !is_connected && history.is_some_and(|history| history.is_conclusive(case.timer()));
     // A missing session is evidence only if a monitor has shown one at these addresses since the host's last boot.
     // Otherwise the decider may be looking for the wrong addresses.
-    let has_had_sessions = case.record.has_had_sessions(&case.host);
-    let have_sessions_ended = !is_connected
-        && has_had_sessions
-        && history.is_some_and(|history| history.is_conclusive(case.timer()));
-    let do_all_guests_need_sessions =
-        host_instances.is_some_and(|surveyed| all_guests_need_sessions(&case.record, surveyed));
+    let have_sessions_ended = is_certainly_absent && case.record.has_had_sessions(&case.host);
     if have_sessions_ended {
-        return if do_all_guests_need_sessions {
+        let have_all_guests_stopped =
+            host_instances.is_some_and(|surveyed| all_guests_need_sessions(&case.record, surveyed));
+        return if have_all_guests_stopped {
             CephClients::Gone
         } else {
             CephClients::Absent
         };
     }
-    // No conclusion is possible yet, so decide whether to wait for the sessions to time out. Waiting is useful if every
-    // guest needs a session, or if the guests are not known yet. It is also useful for a host that had sessions and now
-    // answers nowhere, even if some of its guests never had one.
-    let is_unresponsive_former_client = !case.host.responds() && has_had_sessions;
-    let is_answer_worth_awaiting =
-        do_all_guests_need_sessions || is_unresponsive_former_client || host_instances.is_none();
-    if is_answer_worth_awaiting && case.timer().age(failed_at) < ANSWER_WAIT {
+    let may_still_time_out = case.timer().age(failed_at) < SESSION_TIMEOUT_MAX;
+    if may_still_time_out && is_timeout_worth_awaiting(case, host_instances) {
         CephClients::Awaited
     } else if is_connected {
         CephClients::Connected
     } else {
         CephClients::Unknown
     }
+}
+
+/// Whether the end of the host's sessions could show that its guests have stopped, or that the host itself is dead.
+fn is_timeout_worth_awaiting(case: &Case, host_instances: Option<HostInstances<'_>>) -> bool {
+    let Some(host_instances) = host_instances else {
+        // The guests are not known yet, and may all need a session.
+        return true;
+    };
+    let is_unresponsive_client = !case.host.responds() && case.record.has_had_sessions(&case.host);
+    is_unresponsive_client || all_guests_need_sessions(&case.record, host_instances)
 }
 
 /// Whether the end of the host's Ceph sessions would show that all of its guests have stopped.
@@ -130,12 +140,13 @@ fn all_guests_need_sessions(record: &HostRecord, host_instances: HostInstances<'
         && host_instances.own_guests().any(Guest::is_active)
         && host_instances
             .own_guests()
-            .all(|guest| record.is_witnessed(guest))
+            .all(|guest| record.can_sessions_show_stop_of(guest))
 }
 
 /// Reads the sessions of each cluster on which a host with instances is down, and is not fenced or has returned since.
 pub(crate) fn poll_sessions(state: &mut State, facts: &Facts, timer: Timer) {
     let intervals = read_intervals(state, facts, timer);
+    // The readings of a cluster that is no longer polled would become outdated.
     state
         .sessions
         .retain(|cluster, _| intervals.contains_key(cluster));
@@ -168,7 +179,7 @@ fn read_intervals<'a>(
             && may_need_a_fence(state, name)
         {
             let interval = intervals.entry(&level.cluster).or_insert(IDLE_INTERVAL);
-            if timer.observed_for(since) < ANSWER_WAIT {
+            if timer.observed_for(since) < SESSION_TIMEOUT_MAX {
                 *interval = READ_INTERVAL;
             }
         }
@@ -182,12 +193,8 @@ fn may_need_a_fence(state: &State, name: &str) -> bool {
         state.stored.incidents.get(name).is_none_or(|incident| {
             incident.fenced_at.is_none() || incident.phase == Phase::Releasing
         });
-    is_unfenced
-        && state
-            .stored
-            .hosts
-            .get(name)
-            .is_some_and(|record| !record.is_abandoned)
+    let record = state.stored.hosts.get(name);
+    is_unfenced && record.is_some_and(|record| !record.is_abandoned)
 }
 
 /// Builds the request for a cluster's sessions. It names some healthy hosts that have had sessions, so that a reading
@@ -207,6 +214,7 @@ fn list_sessions_action(state: &State, facts: &Facts, cluster: &str) -> Action {
         .filter(|(name, record)| is_bystander(name, record))
         .take(BYSTANDERS_MAX)
         .collect();
+    // The bystanders are all on this cluster, so their records hold its ID and its monitors.
     Action::ListSessions {
         cluster: cluster.to_owned(),
         fsid: bystanders
@@ -232,15 +240,17 @@ pub(crate) fn record_sessions(
     cluster: &str,
     finished: &Finished<&Sessions>,
 ) {
-    let clients = |name: &String| {
+    let addresses_of = |name: &String| {
         let level = storage_level(facts, name)?;
-        Some(level.clients(facts.hosts.get(name)?, state.stored.hosts.get(name)?))
+        let host = facts.hosts.get(name)?;
+        let record = state.stored.hosts.get(name)?;
+        Some(level.addresses_to_block(host, record))
     };
     let is_complete = |sessions: &Sessions| {
         sessions
             .expected
             .iter()
-            .filter_map(clients)
+            .filter_map(addresses_of)
             .all(|addresses| !addresses.is_disjoint(&sessions.clients))
     };
     let timer = Timer {

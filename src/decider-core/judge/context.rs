@@ -18,8 +18,8 @@ use crate::memory::reads::Reads;
 use crate::memory::targets::matching_reserves;
 use crate::survey::host_instances::{Fences, HostInstances};
 use crate::{
-    CephClients, Decider, Devices, Excuse, Facts, Failure, Heartbeat, Host, HostRecord, Incident,
-    Phase, Policy, Power, State, Timer, seconds,
+    CephClients, Decider, Devices, Excuse, Facts, Failure, Heartbeat, Host, HostCrash, HostRecord,
+    Incident, Phase, Policy, Power, State, Timer, seconds,
 };
 
 /// A new leader waits for its predecessor's last request for at most twice the duration of the longest effect, plus
@@ -47,8 +47,9 @@ impl Context<'_> {
     ) -> (Box<HostMemory>, Case) {
         let timer = self.timer;
         let host = self.host_evidence(name, incident);
-        let mut memory = self.take_memory(state, name, &host, incident);
-        let peers = self.peers(state, name, &host, &mut memory);
+        let mut memory = self.take_and_update_memory(state, name, &host, incident);
+        let peers = self.peers(state, name, &host, &memory);
+        self.remember_shared_outage(&peers, &mut memory);
         let devices = self.facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
 
@@ -76,9 +77,7 @@ impl Context<'_> {
             .follow_power(&host, power.as_ref(), timer.now);
         let unreachable_since = long_grace_start(&host, &memory, &peers, incident);
         let unreachable_for = memory.unreachable.advance(unreachable_since, timer);
-        let crash = record
-            .valid_log_mark(&host, &devices)
-            .and_then(|mark| mark.crash(memory.reads.bmc_log()?, timer));
+        let crash = crash_in_bmc_log(&host, &devices, &record, &memory.reads, timer);
 
         let mut case = Case {
             at: timer.now,
@@ -93,20 +92,20 @@ impl Context<'_> {
             answered_at: memory.observed.answered_at(),
             unreachable_for,
             impact,
-            // These three are filled in afterwards, as is `incident`.
-            misplaced: 0,
-            ceph_clients: CephClients::Unknown,
-            is_gone: false,
             kdump: kdump_wait(&memory.reads, &devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
-            incident: None,
             host,
             devices,
             record,
+            // These two are derived from the rest of the case below.
+            ceph_clients: CephClients::Unknown,
+            is_gone: false,
+            // These two are filled in when the host is processed.
+            misplaced: 0,
+            incident: None,
         };
         // Mark a storage loss as doubtful if the host's pings may only be filtered.
         memory.doubt.update_and_mark(&mut case.host, timer);
-        // These two findings are derived from the rest of the case.
         case.ceph_clients = ceph_witness::assess_sessions(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()
             && !case.host.responds()
@@ -129,7 +128,7 @@ impl Context<'_> {
     }
 
     /// Takes the host's memory out of the state, and updates it from the evidence. Records an outage that has ended.
-    fn take_memory(
+    fn take_and_update_memory(
         &self,
         state: &mut State,
         name: &str,
@@ -142,6 +141,7 @@ impl Context<'_> {
             .remove(name)
             .unwrap_or_else(|| Box::new(HostMemory::new(now)));
         memory.observe(host, now);
+        // Only automatic drains need to know which storage paths are faulty.
         if self.policy.drain_mode.is_some() {
             memory.faulty_paths.update(host, self.timer);
         } else {
@@ -153,28 +153,37 @@ impl Context<'_> {
         memory
     }
 
-    /// Returns the state of the other hosts. Notes in `memory` if one of them shares this host's outage.
-    fn peers(&self, state: &State, name: &str, host: &Host, memory: &mut HostMemory) -> Peers {
+    /// Returns the state of the other hosts.
+    fn peers(&self, state: &State, name: &str, host: &Host, memory: &HostMemory) -> Peers {
         let down_since = memory.observed.down_since();
         let mut peers = self
             .census
             .peers(name, host, down_since.unwrap_or(self.timer.now));
         if let Some(began) = down_since {
             let outages = &state.stored.fleet.outages;
-            peers.has_companion = self.census.has_companion(name, began)
-                || has_companion(&outages.ended, name, began)
-                || memory.observed.shared_outage() == Some(began);
-            // Another host has shared this outage for the whole usual grace period. Remember that, so that the outage
-            // still counts as shared if the other host is later put into maintenance, for example.
-            let has_usual_grace_passed = !self.timer.is_within(began, self.policy.grace);
-            if peers.has_companion && has_usual_grace_passed {
-                memory.observed.on_outage_shared(began);
-            }
+            // A companion is another host whose outage began at about the same time.
+            let is_companion_down = self.census.has_companion(name, began);
+            let has_companion_returned = has_companion(&outages.ended, name, began);
+            let had_companion_earlier = memory.observed.shared_outage() == Some(began);
+            peers.has_companion =
+                is_companion_down || has_companion_returned || had_companion_earlier;
             peers.returned_at = outages.last_return_from(began);
             peers.is_widespread = outages.is_widespread(began);
         }
         self.census.add_witnesses(&mut peers, host, &memory.losses);
         peers
+    }
+
+    /// Remembers that another host has shared this host's outage for the whole usual grace period. The outage then
+    /// still counts as shared if the other host is later put into maintenance, for example.
+    fn remember_shared_outage(&self, peers: &Peers, memory: &mut HostMemory) {
+        let Some(began) = memory.observed.down_since() else {
+            return;
+        };
+        let has_usual_grace_passed = !self.timer.is_within(began, self.policy.grace);
+        if peers.has_companion && has_usual_grace_passed {
+            memory.observed.on_outage_shared(began);
+        }
     }
 
     /// Collects what Nova's service list shows about the host, and counts the hosts that could take its instances.
@@ -205,7 +214,8 @@ impl Context<'_> {
     /// first, so only incidents that the previous leader left open qualify.
     pub(crate) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
         let timer = self.timer;
-        let was_opened_by_predecessor = incident.id <= state.inherited;
+        let last_inherited_id = state.inherited;
+        let was_opened_by_predecessor = incident.id <= last_inherited_id;
         let may_have_requests_in_flight = self
             .decider
             .lease
@@ -238,10 +248,24 @@ fn power_reading(
     Some(reading.result.clone())
 }
 
-/// Returns when the long grace period of a host that answers nowhere last started; None for a host that responds.
+/// Returns a crash that the host's BMC has logged since the last device check, which marked the end of that log.
+fn crash_in_bmc_log(
+    host: &Host,
+    devices: &Devices,
+    record: &HostRecord,
+    reads: &Reads,
+    timer: Timer,
+) -> Option<HostCrash> {
+    let mark = record.valid_log_mark(host, devices)?;
+    let log = reads.bmc_log()?;
+    mark.crash(log, timer)
+}
+
+/// Returns when the long grace period of a host that answers nowhere last started; None for a host that responds. That
+/// period is the time to recover that a host gets if it may not have failed alone.
 ///
-/// That is the latest of these events: the outage began, the host answered a ping, its power returned, it was found
-/// off, or another host returned from the same outage.
+/// The start is the latest of these events: the outage began, the host answered a ping, its power returned, it was
+/// found off, or another host returned from the same outage.
 fn long_grace_start(
     host: &Host,
     memory: &HostMemory,
@@ -251,14 +275,14 @@ fn long_grace_start(
     if host.responds() {
         return None;
     }
-    let found_off_at = incident.and_then(|incident| incident.found_off_at);
-    memory
-        .observed
-        .down_since()
-        .max(memory.observed.answered_at())
-        .max(memory.observed.powered_at())
-        .max(found_off_at)
-        .max(peers.returned_at)
+    let events = [
+        memory.observed.down_since(),
+        memory.observed.answered_at(),
+        memory.observed.powered_at(),
+        incident.and_then(|incident| incident.found_off_at),
+        peers.returned_at,
+    ];
+    events.into_iter().flatten().max()
 }
 
 /// Derives the state of the wait for kdump from the latest `AwaitKdump` read, which returns whether a notice arrived.

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
 use crate::{
-    Cause, CephClients, FenceImpact, Gate, GateReport, Mode, Opener, Power, ProbeResult, Verdict,
-    seconds,
+    Cause, CephClients, FenceImpact, Gate, GateReport, History, Mode, Opener, Power, ProbeResult,
+    Verdict, seconds,
 };
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
@@ -22,7 +22,7 @@ type Check = fn(&Case, Verdict) -> Result<String, Closed>;
 /// Each gate with the function that evaluates it, in the order in which they are reported.
 const GATES: [(Gate, Check); 9] = [
     (Gate::Startup, check_startup),
-    (Gate::SelfCheck, check_self),
+    (Gate::SelfCheck, check_decider),
     (Gate::Identity, check_identity),
     (Gate::MassFailure, check_mass_failure),
     (Gate::ConvergedRole, check_converged_role),
@@ -135,7 +135,7 @@ fn check_startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 
 /// The gate `self_check`: the decider needs the lease, current evidence and a recent answer from Nova, and must not run
 /// on the failed host.
-fn check_self(case: &Case, _: Verdict) -> Result<String, Closed> {
+fn check_decider(case: &Case, _: Verdict) -> Result<String, Closed> {
     let timer = case.timer();
     if let Some(cause) = case.reason_not_to_act() {
         return closed(cause);
@@ -179,14 +179,10 @@ fn require_listing(case: &Case) -> Result<(), Closed> {
 
 /// The gate `identity`: the host needs a verified fence level, and a Nova service that matches its agent's name.
 fn check_identity(case: &Case, _: Verdict) -> Result<String, Closed> {
-    let levels = &case.devices.levels;
-    // Normally only the power levels count here. A storage level (a Ceph blocklist) counts only if the operator has
-    // configured it as the host's only level.
-    let (verified, configured) = match case.devices.sole_storage() {
-        Some(level) if case.record.is_verified(&level.id, &case.host) => (1, 1),
-        Some(_) => (0, 1),
-        None => (case.levels().count(), levels.len()),
-    };
+    let LevelCounts {
+        configured,
+        verified,
+    } = count_levels(case);
     if configured == 0 {
         return closed(Cause::NoFenceDevice);
     }
@@ -195,7 +191,8 @@ fn check_identity(case: &Case, _: Verdict) -> Result<String, Closed> {
         detail += &format!("; {level}: {}", problem.message);
     }
     if verified == 0 {
-        let wrong = levels.iter().filter(|level| case.record.is_wrong(level));
+        let power_levels = case.devices.levels.iter();
+        let wrong = power_levels.filter(|level| case.record.is_wrong(level));
         return if wrong.count() == configured {
             closed_with(Cause::WrongFenceDevice, detail)
         } else {
@@ -209,12 +206,32 @@ fn check_identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     }
 }
 
+struct LevelCounts {
+    configured: usize,
+    verified: usize,
+}
+
+/// Counts the host's power levels. A storage level (a Ceph blocklist) counts only if it is the host's only level.
+fn count_levels(case: &Case) -> LevelCounts {
+    match case.devices.sole_storage() {
+        Some(level) => LevelCounts {
+            configured: 1,
+            verified: usize::from(case.record.is_verified(&level.id, &case.host)),
+        },
+        None => LevelCounts {
+            configured: case.devices.levels.len(),
+            verified: case.levels().count(),
+        },
+    }
+}
+
 /// The gate `mass_failure`: closed at the hourly limit of power-offs, or if too many hosts of the cluster have failed.
 fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
-    let remark = case.ceph_clients.remark();
+    let ceph_remark = case.ceph_clients.remark();
     if case.exceeds_power_off_limit() {
         let count = case.decider.powered_off.len();
-        let detail = format!("this decider has powered off {count} hosts within an hour{remark}");
+        let detail =
+            format!("this decider has powered off {count} hosts within an hour{ceph_remark}");
         return closed_until_ceph_answers(case, Cause::PowerOffLimit, detail);
     }
     // Hosts that failed long before this one do not share its cause, so they count neither as failed nor as in service.
@@ -224,26 +241,30 @@ fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let allowed = case.policy.failures_allowed(size);
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
-    // When a rack dies, fencing its hosts at once could use up the hourly limit of power-offs. A host no longer counts
-    // against that limit once Ceph shows that its sessions have ended, so the gate waits for that answer.
-    let would_exhaust_limit = failed > 1 && failed >= case.policy.power_offs_per_hour as usize;
-    let is_dead_and_awaits_ceph =
-        verdict == Verdict::FailedDead && case.ceph_clients == CephClients::Awaited;
-    let must_wait_for_ceph = would_exhaust_limit && is_dead_and_awaits_ceph;
-    if failed <= allowed && !must_wait_for_ceph {
+    if failed <= allowed && !must_spare_power_off_limit(case, verdict, failed) {
         return Ok(detail);
     }
     // The gate would be closed now. Ended Ceph sessions can still open it, because they are independent evidence of the
     // failure. That applies only to a host that is dead or off, and only if fewer than half of the hosts have failed.
     let is_minority = 2 * failed < size;
-    if !is_minority || !is_dead(verdict) {
+    if !is_minority || !is_dead_or_off(verdict) {
         return closed_with(Cause::MassFailure, detail);
     }
     if case.ceph_clients.has_no_session() {
-        Ok(detail + remark)
+        Ok(detail + ceph_remark)
     } else {
-        closed_until_ceph_answers(case, Cause::MassFailure, detail + remark)
+        closed_until_ceph_answers(case, Cause::MassFailure, detail + ceph_remark)
     }
+}
+
+/// Whether the fence should wait for the host's Ceph sessions to end, after which it no longer counts against the
+/// hourly limit of power-offs. When a rack dies, fencing all its `failed` hosts at once could otherwise use up that
+/// limit.
+fn must_spare_power_off_limit(case: &Case, verdict: Verdict, failed: usize) -> bool {
+    let would_exhaust_limit = failed > 1 && failed >= case.policy.power_offs_per_hour as usize;
+    let is_dead_and_awaits_ceph =
+        verdict == Verdict::FailedDead && case.ceph_clients == CephClients::Awaited;
+    would_exhaust_limit && is_dead_and_awaits_ceph
 }
 
 /// Closes a gate that would open if the host's Ceph sessions ended.
@@ -293,7 +314,7 @@ impl Case {
 }
 
 /// Whether the verdict rules out that a fence stops a working guest.
-fn is_dead(verdict: Verdict) -> bool {
+fn is_dead_or_off(verdict: Verdict) -> bool {
     matches!(verdict, Verdict::FailedDead | Verdict::FailedPoweredOff)
 }
 
@@ -304,7 +325,7 @@ fn check_flapping(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let detail = format!("{count} of {FENCES_MAX} automatic fences used in 24 h");
     if count < FENCES_MAX {
         Ok(detail)
-    } else if is_dead(verdict) {
+    } else if is_dead_or_off(verdict) {
         Ok(format!(
             "fenced {count} times in 24 h, but the host is dead"
         ))
@@ -333,24 +354,27 @@ fn check_foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed>
         .disabled_reason
         .as_deref()
         .unwrap_or("no reason given");
-    let failed_at = incident
-        .map(|incident| incident.failed_at)
-        .or(case.failure_began_at());
-    // Someone else has disabled the service. If that happened after the failure, they may be working on the host. Only
-    // an upper bound for that time is known, so a doubt closes the gate.
-    let may_be_disabled_after_failure = failed_at.is_some_and(|failed_at| {
-        history
-            .disabled_no_later
-            .is_some_and(|disabled_by| disabled_by > failed_at)
-    });
     // A drill must disable the service itself, so a service that someone else disabled always blocks a drill.
-    if verdict == Verdict::Drill || may_be_disabled_after_failure {
+    if verdict == Verdict::Drill || may_be_disabled_after_failure(case, history) {
         let detail = format!("{} ({reason})", Cause::Disabled.summary());
         return closed_with(Cause::Disabled, detail);
     }
     Ok(format!(
         "its Nova service was disabled before any failure ({reason})"
     ))
+}
+
+/// Whether the service may have been disabled after the failure began, so that someone may be working on the host. Only
+/// an upper bound for that time is known.
+fn may_be_disabled_after_failure(case: &Case, history: &History) -> bool {
+    let failed_at = match &case.incident {
+        Some(incident) => Some(incident.failed_at),
+        None => case.failure_began_at(),
+    };
+    match (history.disabled_no_later, failed_at) {
+        (Some(disabled_no_later), Some(failed_at)) => disabled_no_later > failed_at,
+        _ => false,
+    }
 }
 
 /// The gate `benefit`: closed unless the fence helps some guest, by an evacuation, by a power cycle, or by ending a
@@ -368,24 +392,41 @@ fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         return closed_with(Cause::AwaitingNova, detail);
     }
     let detail = describe_impact(case, impact);
-
-    // A guest was being migrated to this host, and the incident of its source host waits to evacuate it. This host's
-    // last report of the guest blocks that evacuation until this host is fenced. The fence is therefore useful, unless
-    // it would stop guests that still work.
-    let stops_working_guests = verdict == Verdict::FailedStorage && impact.unaffected > 0;
-    if impact.incoming > 0 && !stops_working_guests {
+    if unblocks_other_incident(verdict, impact) {
         return Ok(format!("{detail}; a migration to it was cut short"));
     }
-    // An evacuation gets no guest running if there is no target host, or if all instances that can move are stopped.
-    // The fence can then still help as the first half of a power cycle, after which the guests start on this host.
-    let has_target = case.nova.targets + case.nova.reserves > 0;
-    let no_recoverable_should_run = impact.recoverable == impact.stopped;
-    let is_evacuation_futile = no_recoverable_should_run || !has_target;
+    // If an evacuation gets no guest running, the fence can still help as the first half of a power cycle, after which
+    // the guests start on this host.
+    let is_evacuation_futile = impact.recoverable_to_run() == 0 || !has_target(case);
     if is_evacuation_futile && is_power_cycle_due(case, verdict, impact) {
         return Ok(format!(
             "{detail}; the host is powered on again for waiting guests"
         ));
     }
+    check_evacuation_helps(case, verdict, impact, detail)
+}
+
+/// Whether the fence lets another failed host's guest be evacuated, and stops no guest that still works.
+///
+/// That guest was being migrated to this host. This host's last report of it blocks its evacuation until this host is
+/// fenced.
+fn unblocks_other_incident(verdict: Verdict, impact: FenceImpact) -> bool {
+    let stops_working_guests = verdict == Verdict::FailedStorage && impact.unaffected > 0;
+    impact.incoming > 0 && !stops_working_guests
+}
+
+/// Whether another host is enabled, or is a reserve that can be enabled.
+fn has_target(case: &Case) -> bool {
+    case.nova.targets + case.nova.reserves > 0
+}
+
+/// Closes the gate `benefit` unless evacuating the host's instances is possible and worth the fence.
+fn check_evacuation_helps(
+    case: &Case,
+    verdict: Verdict,
+    impact: FenceImpact,
+    detail: String,
+) -> Result<String, Closed> {
     if impact.recoverable == 0 {
         return if impact.without_rights > 0 {
             closed_with(Cause::MissingRights, detail)
@@ -393,18 +434,25 @@ fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
             closed_with(Cause::NothingEvacuable, detail)
         };
     }
-    if !has_target {
+    if !has_target(case) {
         return closed_with(Cause::NoTarget, detail);
     }
     // Moving only stopped instances does not justify cutting a host's power. If the host is already off, the fence
     // costs nothing, so they are moved.
-    if no_recoverable_should_run && !is_off {
+    if impact.recoverable_to_run() == 0 && verdict != Verdict::FailedPoweredOff {
         return closed_with(Cause::NothingRunning, format!("{detail}; none was running"));
     }
     if verdict == Verdict::FailedStorage {
         return weigh_storage_failure(case, impact, detail);
     }
     Ok(detail)
+}
+
+impl FenceImpact {
+    /// The number of instances that can be evacuated, and should run afterwards.
+    pub(crate) fn recoverable_to_run(self) -> usize {
+        self.recoverable.saturating_sub(self.stopped)
+    }
 }
 
 fn describe_impact(case: &Case, impact: FenceImpact) -> String {
@@ -455,10 +503,10 @@ fn weigh_storage_failure(
     impact: FenceImpact,
     detail: String,
 ) -> Result<String, Closed> {
-    // The fence rescues the instances that can move, except those that are stopped or do not need the lost storage.
+    // `independent` instances do not need the lost storage, so an evacuation does not rescue them.
     let rescued = impact
-        .recoverable
-        .saturating_sub(impact.independent + impact.stopped);
+        .recoverable_to_run()
+        .saturating_sub(impact.independent);
     if impact.unaffected == 0 {
         if rescued == 0 {
             let detail = format!("{detail}; none needs the lost storage");
@@ -482,7 +530,8 @@ fn weigh_storage_failure(
         if wait.is_zero() {
             return Ok(format!("{detail}; more are recovered than stopped"));
         }
-        detail += &format!("; proceeds without approval in {} s", wait.as_secs() + 1);
+        let seconds_rounded_up = wait.as_secs() + 1;
+        detail += &format!("; proceeds without approval in {seconds_rounded_up} s");
     }
     closed_with(Cause::UnaffectedGuests, detail)
 }
@@ -513,7 +562,7 @@ fn check_host_cannot_be_working(case: &Case, verdict: Verdict) -> Result<(), Clo
         }
         Verdict::FailedDead => check_dead(case),
         Verdict::Hung => check_hung(case),
-        _ => check_not_failed(case),
+        _ => check_suspected_duplicates(case),
     }
 }
 
@@ -559,7 +608,7 @@ fn check_dead(case: &Case) -> Result<(), Closed> {
 
 /// Checks a host whose verdict is not a failure. Such a host is fenced only because it may run guests that belong
 /// elsewhere. Closes the gate while that is only suspected, and no second copy has been seen running.
-fn check_not_failed(case: &Case) -> Result<(), Closed> {
+fn check_suspected_duplicates(case: &Case) -> Result<(), Closed> {
     if case.has_duplicates() && !case.has_second_copy() {
         return closed(Cause::CopyUnseen);
     }
@@ -574,10 +623,12 @@ fn check_hung(case: &Case) -> Result<(), Closed> {
     if case.ceph_clients == CephClients::Gone {
         return Ok(());
     }
-    let cause = if case.devices.sole_storage().is_some() {
-        Cause::NoPowerLevel
-    } else if case.policy.fence_hung_hosts {
+    let can_only_blocklist = case.devices.sole_storage().is_some();
+    if case.policy.fence_hung_hosts && !can_only_blocklist {
         return Ok(());
+    }
+    let cause = if can_only_blocklist {
+        Cause::NoPowerLevel
     } else {
         Cause::Hung
     };

@@ -11,8 +11,8 @@ use ha_model::UtcTime;
 use super::case::{Case, KdumpWait};
 use crate::{Grace, KDUMP_WAIT, Verdict, between, seconds};
 
-/// The shortest long grace period of a host that is the last to recover from a shared outage of a storage service or
-/// path. NFS and iSCSI clients can wait a minute or more between retries.
+/// The minimum grace period of a host that is the last to recover from a shared outage of a storage service or path.
+/// NFS and iSCSI clients can wait a minute or more between retries.
 const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
 /// Returns the host's grace period and how much of it remains; None if there is no failure to wait out.
@@ -23,21 +23,19 @@ const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     // When a whole site loses power, its hosts boot one by one. A host that is still off, or that has recorded a crash,
     // may then be about to boot, so it keeps a grace period unless its fence is approved.
-    let is_unapproved_widespread_outage = case.peers.is_widespread && case.approver().is_none();
-    let is_off = verdict == Verdict::FailedPoweredOff;
-    if (is_off && !is_unapproved_widespread_outage) || case.has_duplicates() {
-        return Some(Period::default().in_seconds());
+    let may_be_about_to_boot = case.peers.is_widespread && case.approver().is_none();
+    let is_staying_off = verdict == Verdict::FailedPoweredOff && !may_be_about_to_boot;
+    if is_staying_off || case.has_duplicates() {
+        return Some(Period::NONE.in_seconds());
     }
     let failure_age = failure_evidence_age(case, verdict)?;
 
-    let mut period = Period::usual(case, verdict, failure_age);
     let has_proven_crash = verdict == Verdict::FailedDead && case.proven_crash().is_some();
-    if has_proven_crash && !is_unapproved_widespread_outage {
-        period = Period::default();
-    } else if let Some(why) = reason_for_long_period(case, verdict) {
-        period.notes = vec![format!("extended because {why}")];
-        period.extend_to_long(case, verdict, failure_age);
-    }
+    let mut period = if has_proven_crash && !may_be_about_to_boot {
+        Period::NONE
+    } else {
+        Period::usual_or_long(case, verdict, failure_age)
+    };
     if let Some((wait, note)) = remaining_kdump_wait(case, verdict, failure_age) {
         period.remaining = period.remaining.max(wait);
         period.length = period.length.max(failure_age + wait);
@@ -46,8 +44,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     Some(period.in_seconds())
 }
 
-/// A grace period. The default has no length, and so has ended.
-#[derive(Default)]
+/// A grace period.
 struct Period {
     length: Duration,
     remaining: Duration,
@@ -56,6 +53,32 @@ struct Period {
 }
 
 impl Period {
+    /// No time to recover at all.
+    const NONE: Period = Period {
+        length: Duration::ZERO,
+        remaining: Duration::ZERO,
+        notes: Vec::new(),
+    };
+
+    /// The long period if there is a reason for it, and otherwise the usual one. The long period never ends earlier.
+    fn usual_or_long(case: &Case, verdict: Verdict, failure_age: Duration) -> Period {
+        let usual = Period::usual(case, verdict, failure_age);
+        let Some(why) = reason_for_long_period(case, verdict) else {
+            return usual;
+        };
+        let mut notes = vec![format!("extended because {why}")];
+        if restart_by_other_host(case, verdict).is_some() {
+            notes.push("restarted when another host returned".to_owned());
+        }
+        let length = usual.length.max(long_period(case));
+        let elapsed = elapsed_in_long_period(case, verdict, failure_age);
+        Period {
+            length,
+            remaining: length.saturating_sub(elapsed).max(usual.remaining),
+            notes,
+        }
+    }
+
     /// The configured period, doubled if only one other host confirms the failure.
     fn usual(case: &Case, verdict: Verdict, failure_age: Duration) -> Period {
         let mut length = case.policy.grace;
@@ -69,30 +92,6 @@ impl Period {
             remaining: length.saturating_sub(failure_age),
             notes,
         }
-    }
-
-    /// Extends this to the long period, which some events start again.
-    fn extend_to_long(&mut self, case: &Case, verdict: Verdict, failure_age: Duration) {
-        // A host whose power has just returned needs time to boot, so the long period counts from then.
-        let mut elapsed = failure_age;
-        if let Some(powered_at) = case.powered_at {
-            elapsed = elapsed.min(case.timer().observed_for(powered_at));
-        }
-        // When another host returns from the same outage, this one may follow soon, so the period starts again. A host
-        // that is off is exempt, since fencing it stops no guest.
-        if verdict != Verdict::FailedPoweredOff
-            && let Some(returned_at) = case.peers.returned_at
-        {
-            elapsed = elapsed.min(case.timer().observed_for(returned_at));
-            self.notes
-                .push("restarted when another host returned".to_owned());
-        }
-        // The durations above restart after a gap in the evidence, such as a database outage, so repeated gaps could
-        // delay the fence for ever. For a host that answers nowhere, `unreachable_for` has kept counting between the
-        // gaps.
-        elapsed = elapsed.max(case.unreachable_for);
-        self.length = self.length.max(long_period(case));
-        self.remaining = self.remaining.max(self.length.saturating_sub(elapsed));
     }
 
     /// Builds the reported form, in whole seconds.
@@ -128,6 +127,7 @@ fn failure_evidence_age(case: &Case, verdict: Verdict) -> Option<Duration> {
             let found_off_at = incident.and_then(|incident| incident.found_off_at);
             found_off_at.into_iter().collect()
         }
+        // Only the start of the failure counts, which is added below.
         Verdict::Hung => Vec::new(),
         _ => return None,
     };
@@ -161,6 +161,28 @@ fn long_period(case: &Case) -> Duration {
     } else {
         case.policy.domain_grace
     }
+}
+
+/// Returns how much of the long grace period has passed. Two events start it again: the return of the host's power,
+/// since it then needs time to boot, and the return of another host.
+fn elapsed_in_long_period(case: &Case, verdict: Verdict, failure_age: Duration) -> Duration {
+    let restarts = [case.powered_at, restart_by_other_host(case, verdict)];
+    let mut elapsed = failure_age;
+    for restarted_at in restarts.into_iter().flatten() {
+        elapsed = elapsed.min(case.timer().observed_for(restarted_at));
+    }
+    // `observed_for` counts from zero after a gap in the evidence, such as a database outage, so repeated gaps could
+    // delay the fence for ever. `unreachable_for` measures the same time, but only pauses during a gap.
+    elapsed.max(case.unreachable_for)
+}
+
+/// Returns when another host came back from the same outage, which suggests that this one may follow soon. None for a
+/// host that is off, since fencing it stops no guest.
+fn restart_by_other_host(case: &Case, verdict: Verdict) -> Option<UtcTime> {
+    if verdict == Verdict::FailedPoweredOff {
+        return None;
+    }
+    case.peers.returned_at
 }
 
 /// Returns why the host gets the long grace period; None if the usual one applies.
@@ -203,11 +225,10 @@ fn is_booting_with_immovable_guests(case: &Case) -> bool {
         let without_power_for = between(failed_at, powered_at);
         without_power_for > case.policy.grace
     });
-    // `wanted` guests should run, and `recoverable - stopped` of them can be evacuated. This tests `wanted >
-    // recoverable - stopped` without a subtraction.
-    let has_guests_that_cannot_move = case
-        .impact
-        .is_some_and(|impact| impact.wanted + impact.stopped > impact.recoverable);
+    let has_guests_that_cannot_move = case.impact.is_some_and(|impact| {
+        let guests_that_should_run = impact.wanted;
+        guests_that_should_run > impact.recoverable_to_run()
+    });
     has_power_after_usual_period && has_guests_that_cannot_move
 }
 

@@ -127,30 +127,28 @@ impl HostRecord {
             .chain(agent_identity(host, devices))
             .cloned()
             .collect();
-        let is_configured =
-            |level: &String| devices.all_levels().any(|configured| configured == level);
-        self.verified.retain(|level, _| is_configured(level));
-        self.device_problems.retain(|level, _| is_configured(level));
-        self.unrelated_uuids.retain(|level, _| is_configured(level));
+        self.forget_unconfigured_levels(devices);
         let mut changes = Vec::new();
         for check in checks {
             if devices.levels.contains(&check.level) {
                 changes.extend(self.record_power_check(facts, host, check, now));
             }
         }
-        self.log_mark = checks.iter().find_map(|check| {
-            Some(Box::new(LogMark {
-                log: check.log.clone()?,
-                level: check.level.clone(),
-                boot_id: host.boot_id.clone(),
-            }))
-        });
+        self.log_mark = first_log_mark(checks, host).map(Box::new);
         if let Some(level) = &devices.storage
             && let Some(check) = checks.iter().find(|check| check.level == level.id)
         {
             changes.extend(self.record_storage_check(facts, name, host, level, check, now));
         }
         changes
+    }
+
+    fn forget_unconfigured_levels(&mut self, devices: &Devices) {
+        let is_configured =
+            |level: &String| devices.all_levels().any(|configured| configured == level);
+        self.verified.retain(|level, _| is_configured(level));
+        self.device_problems.retain(|level, _| is_configured(level));
+        self.unrelated_uuids.retain(|level, _| is_configured(level));
     }
 
     /// Records the check of one power level, and verifies the level if it reports the host's unique system UUID.
@@ -163,19 +161,34 @@ impl HostRecord {
         now: UtcTime,
     ) -> Vec<String> {
         let level = &check.level;
-        let owner = find_other_uuid_owner(check, host, facts);
-        let problem = self.find_power_problem(check, owner);
-        let works_and_has_host_uuid = problem.is_none() && uuids_match(check, host) == Some(true);
+        let uuid = classify_uuid(check, host, facts);
+        let problem = self.find_power_problem(check, uuid);
+        let has_no_problem = problem.is_none();
         let mut changes = Vec::new();
-        changes.extend(self.set_problem(level, problem));
-        if owner.is_none() {
-            changes.extend(self.note_uuid(check, host));
-        }
-        // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
-        if works_and_has_host_uuid && !self.is_verified(level, host) && has_unique_uuid(host, facts)
-        {
-            self.verify(level, host, None, now);
-            changes.push(format!("{level} verified by its system UUID"));
+        changes.extend(self.describe_problem_change(level, problem.as_ref()));
+        self.set_problem(level, problem);
+        match uuid {
+            DeviceUuid::OfThisHost => {
+                self.unrelated_uuids.remove(level);
+                // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
+                if has_no_problem && !self.is_verified(level, host) && has_unique_uuid(host, facts)
+                {
+                    self.verify(level, host, None, now);
+                    changes.push(format!("{level} verified by its system UUID"));
+                }
+            }
+            // A mismatch alone does not show a wrong device, because some BMCs report a UUID of their own. But a new
+            // UUID may mean that the device was replaced, so an operator has to confirm the level again.
+            DeviceUuid::Unrelated(uuid) => {
+                let is_new = self.unrelated_uuids.get(level) != Some(uuid);
+                if is_new {
+                    self.unrelated_uuids.insert(level.clone(), uuid.clone());
+                    self.verified.remove(level);
+                    let remark = describe_unrelated_uuid(uuid);
+                    changes.push(format!("{level} needs confirm-identity: {remark}"));
+                }
+            }
+            DeviceUuid::OfOtherHost { .. } | DeviceUuid::NotComparable => {}
         }
         changes
     }
@@ -192,13 +205,18 @@ impl HostRecord {
         now: UtcTime,
     ) -> Vec<String> {
         let message = match &check.ceph {
-            Some(cluster) => self.record_inspection(facts, name, host, level, cluster, now),
+            Some(cluster) => {
+                self.record_inspection(facts, name, host, level, cluster, now);
+                self.find_storage_problem(facts, name, host, level, cluster)
+            }
+            // The cluster could not be read. The check then carries the error in place of a power state.
             None => check.power.clone().err(),
         };
         let has_no_problem = message.is_none();
         let problem = message.map(DeviceProblem::failed_check);
         let mut changes = Vec::new();
-        changes.extend(self.set_problem(&level.id, problem));
+        changes.extend(self.describe_problem_change(&level.id, problem.as_ref()));
+        self.set_problem(&level.id, problem);
         if self.unconfirmed_address(level, host).is_some() {
             self.verified.remove(&level.id);
         } else if has_no_problem && !self.is_verified(&level.id, host) {
@@ -208,7 +226,7 @@ impl HostRecord {
         changes
     }
 
-    /// Records what the storage level's cluster shows about the running host. Returns the level's problem, if any.
+    /// Records what the storage level's cluster shows about the running host.
     fn record_inspection(
         &mut self,
         facts: &Facts,
@@ -217,7 +235,7 @@ impl HostRecord {
         level: &StorageLevel,
         cluster: &CephCluster,
         now: UtcTime,
-    ) -> Option<String> {
+    ) {
         // After a boot or an outage, a metadata server on this host takes a while to appear in Ceph's map. An earlier
         // finding is therefore dropped only once the host has reached its storage for `DAEMON_START_MAX`.
         // `note_cluster` records the server again if it is still there.
@@ -227,23 +245,33 @@ impl HostRecord {
             self.metadata_server = None;
         }
         self.note_cluster(name, host, level, facts, cluster);
-        let addresses = level.clients(host, self);
+        let addresses = level.addresses_to_block(host, self);
         // The sessions are read only if the host runs a guest on this cluster, since only then must it have one.
         let sessions = cluster.clients.as_ref();
         let has_session = sessions.is_some_and(|clients| !clients.is_disjoint(&addresses));
         self.has_unlisted_clients = sessions.is_some() && !has_session;
         if has_session {
-            self.ceph_client_boot.clone_from(&host.boot_id);
+            // If the host fails later, the end of this session will be evidence that its guests have stopped.
+            self.note_session(host);
         }
+    }
 
+    /// Returns why the storage level could not fence the host, judging by the inspection that has just been recorded.
+    fn find_storage_problem(
+        &self,
+        facts: &Facts,
+        name: &str,
+        host: &Host,
+        level: &StorageLevel,
+        cluster: &CephCluster,
+    ) -> Option<String> {
         if let Some(problem) = level.problem(name, host, self, facts) {
             return Some(problem);
         }
-        if let Some(entry) = addresses
-            .iter()
-            .find_map(|address| cluster.describe_entry_for(*address))
-        {
-            return Some(entry);
+        for address in level.addresses_to_block(host, self) {
+            if let Some(existing_entry) = cluster.describe_entry_for(address) {
+                return Some(existing_entry);
+            }
         }
         if self.has_unlisted_clients {
             return Some(UNLISTED_CLIENTS.to_owned());
@@ -251,50 +279,23 @@ impl HostRecord {
         None
     }
 
-    /// Records a device's system UUID if it matches no host. Returns a message for the operator if that UUID is new.
-    ///
-    /// A mismatch alone does not show a wrong device, because some BMCs report a UUID of their own. A new or changed
-    /// UUID may mean that the device was replaced, so the level loses its verification until an operator confirms it.
-    fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
-        let level = &check.level;
-        let device_uuid = check.system_uuid.as_ref()?;
-        if uuids_match(check, host)? {
-            self.unrelated_uuids.remove(level);
-            return None;
-        }
-        let previous_uuid = self
-            .unrelated_uuids
-            .insert(level.clone(), device_uuid.clone());
-        if previous_uuid.as_ref() == Some(device_uuid) {
-            return None;
-        }
-        self.verified.remove(level);
-        let remark = self.uuid_remark(level)?;
-        Some(format!("{level} needs confirm-identity: {remark}"))
-    }
-
     /// Returns a warning for the operator who confirms a level whose UUID matches no host.
     pub(crate) fn uuid_remark(&self, level: &str) -> Option<String> {
         let uuid = self.unrelated_uuids.get(level)?;
-        Some(format!(
-            "it reports system UUID {uuid}, which is neither this host's nor another known host's"
-        ))
+        Some(describe_unrelated_uuid(uuid))
     }
 
-    /// Returns the problem that the check of a power level has found, if any. `owner` is another host whose system UUID
-    /// the device reports.
+    /// Returns the problem that the check of a power level has found, if any.
     ///
     /// The device counts as the wrong one if it reports another host's UUID, or if it reports off for the running host
     /// a second time.
     fn find_power_problem(
         &self,
         check: &LevelCheck,
-        owner: Option<&String>,
+        uuid: DeviceUuid<'_>,
     ) -> Option<DeviceProblem> {
         let previous_problem = self.device_problems.get(&check.level);
-        if let Some(owner) = owner
-            && let Some(uuid) = &check.system_uuid
-        {
+        if let DeviceUuid::OfOtherHost { uuid, owner } = uuid {
             let message = format!("reports system UUID {uuid}, which belongs to {owner}");
             return Some(DeviceProblem::wrong_device(message));
         }
@@ -314,25 +315,31 @@ impl HostRecord {
         }
     }
 
-    /// Sets or clears a level's problem, and describes the change.
-    pub(crate) fn set_problem(
-        &mut self,
+    /// Describes how a level's `new` problem differs from its recorded one; None if that is not worth reporting.
+    pub(crate) fn describe_problem_change(
+        &self,
         level: &str,
-        problem: Option<DeviceProblem>,
+        new: Option<&DeviceProblem>,
     ) -> Option<String> {
+        match (self.device_problems.get(level), new) {
+            (None, None) => None,
+            (Some(_), None) => Some(format!("{level} passed its check again")),
+            // Only the first failure of an outage is reported, because the error text may differ on every check.
+            (Some(old), Some(new)) if old.is_wrong_device == new.is_wrong_device => None,
+            (_, Some(new)) => Some(format!("{level} failed its check: {}", new.message)),
+        }
+    }
+
+    /// Sets or clears a level's problem. A wrong device also loses its verification.
+    pub(crate) fn set_problem(&mut self, level: &str, problem: Option<DeviceProblem>) {
         let Some(problem) = problem else {
-            self.device_problems.remove(level)?;
-            return Some(format!("{level} passed its check again"));
+            self.device_problems.remove(level);
+            return;
         };
         if problem.is_wrong_device {
             self.verified.remove(level);
         }
-        let old = self
-            .device_problems
-            .insert(level.to_owned(), problem.clone());
-        // Report only the first failure of an outage, because the error text may differ on every check.
-        let is_new = old.is_none_or(|old| old.is_wrong_device != problem.is_wrong_device);
-        is_new.then(|| format!("{level} failed its check: {}", problem.message))
+        self.device_problems.insert(level.to_owned(), problem);
     }
 
     /// Marks a level as verified for the host's current hardware. `by` names the operator; it is None if a device check
@@ -345,6 +352,20 @@ impl HostRecord {
         };
         self.verified.insert(level.to_owned(), verification);
     }
+}
+
+/// Marks the present end of the BMC's event log, for the first level that has one.
+fn first_log_mark(checks: &[LevelCheck], host: &Host) -> Option<LogMark> {
+    for check in checks {
+        if let Some(log) = &check.log {
+            return Some(LogMark {
+                log: log.clone(),
+                level: check.level.clone(),
+                boot_id: host.boot_id.clone(),
+            });
+        }
+    }
+    None
 }
 
 /// Returns the inputs of a device check: the levels, Ceph's monitors and the agent's data.
@@ -376,27 +397,51 @@ fn has_unique_uuid(host: &Host, facts: &Facts) -> bool {
     owners.count() == 1
 }
 
-/// Returns the other host whose system UUID this host's fence level reports.
-fn find_other_uuid_owner<'a>(
-    check: &LevelCheck,
-    host: &Host,
-    facts: &'a Facts,
-) -> Option<&'a String> {
-    if uuids_match(check, host) == Some(true) {
-        return None;
-    }
-    let device_uuid = uuid_byte_orders(check.system_uuid.as_ref()?)?;
-    let has_uuid = |other: &Host| {
-        let uuid = other.system_uuid.as_deref().and_then(parse_uuid);
-        uuid.is_some_and(|uuid| device_uuid.contains(&uuid))
-    };
-    let (name, _) = facts.hosts.iter().find(|(_, other)| has_uuid(other))?;
-    Some(name)
+/// Whose system UUID a power device reports.
+#[derive(Clone, Copy)]
+enum DeviceUuid<'a> {
+    OfThisHost,
+    OfOtherHost {
+        uuid: &'a str,
+        owner: &'a str,
+    },
+    /// It belongs to no known host.
+    Unrelated(&'a String),
+    /// The device or the host reports no valid UUID.
+    NotComparable,
 }
 
-/// Whether the device and the host report the same system UUID; None unless both report one.
-fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
-    is_same_uuid(check.system_uuid.as_ref()?, host.system_uuid.as_ref()?)
+fn classify_uuid<'a>(check: &'a LevelCheck, host: &Host, facts: &'a Facts) -> DeviceUuid<'a> {
+    let Some(uuid) = &check.system_uuid else {
+        return DeviceUuid::NotComparable;
+    };
+    let host_uuid = host.system_uuid.as_deref();
+    let matches_host = host_uuid.and_then(|host_uuid| is_same_uuid(uuid, host_uuid));
+    if matches_host == Some(true) {
+        DeviceUuid::OfThisHost
+    } else if let Some(owner) = find_uuid_owner(uuid, facts) {
+        DeviceUuid::OfOtherHost { uuid, owner }
+    } else if matches_host == Some(false) {
+        DeviceUuid::Unrelated(uuid)
+    } else {
+        DeviceUuid::NotComparable
+    }
+}
+
+/// Returns the first host whose system UUID is the one that a device reports.
+fn find_uuid_owner<'a>(device_uuid: &str, facts: &'a Facts) -> Option<&'a str> {
+    let spellings = uuid_byte_orders(device_uuid)?;
+    for (name, host) in &facts.hosts {
+        let host_uuid = host.system_uuid.as_deref().and_then(parse_uuid);
+        if host_uuid.is_some_and(|host_uuid| spellings.contains(&host_uuid)) {
+            return Some(name.as_str());
+        }
+    }
+    None
+}
+
+fn describe_unrelated_uuid(uuid: &str) -> String {
+    format!("it reports system UUID {uuid}, which is neither this host's nor another known host's")
 }
 
 /// Whether a BMC's UUID is a host's system UUID, in any byte order; None if either is malformed.

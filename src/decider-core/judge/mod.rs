@@ -12,3 +12,4 @@ pub(super) mod grace;
 pub(super) mod identity;
 pub(super) mod verdict;
 pub(super) mod verification;
+mod witnesses;
