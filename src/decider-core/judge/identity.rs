@@ -100,7 +100,8 @@ impl HostRecord {
         if timer.is_due(self.checked_at, period) {
             return true;
         }
-        let have_inputs_changed = !self.checked.iter().eq(check_inputs(host, devices));
+        let inputs = check_inputs(devices.all_levels(), host, devices);
+        let have_inputs_changed = !self.checked.iter().eq(inputs);
         // A mark in the BMC's log is valid for one boot only.
         let needs_new_mark = self
             .log_mark
@@ -123,10 +124,7 @@ impl HostRecord {
         // Record the levels that were actually checked. If the configuration changed during the check, the mismatch
         // triggers another check.
         let levels = checks.iter().map(|check| &check.level);
-        self.checked = levels
-            .chain(agent_identity(host, devices))
-            .cloned()
-            .collect();
+        self.checked = check_inputs(levels, host, devices).cloned().collect();
         self.forget_unconfigured_levels(devices);
         let mut changes = Vec::new();
         for check in checks {
@@ -368,24 +366,24 @@ fn first_log_mark(checks: &[LevelCheck], host: &Host) -> Option<LogMark> {
     None
 }
 
-/// Returns the inputs of a device check: the levels, Ceph's monitors and the agent's data.
-fn check_inputs<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
+/// Returns everything on which a check of these levels depends: the levels, Ceph's monitors, and the agent's addresses
+/// and system UUID.
+fn check_inputs<'a>(
+    levels: impl Iterator<Item = &'a String>,
+    host: &'a Host,
+    devices: &'a Devices,
+) -> impl Iterator<Item = &'a String> {
     let mon_host = devices.storage.iter().flat_map(|level| &level.mon_host);
-    devices
-        .all_levels()
-        .chain(mon_host)
-        .chain(agent_identity(host, devices))
-}
-
-/// Returns the agent's data against which the levels are verified: addresses and system UUID.
-fn agent_identity<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
     // Only a storage level depends on the addresses.
     let addresses: &[String] = if devices.storage.is_some() {
         &host.addresses
     } else {
         &[]
     };
-    addresses.iter().chain(&host.system_uuid)
+    levels
+        .chain(mon_host)
+        .chain(addresses)
+        .chain(&host.system_uuid)
 }
 
 /// Whether no other known host has this host's system UUID.

@@ -581,7 +581,10 @@ fn parse_ceph_level(options: &[&str]) -> StorageLevel {
             .map(|ip| ip.parse().unwrap())
             .collect()
     };
-    StorageLevel::new(CLUSTER, ips_after("addresses"), ips_after("ignore"))
+    StorageLevel {
+        mon_host: Some(MONITOR.to_owned()),
+        ..StorageLevel::new(CLUSTER, ips_after("addresses"), ips_after("ignore"))
+    }
 }
 
 fn new_instance(id: &str, host: &str) -> Instance {
