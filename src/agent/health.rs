@@ -58,7 +58,7 @@ impl AgentHealth {
         let [source, pollster] = labels;
         self.readiness().forget_pollster(labels);
         // Showing `None` removes the pollster's latest readings from `/metrics`.
-        readings::show(source, pollster, None);
+        readings::remove(source, pollster);
         metrics::forget(self.metrics, &[("source", source), ("pollster", pollster)]);
         tracing::info!(source, pollster, "pollster stopped");
     }

@@ -475,7 +475,7 @@ impl Agent {
         let interval = task_config.interval;
         // The schedule derives an offset from this key, so that different hosts do not all poll at the same moment.
         let jitter_key = (&configuration.settings.host, &source.name);
-        let rounds = Rounds::begin(&source.name, name);
+        let rounds = Rounds::register(&source.name, name);
         let now = clock::now();
         let mut readiness = self.common.health.readiness();
         readiness.expect_pollster(rounds.labels(), interval, now);
@@ -500,7 +500,7 @@ impl Agent {
         pollsters.spawn(format!("poll {name}"), move || {
             if is_urgent {
                 // Raise this thread's priority.
-                task.common.realtime.begin();
+                task.common.realtime.apply_to_current_thread();
             }
             task.run();
         })?;

@@ -39,9 +39,10 @@ pub(super) type PublisherMap = BTreeMap<(String, String), Arc<PublisherHandle>>;
 
 /// The sending side of one publisher. Dropping it closes the queue.
 pub(super) struct PublisherHandle {
+    /// Identifies the publisher in metrics and messages, such as `udp://192.0.2.6:4953`.
     pub(super) path: String,
     pub(super) queue: Arc<Queue>,
-    /// Set for UDP publishers only.
+    /// The source and destination addresses of a UDP publisher's socket. `None` for a notifier.
     pub(super) endpoints: Option<Endpoints>,
 }
 
@@ -52,6 +53,10 @@ impl Drop for PublisherHandle {
 }
 
 impl PublisherHandle {
+    pub(super) fn is_udp(&self) -> bool {
+        self.endpoints.is_some()
+    }
+
     /// Queues the readings of one round without blocking.
     pub(super) fn push(&self, batch: Batch, health: &AgentHealth) {
         let dropped = self.queue.push(batch);
@@ -66,6 +71,7 @@ impl PublisherHandle {
 struct PreparedPublisher {
     /// The body of the thread. It returns after the publisher's queue is closed.
     run: Box<dyn FnOnce() + Send>,
+    /// A notifier's backlog on disk, which is passed to the health report.
     spool: Option<Arc<Spool>>,
 }
 
@@ -126,7 +132,7 @@ impl Publishers {
             .health
             .publisher_started(&path, Arc::clone(&queue), spool);
         self.workers.spawn(format!("publish {path}"), move || {
-            common.realtime.begin();
+            common.realtime.apply_to_current_thread();
             run();
             // If the agent is not stopping, a reload has removed this publisher.
             if !common.stop.is_set() {
@@ -173,8 +179,8 @@ impl Publishers {
             health.readiness().delivery(&path, event, now);
         };
 
-        let mut spooling = Workers::default();
-        let NotifierBacklog { backlog, spool } = self.create_backlog(target, &mut spooling)?;
+        let mut spool_thread = Workers::default();
+        let NotifierBacklog { backlog, spool } = self.create_backlog(target, &mut spool_thread)?;
         let broker = Arc::new(self.settings.broker.clone());
         let publisher = NotifierPublisher::new(
             target,
@@ -187,7 +193,7 @@ impl Publishers {
         let run = move || {
             publisher.run();
             // The spool thread exits once the backlog is on disk.
-            spooling.join(DRAIN_LIMIT);
+            spool_thread.join(DRAIN_LIMIT);
         };
         Ok(PreparedPublisher {
             run: Box::new(run),
@@ -195,35 +201,46 @@ impl Publishers {
         })
     }
 
-    /// Creates the backlog for a notifier's undelivered rounds. For a spool, also starts its thread in `spooling`.
+    /// Creates the backlog for a notifier's undelivered rounds. For a spool, also starts its thread in `spool_thread`.
     fn create_backlog(
         &self,
         target: &NotifierTarget,
-        spooling: &mut Workers,
+        spool_thread: &mut Workers,
     ) -> Result<NotifierBacklog, DaemonError> {
-        let bytes_max = self.settings.publisher_notifier.spool_bytes();
-        let rounds = match target.policy {
-            DeliveryPolicy::Queue(rounds) if bytes_max > 0 => rounds,
-            policy => {
-                return Ok(NotifierBacklog {
-                    backlog: amqp::in_memory(policy),
-                    spool: None,
-                });
+        let is_spool_enabled = self.settings.publisher_notifier.spool_bytes() > 0;
+        match target.policy {
+            DeliveryPolicy::Queue(rounds_max) if is_spool_enabled => {
+                let spool = self.start_spool(target, rounds_max, spool_thread)?;
+                Ok(NotifierBacklog {
+                    backlog: Box::new(Arc::clone(&spool)),
+                    spool: Some(spool),
+                })
             }
-        };
+            policy => Ok(NotifierBacklog {
+                backlog: amqp::in_memory(policy),
+                spool: None,
+            }),
+        }
+    }
+
+    /// Creates a notifier's spool, and starts the thread that writes it to disk.
+    fn start_spool(
+        &self,
+        target: &NotifierTarget,
+        rounds_max: usize,
+        spool_thread: &mut Workers,
+    ) -> Result<Arc<Spool>, DaemonError> {
+        let bytes_max = self.settings.publisher_notifier.spool_bytes();
         let path = target.path.clone();
         metrics::begin(&[events::METRICS], &[("publisher", &path)]);
         let on_event = move |event: SpoolEvent| event.record(&path, clock::now());
-        let spool = Arc::new(Spool::new(rounds, Box::new(on_event)));
+        let spool = Arc::new(Spool::new(rounds_max, Box::new(on_event)));
         let directory = folder_of(&self.settings.state_path, &target.path);
-        let served = Arc::clone(&spool);
-        spooling.spawn("spool".into(), move || {
-            worker::work(&served, bytes_max, || DiskFolder::open(&directory));
+        let thread_spool = Arc::clone(&spool);
+        spool_thread.spawn("spool".into(), move || {
+            worker::work(&thread_spool, bytes_max, || DiskFolder::open(&directory));
         })?;
-        Ok(NotifierBacklog {
-            backlog: Box::new(Arc::clone(&spool)),
-            spool: Some(spool),
-        })
+        Ok(spool)
     }
 }
 

@@ -15,7 +15,7 @@ use ha_model::FailReason;
 use ha_transport::publisher::amqp::delivery::Delivery;
 use ha_transport::publisher::udp::Outcome;
 
-use self::PublisherTrouble::{Blocked, Disconnected, Full, Refused, Unsent};
+use self::FailureKind::{Blocked, Disconnected, QueueOverflow, Refused, SendFailed};
 
 /// Number of intervals without a completed round after which a pollster counts as stuck.
 const STUCK_AFTER_INTERVALS: u32 = 3;
@@ -24,31 +24,31 @@ const STUCK_MIN: Duration = Duration::from_secs(5);
 
 /// Consecutive rounds with the same failure before the agent is unready. This tolerates a single late round or a
 /// briefly paused agent.
-const FAILED_ROUNDS: u32 = 2;
+const UNREADY_AFTER_ROUNDS: u32 = 2;
 /// Time for which a publisher may keep failing before the agent is unready. This is longer than a network switch needs
 /// to learn a new topology.
-const UNSENT_AFTER: Duration = Duration::from_secs(5);
+const PUBLISHER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Minimum time for which a refused send is remembered. After this time, a send without a refusal clears the failure.
 /// The delay is needed because most sends to a closed port appear to succeed: kernels limit ICMP errors to one per
 /// second for each sender, and a thousand per second in total.
-const REFUSED_FOR: Duration = Duration::from_secs(10);
+const REFUSAL_REMEMBERED_FOR: Duration = Duration::from_secs(10);
 /// How long a queue overflow keeps the agent unready: four scrapes at a typical Prometheus interval.
-const FULL_FOR: Duration = Duration::from_secs(60);
+const OVERFLOW_REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// Readiness state of all the agent's components.
 #[derive(Debug, Default)]
 pub struct Readiness {
     pollsters: BTreeMap<(String, String), PollsterStatus>,
     publishers: BTreeMap<String, PublisherStatus>,
-    save_failure: Option<Failure>,
+    save_failure: Option<SaveFailure>,
     /// Why self-fencing is unavailable although it is configured.
     self_fencing_obstacle: Option<String>,
 }
 
-/// The start time and cause of a failure.
+/// Since when the state file cannot be saved, and the first error.
 #[derive(Debug, Clone)]
-struct Failure {
-    at: Instant,
+struct SaveFailure {
+    since: Instant,
     why: String,
 }
 
@@ -59,23 +59,23 @@ struct PollsterStatus {
     /// When the last round ended or the interval was set.
     last_progress: Instant,
     has_ended_a_round: bool,
-    failing: BTreeMap<FailReason, Failing>,
+    streaks: BTreeMap<FailReason, FailureStreak>,
 }
 
-/// One reason for which a pollster keeps failing.
+/// Consecutive rounds in which a pollster has failed for the same reason.
 #[derive(Debug, Clone, Copy)]
-struct Failing {
+struct FailureStreak {
     since: Instant,
     /// The number of consecutive rounds with this failure.
     rounds: u32,
     /// The number of failures with this reason in the last round.
-    readings: usize,
+    count_in_last_round: usize,
 }
 
 /// A publisher's current failures, by kind.
 #[derive(Debug, Default)]
 struct PublisherStatus {
-    failures: BTreeMap<PublisherTrouble, PublisherFailure>,
+    failures: BTreeMap<FailureKind, PublisherFailure>,
 }
 
 #[derive(Debug)]
@@ -87,17 +87,17 @@ struct PublisherFailure {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PublisherTrouble {
+enum FailureKind {
     /// The publisher has no connection to its message broker.
     Disconnected,
     /// The message broker has blocked the connection.
     Blocked,
     /// Sending fails.
-    Unsent,
+    SendFailed,
     /// The destination refuses the datagrams.
     Refused,
     /// The publisher's queue overflowed.
-    Full,
+    QueueOverflow,
 }
 
 impl Readiness {
@@ -113,7 +113,7 @@ impl Readiness {
             interval,
             last_progress: now,
             has_ended_a_round: false,
-            failing: BTreeMap::new(),
+            streaks: BTreeMap::new(),
         };
         self.pollsters
             .insert((source.to_owned(), pollster.to_owned()), status);
@@ -145,18 +145,15 @@ impl Readiness {
         status.has_ended_a_round = true;
         status.last_progress = now;
         // A reason that is absent from this round is forgotten, so only consecutive rounds count.
-        let before = std::mem::take(&mut status.failing);
+        let previous_streaks = std::mem::take(&mut status.streaks);
         for reason in failures.filter(|reason| makes_unready(*reason)) {
-            let (since, earlier_rounds) = match before.get(&reason) {
-                Some(earlier) => (earlier.since, earlier.rounds),
-                None => (now, 0),
-            };
-            let failing = status.failing.entry(reason).or_insert(Failing {
-                since,
-                rounds: earlier_rounds.saturating_add(1),
-                readings: 0,
+            let previous = previous_streaks.get(&reason);
+            let streak = status.streaks.entry(reason).or_insert(FailureStreak {
+                since: previous.map_or(now, |previous| previous.since),
+                rounds: previous.map_or(1, |previous| previous.rounds.saturating_add(1)),
+                count_in_last_round: 0,
             });
-            failing.readings += 1;
+            streak.count_in_last_round += 1;
         }
     }
 
@@ -182,17 +179,17 @@ impl Readiness {
             return;
         };
         if outcome.sent > 0 {
-            status.clear_failure(Unsent);
+            status.clear_failure(SendFailed);
         } else if let Some(error) = &outcome.error {
-            status.record_failure(Unsent, error, now);
+            status.record_failure(SendFailed, error, now);
         }
         // A send that appears to succeed does not show that the port is open again, so a refusal is cleared only after
-        // `REFUSED_FOR` without another one.
+        // `REFUSAL_REMEMBERED_FOR` without another one.
         if let Some(error) = &outcome.refused {
             status.record_failure(Refused, error, now);
         } else if let Some(refusal) = status.failures.get(&Refused)
             && outcome.sent > 0
-            && now.saturating_duration_since(refusal.last_seen) >= REFUSED_FOR
+            && now.saturating_duration_since(refusal.last_seen) >= REFUSAL_REMEMBERED_FOR
         {
             status.clear_failure(Refused);
         }
@@ -211,9 +208,9 @@ impl Readiness {
             }
             Delivery::Blocked { why } => status.record_failure(Blocked, why, now),
             Delivery::Unblocked => status.clear_failure(Blocked),
-            Delivery::Confirmed { .. } => status.clear_failure(Unsent),
+            Delivery::Confirmed { .. } => status.clear_failure(SendFailed),
             Delivery::Undelivered { reason, .. } => {
-                status.record_failure(Unsent, reason.words(), now);
+                status.record_failure(SendFailed, reason.words(), now);
             }
             Delivery::Lost { .. } | Delivery::Backlog { .. } => {}
         }
@@ -234,7 +231,7 @@ impl Readiness {
     pub fn queue_full(&mut self, path: &str, now: Instant) {
         if let Some(status) = self.publishers.get_mut(path) {
             // The message for an overflow includes no cause, so it is left empty.
-            status.record_failure(Full, "", now);
+            status.record_failure(QueueOverflow, "", now);
         }
     }
 
@@ -243,7 +240,8 @@ impl Readiness {
         match result {
             Ok(()) => self.save_failure = None,
             Err(why) => {
-                self.save_failure.get_or_insert(Failure { at: now, why });
+                self.save_failure
+                    .get_or_insert(SaveFailure { since: now, why });
             }
         }
     }
@@ -253,7 +251,8 @@ impl Readiness {
         let mut messages = Vec::new();
         for ((source, name), status) in &self.pollsters {
             let silent = now.saturating_duration_since(status.last_progress);
-            if silent > (status.interval * STUCK_AFTER_INTERVALS).max(STUCK_MIN) {
+            let limit = (status.interval * STUCK_AFTER_INTERVALS).max(STUCK_MIN);
+            if silent > limit {
                 let seconds = silent.as_secs();
                 messages.push(format!(
                     "{name} of source {source} has not completed a poll for {seconds} s"
@@ -273,8 +272,8 @@ impl Readiness {
         for (path, status) in &self.publishers {
             status.add_troubles(path, now, &mut troubles);
         }
-        if let Some(Failure { at, why }) = &self.save_failure {
-            let lasted = seconds_since(now, *at);
+        if let Some(SaveFailure { since, why }) = &self.save_failure {
+            let lasted = seconds_since(now, *since);
             troubles.push(format!(
                 "unable to save the agent state for {lasted} s: {why}"
             ));
@@ -294,13 +293,13 @@ impl PollsterStatus {
                 "{name} has not completed its first poll after {waited} s"
             ));
         }
-        for (reason, failing) in &self.failing {
-            if failing.rounds >= FAILED_ROUNDS {
-                let lasted = seconds_since(now, failing.since);
-                let missing = failing.readings;
-                let words = reason.words();
+        for (reason, streak) in &self.streaks {
+            if streak.rounds >= UNREADY_AFTER_ROUNDS {
+                let lasted = seconds_since(now, streak.since);
+                let count = streak.count_in_last_round;
+                let explanation = reason.words();
                 troubles.push(format!(
-                    "{name}: {reason} for {lasted} s, {missing} failed in the last poll: {words}"
+                    "{name}: {reason} for {lasted} s, {count} failed in the last poll: {explanation}"
                 ));
             }
         }
@@ -309,51 +308,54 @@ impl PollsterStatus {
 
 impl PublisherStatus {
     /// Records a failure. A repeated failure keeps its start time and updates its cause.
-    fn record_failure(
-        &mut self,
-        trouble: PublisherTrouble,
-        why: &(impl ToString + ?Sized),
-        now: Instant,
-    ) {
-        let earlier = self.failures.get(&trouble);
+    fn record_failure(&mut self, kind: FailureKind, why: &(impl ToString + ?Sized), now: Instant) {
+        let earlier = self.failures.get(&kind);
         let failure = PublisherFailure {
             first_seen: earlier.map_or(now, |earlier| earlier.first_seen),
             last_seen: now,
             why: why.to_string(),
         };
-        self.failures.insert(trouble, failure);
+        self.failures.insert(kind, failure);
     }
 
-    fn clear_failure(&mut self, trouble: PublisherTrouble) {
-        self.failures.remove(&trouble);
+    fn clear_failure(&mut self, kind: FailureKind) {
+        self.failures.remove(&kind);
     }
 
+    /// Adds a message for each failure that makes the agent unready.
     fn add_troubles(&self, path: &str, now: Instant, troubles: &mut Vec<String>) {
-        for (trouble, failure) in &self.failures {
-            let PublisherFailure {
-                first_seen,
-                last_seen,
-                why,
-            } = failure;
-            let lasted = seconds_since(now, *first_seen);
-            let what = match trouble {
-                Disconnected => format!("{path} has no connection to the message broker"),
-                Blocked => format!("the message broker has blocked {path}"),
-                Unsent => format!("{path} has failed to send"),
-                Refused => format!("destination {path} has been unreachable"),
-                Full => {
-                    // An overflow has no end, so it is reported for a fixed time after the latest one.
-                    let ago = seconds_since(now, *last_seen);
-                    if ago < FULL_FOR.as_secs() {
-                        troubles.push(format!(
-                            "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
-                        ));
-                    }
-                    continue;
-                }
-            };
-            if lasted >= UNSENT_AFTER.as_secs() {
-                troubles.push(format!("{what} for {lasted} s: {why}"));
+        for (kind, failure) in &self.failures {
+            if failure.is_reportable(*kind, now) {
+                troubles.push(failure.message(*kind, path, now));
+            }
+        }
+    }
+}
+
+impl PublisherFailure {
+    fn is_reportable(&self, kind: FailureKind, now: Instant) -> bool {
+        if kind == QueueOverflow {
+            // Nothing clears an overflow, so it is reported for a fixed time after the latest one.
+            now.saturating_duration_since(self.last_seen) < OVERFLOW_REPORTED_FOR
+        } else {
+            now.saturating_duration_since(self.first_seen) >= PUBLISHER_GRACE_PERIOD
+        }
+    }
+
+    fn message(&self, kind: FailureKind, path: &str, now: Instant) -> String {
+        let lasted = seconds_since(now, self.first_seen);
+        let why = &self.why;
+        let with_cause = |what: String| format!("{what} for {lasted} s: {why}");
+        match kind {
+            Disconnected => with_cause(format!("{path} has no connection to the message broker")),
+            Blocked => with_cause(format!("the message broker has blocked {path}")),
+            SendFailed => with_cause(format!("{path} has failed to send")),
+            Refused => with_cause(format!("destination {path} has been unreachable")),
+            QueueOverflow => {
+                let ago = seconds_since(now, self.last_seen);
+                format!(
+                    "the queue of publisher {path} overflowed {ago} s ago: readings were dropped"
+                )
             }
         }
     }
@@ -547,7 +549,7 @@ mod tests {
             ]
         );
         readiness.saved(Ok(()), start + SECOND * 3);
-        assert!(readiness.troubles(start + FULL_FOR).is_empty());
+        assert!(readiness.troubles(start + OVERFLOW_REPORTED_FOR).is_empty());
     }
 
     #[test]

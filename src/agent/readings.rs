@@ -28,49 +28,66 @@ metrics! {
         .last_label_is(|| vec!["answering", "silent"]);
 }
 
-/// Updates the gauges from a pollster's round. `None` removes the series of a stopped pollster.
-pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
-    let samples = round.unwrap_or_default();
+/// Updates the gauges from the samples of a pollster's round.
+pub(super) fn update(source: &str, pollster: &str, samples: &[Sample]) {
     match pollster {
-        storage::VERDICT => show_storage(source, samples),
+        storage::VERDICT => update_storage(source, samples),
         libvirt::hypervisor::NAME => {
             // An empty round means that a libvirt request is still pending, so keep the last value.
-            let is_pending = round.is_some() && samples.is_empty();
-            if !is_pending {
+            if !samples.is_empty() {
                 let volume = first_volume(samples, meters::HYPERVISOR_CONNECTIVITY);
                 HYPERVISOR.show(&[source], volume);
             }
         }
         libvirt::instances::NAME => INSTANCES.show_all(source, &instances_by_state(samples)),
-        hosts::NAME => {
-            let counts = round.map(hosts_by_state).unwrap_or_default();
-            HOSTS.show_all(source, &counts);
-        }
+        hosts::NAME => HOSTS.show_all(source, &hosts_by_state(samples)),
         _ => {}
     }
 }
 
-fn show_storage(source: &str, samples: &[Sample]) {
-    let by_gateway = |meter, divisor: f64| -> Vec<(&str, f64)> {
-        samples_of(samples, meter)
-            .filter_map(|sample| {
-                let gateway = sample.metadata.get("gateway").and_then(Value::as_str)?;
-                Some((gateway, sample.volume.as_f64() / divisor))
-            })
-            .collect()
-    };
-    STORAGE.show(
-        &[source],
-        first_volume(samples, meters::STORAGE_CONNECTIVITY),
+/// Removes the series of a stopped pollster.
+pub(super) fn remove(source: &str, pollster: &str) {
+    match pollster {
+        // Without samples, every storage value is unknown.
+        storage::VERDICT => update_storage(source, &[]),
+        libvirt::hypervisor::NAME => HYPERVISOR.show(&[source], None::<f64>),
+        libvirt::instances::NAME => INSTANCES.show_all(source, &[]),
+        hosts::NAME => HOSTS.show_all(source, &[]),
+        _ => {}
+    }
+}
+
+fn update_storage(source: &str, samples: &[Sample]) {
+    let is_reachable = first_volume(samples, meters::STORAGE_CONNECTIVITY);
+    STORAGE.show(&[source], is_reachable);
+    GATEWAY_STATUS.show_all(source, &volumes_by_gateway(samples, meters::GATEWAY_STATUS));
+    GATEWAY_LOSS.show_all(
+        source,
+        &volumes_by_gateway(samples, meters::GATEWAY_LOSS_RATIO),
     );
-    GATEWAY_STATUS.show_all(source, &by_gateway(meters::GATEWAY_STATUS, 1.0));
-    GATEWAY_LOSS.show_all(source, &by_gateway(meters::GATEWAY_LOSS_RATIO, 1.0));
+
     // The meter is in microseconds, and the gauge in seconds.
-    GATEWAY_RTT.show_all(source, &by_gateway(meters::GATEWAY_RTT, 1e6));
+    let mut rtts = volumes_by_gateway(samples, meters::GATEWAY_RTT);
+    for (_gateway, rtt) in &mut rtts {
+        *rtt /= 1e6;
+    }
+    GATEWAY_RTT.show_all(source, &rtts);
+}
+
+/// Returns the gateway name and the value of each sample of `meter`.
+fn volumes_by_gateway(samples: &[Sample], meter: Meter) -> Vec<(&str, f64)> {
+    let mut volumes = Vec::new();
+    for sample in samples_of(samples, meter) {
+        if let Some(gateway) = sample.metadata.get("gateway").and_then(Value::as_str) {
+            volumes.push((gateway, sample.volume.as_f64()));
+        }
+    }
+    volumes
 }
 
 /// Counts the instances in each state. Returns nothing unless the round is complete.
 fn instances_by_state(samples: &[Sample]) -> Vec<(&'static str, f64)> {
+    // Only a complete round has an `instance.round` sample.
     if first_volume(samples, meters::INSTANCE_ROUND).is_none() {
         return Vec::new();
     }
@@ -128,11 +145,11 @@ mod tests {
     /// Applies the rounds in order and returns the metric lines, without `TYPE` and `HELP` lines.
     fn after(rounds: &[(&str, Vec<Sample>)]) -> Vec<String> {
         for (pollster, samples) in rounds {
-            show("s", pollster, Some(samples));
+            update("s", pollster, samples);
         }
         let text = metrics::render(&[METRICS], clock::now(), || {});
         for (pollster, _) in rounds {
-            show("s", pollster, None);
+            remove("s", pollster);
         }
         assert_eq!(metrics::render(&[METRICS], clock::now(), || {}), "");
         let lines = text.lines().filter(|line| !line.starts_with('#'));

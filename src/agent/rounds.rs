@@ -41,12 +41,13 @@ metrics! {
 pub(super) struct Rounds {
     source: String,
     pollster: String,
+    /// Compares samples with earlier ones, so that only changes are logged.
     changes: Changes,
 }
 
 impl Rounds {
     /// Registers the metrics of a newly started pollster.
-    pub(super) fn begin(source: &str, pollster: &str) -> Self {
+    pub(super) fn register(source: &str, pollster: &str) -> Self {
         metrics::begin(&[METRICS], &[("source", source), ("pollster", pollster)]);
         Rounds {
             source: source.to_owned(),
@@ -60,22 +61,24 @@ impl Rounds {
         [&self.source, &self.pollster]
     }
 
-    /// Records a completed round.
-    pub(super) fn ended(
+    /// Records a round that ran for `took`, and started `late` after its scheduled time.
+    pub(super) fn record_round(
         &mut self,
         took: Duration,
         late: Duration,
         samples: &[Sample],
         now: Instant,
     ) {
-        let labels @ [source, pollster] = self.labels();
+        let labels = self.labels();
+        let [source, pollster] = labels;
         ROUNDS.inc(&labels);
         AGE.restart(&labels, now);
         DURATION.observe(&labels, took);
         LATENESS.observe(&labels, late);
+        // `true` adds 1, and `false` adds 0.
         let has_failed = failures(samples).next().is_some();
         ROUNDS_FAILED.add(&labels, has_failed);
-        readings::show(source, pollster, Some(samples));
+        readings::update(source, pollster, samples);
         tracing::debug!(
             source,
             pollster,
@@ -104,8 +107,9 @@ impl Rounds {
     }
 
     /// Records skipped rounds.
-    pub(super) fn missed(&self, missed: u64) {
-        let labels @ [source, pollster] = self.labels();
+    pub(super) fn record_missed(&self, missed: u64) {
+        let labels = self.labels();
+        let [source, pollster] = labels;
         MISSED.add(&labels, missed);
         tracing::warn!(
             source,
@@ -116,7 +120,8 @@ impl Rounds {
     }
 
     fn count_samples(&self, samples: &[Sample]) {
-        let labels @ [source, pollster] = self.labels();
+        let labels = self.labels();
+        let [source, pollster] = labels;
         SAMPLES.add(&labels, samples.len());
         for reason in failures(samples) {
             FAILED.inc(&[source, pollster, reason.as_str()]);

@@ -54,9 +54,10 @@ pub(super) struct Start {
 pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
     let path = state_path.join(FILE);
     let now = clock::utc();
-    let on_disk = path.clone();
+    // `within` runs the closure in another thread, and gives up after the timeout.
+    let thread_path = path.clone();
     let loaded = within("state-load", DISK_LIMIT, move || {
-        load_and_advance_epoch(&on_disk, now, tolerance)
+        load_and_advance_epoch(&thread_path, now, tolerance)
     });
     match loaded.flatten() {
         Ok(Saved { epoch, gateways }) => Start {
@@ -109,32 +110,34 @@ pub(crate) fn check(state_path: &Path) -> (PathBuf, io::Result<String>) {
 /// Saves changes to the gateway state and the epoch until `stop` is set. Passes the result of each save to `on_saved`.
 pub(super) fn save_changes(
     path: &Path,
-    epoch: impl Fn() -> u64,
+    current_epoch: impl Fn() -> u64,
     memory: &SharedMemory,
     stop: &Stop,
     on_saved: impl Fn(Result<(), String>),
 ) {
-    let mut saved_version = 0;
-    let mut last_epoch = epoch();
+    // The version of `memory` that the file holds. `None` if the file is outdated even if `memory` has not changed.
+    let mut saved_version = Some(0);
+    let mut last_epoch = current_epoch();
     let mut is_stopping = false;
     while !is_stopping {
         // After a stop request, the rest of the loop still runs once and saves the last changes.
         is_stopping = stop.wait_until(clock::now() + SAVE_PERIOD);
-        let epoch = epoch();
+        let epoch = current_epoch();
         if epoch != last_epoch {
-            // The epoch has changed and must be saved even if nothing else has. No snapshot has this version, so
-            // `snapshot_since` below returns the whole state.
-            saved_version = u64::MAX;
+            saved_version = None;
             last_epoch = epoch;
         }
-        let Some((version, gateways)) = memory.snapshot_since(saved_version) else {
-            continue;
+        let unsaved = match saved_version {
+            Some(version) => memory.snapshot_since(version),
+            None => Some(memory.snapshot()),
         };
-        let result = save_and_report(path, &Saved { epoch, gateways });
-        if result.is_ok() {
-            saved_version = version;
+        if let Some((version, gateways)) = unsaved {
+            let result = save_and_report(path, &Saved { epoch, gateways });
+            if result.is_ok() {
+                saved_version = Some(version);
+            }
+            on_saved(result);
         }
-        on_saved(result);
     }
 }
 
@@ -179,12 +182,12 @@ fn load_and_advance_epoch(
 /// If the previous run had a wrong clock, collectors rejected that epoch anyway. If the clock is wrong now, readings do
 /// not count as current until the clock is corrected.
 pub(super) fn next_epoch(last: u64, now: UtcTime, tolerance: Option<Duration>) -> u64 {
-    let now = now.unix_millis();
-    let ahead = Duration::from_millis(last.saturating_sub(now));
-    if tolerance.is_some_and(|tolerance| ahead > tolerance) {
-        return now;
+    let now_millis = now.unix_millis();
+    let ahead_of_clock = Duration::from_millis(last.saturating_sub(now_millis));
+    if tolerance.is_some_and(|tolerance| ahead_of_clock > tolerance) {
+        return now_millis;
     }
-    last.saturating_add(1).max(now)
+    last.saturating_add(1).max(now_millis)
 }
 
 /// Reads the state file; `None` if it does not exist.
@@ -207,7 +210,9 @@ fn read_or_quarantine(path: &Path) -> io::Result<Saved> {
             fs::rename(path, aside)?;
             Ok(Saved::default())
         }
-        saved => Ok(saved?.unwrap_or_default()),
+        Err(error) => Err(error),
+        Ok(Some(saved)) => Ok(saved),
+        Ok(None) => Ok(Saved::default()),
     }
 }
 

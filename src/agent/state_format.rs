@@ -18,12 +18,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::pollsters::storage_memory::MemorySnapshot;
 
+/// The format that this release writes.
 const VERSION: u64 = 2;
 
 /// The contents of the state file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Saved {
+    /// Identifies the agent's latest run, and increases with every start.
     pub(super) epoch: u64,
+    /// What the agent has learnt, such as which storage gateways have answered.
     pub(super) gateways: MemorySnapshot,
 }
 
@@ -74,12 +77,8 @@ impl Saved {
         } = gateways;
         // Convert format 1, which had one address per name.
         for (name, address) in names {
-            snapshot
-                .memory
-                .addresses
-                .entry(name)
-                .or_default()
-                .insert(address);
+            let addresses = snapshot.memory.addresses.entry(name).or_default();
+            addresses.insert(address);
         }
         Ok(Saved {
             epoch,

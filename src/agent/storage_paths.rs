@@ -15,8 +15,7 @@ use ha_model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
 
 use crate::pollsters::ping::path::SourceNetwork;
 use crate::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
-use crate::pollsters::storage_memory::SharedMemory;
-use crate::pollsters::storage_memory::gateway_key;
+use crate::pollsters::storage_memory::{SharedMemory, gateway_key};
 
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;
@@ -46,7 +45,7 @@ pub(super) fn annotate(
     let networks: Vec<StorageNetwork> = samples
         .iter()
         .filter_map(unanswered_gateway)
-        .filter_map(|gateway| probe_network(&mut routes, gateway, settings, memory))
+        .filter_map(|gateway| network_to_gateway(&mut routes, gateway, settings, memory))
         .collect();
     let mut paths = BTreeSet::new();
     for (path, endpoints) in publishers {
@@ -90,38 +89,44 @@ fn sends_through(networks: &[StorageNetwork], endpoints: &Endpoints, routes: &mu
 
 /// If the sample reports a gateway as lost while the local end of its route is intact, returns the gateway's address.
 fn unanswered_gateway(sample: &Sample) -> Option<IpAddr> {
-    let excluded_statuses = [
-        GatewayStatus::Answered,
-        GatewayStatus::LocalPathLost,
-        GatewayStatus::CameAround,
-    ];
-    let has_status = |status: &GatewayStatus| sample.volume == Volume::Int(status.code());
-    if sample.meter != meters::GATEWAY_STATUS || excluded_statuses.iter().any(has_status) {
+    if sample.meter != meters::GATEWAY_STATUS {
         return None;
     }
-    if !is_ping(sample.metadata.get("gateway")?.as_str()?) {
+    let has_status = |status: GatewayStatus| sample.volume == Volume::Int(status.code());
+    // With these two statuses, this node's own link or route to the storage network is gone.
+    let is_local_end_down =
+        has_status(GatewayStatus::LocalPathLost) || has_status(GatewayStatus::CameAround);
+    if has_status(GatewayStatus::Answered) || is_local_end_down {
         return None;
     }
-    // Only a gateway that is configured by name has `address`. Otherwise its name is the address.
-    let mut keys = ["address", "gateway"].into_iter();
-    keys.find_map(|key| sample.metadata.get(key)?.as_str()?.parse().ok())
+
+    let name = sample.metadata.get("gateway")?.as_str()?;
+    // Probes of storage services and files use the same meter.
+    if !is_ping(name) {
+        return None;
+    }
+    // Only a gateway that is configured by host name has `address`. Otherwise its name is the address.
+    let resolved = sample.metadata.get("address").and_then(Value::as_str);
+    resolved.unwrap_or(name).parse().ok()
 }
 
-/// The interface and source subnet of a gateway's probes.
-fn probe_network(
+/// Returns the network through which pings to a gateway leave. Returns `None` if they have no route, or if the gateway
+/// is this node itself.
+fn network_to_gateway(
     routes: &mut Routes,
     gateway: IpAddr,
     settings: &ComputeSettings,
     memory: &SharedMemory,
 ) -> Option<StorageNetwork> {
-    let pinned = settings.storage_interface.as_deref();
-    let (interface, source) = routes.egress(gateway, settings.source_for(gateway), pinned)?;
-    let best = memory.best_route(&gateway_key(gateway, settings));
+    let configured_interface = settings.storage_interface.as_deref();
+    let configured_source = settings.source_for(gateway);
+    let (interface, source) = routes.egress(gateway, configured_source, configured_interface)?;
     if interface == LOOPBACK {
         return None;
     }
-    let subnet = match best {
-        Some(best) if best.subnet.contains(source) => best.subnet,
+    // Use the subnet from which the gateway has answered before, if it still applies. Otherwise look it up.
+    let subnet = match memory.best_route(&gateway_key(gateway, settings)) {
+        Some(saved) if saved.subnet.contains(source) => saved.subnet,
         _ => subnet_of(source),
     };
     Some(StorageNetwork { interface, subnet })

@@ -26,7 +26,7 @@ use super::self_fencing::SelfFencing;
 use super::storage_paths;
 use crate::pollsters::libvirt::instances;
 use crate::pollsters::schedule::Schedule;
-use crate::pollsters::storage::VERDICT;
+use crate::pollsters::storage;
 use crate::pollsters::{Bell, Pollster, selects};
 
 /// The settings of a task, excluding the settings that its pollster is built from.
@@ -39,6 +39,206 @@ pub(super) struct TaskConfig {
     pub(super) publisher_handles: Vec<Arc<PublisherHandle>>,
     /// The current configuration.
     pub(super) settings: Arc<AllSettings>,
+}
+
+/// The polling loop of one pollster of one source.
+pub(super) struct Task {
+    pub(super) pollster: Box<dyn Pollster>,
+    /// Records the metrics and log messages of each round.
+    pub(super) rounds: Rounds,
+    pub(super) task_config: TaskConfig,
+    pub(super) schedule: Schedule,
+    pub(super) mailbox: Arc<Mailbox>,
+    /// The state that all the agent's threads share.
+    pub(super) common: Arc<Common>,
+    /// Self-fencing, which also needs the results. Set only for the storage pollster.
+    pub(super) self_fencing: Option<Arc<SelfFencing>>,
+}
+
+/// Why a task's sleep has ended.
+enum WakeReason {
+    Shutdown,
+    RoundDue,
+    /// The round is not due yet, but the pollster may have event-driven samples, or the mailbox an update.
+    EventOrReload,
+}
+
+impl Task {
+    /// Polls until the agent shuts down or a reload stops the task.
+    pub(super) fn run(mut self) {
+        // When the previous round was due.
+        let mut last_due = None;
+        // A pollster from a reload, which takes over at the next round.
+        let mut next_pollster = None;
+        loop {
+            let on_exit = || self.common.health.pollster_stopped(self.rounds.labels());
+            let Some(update) = self.mailbox.take_update(on_exit) else {
+                return;
+            };
+            if update.pollster.is_some() {
+                next_pollster = update.pollster;
+            }
+            if let Some(task_config) = update.task_config {
+                self.apply_config(task_config, last_due);
+            }
+            match self.wait() {
+                WakeReason::Shutdown => return,
+                WakeReason::RoundDue => {}
+                WakeReason::EventOrReload => {
+                    self.deliver_events();
+                    continue;
+                }
+            }
+            // Switch to the new pollster only now, so that the old pollster keeps receiving events until the round
+            // starts.
+            let old_pollster = next_pollster
+                .take()
+                .map(|pollster| self.replace_pollster(pollster));
+
+            let due = self.schedule.due;
+            self.run_round(due);
+            last_due = Some(due);
+            self.schedule_next_round();
+            // Drop the old pollster only after the round, so that its cleanup cannot delay the round.
+            drop(old_pollster);
+        }
+    }
+
+    /// Switches to a new pollster, and returns the old one.
+    fn replace_pollster(&mut self, pollster: Box<dyn Pollster>) -> Box<dyn Pollster> {
+        if let Some(self_fencing) = &self.self_fencing {
+            self_fencing.storage_targets_changed();
+        }
+        std::mem::replace(&mut self.pollster, pollster)
+    }
+
+    /// Advances the schedule, and records the rounds whose time has passed meanwhile.
+    fn schedule_next_round(&mut self) {
+        let missed = self.schedule.advance(clock::now());
+        if missed > 0 {
+            self.rounds.record_missed(missed);
+            if let Some(self_fencing) = &self.self_fencing {
+                self_fencing.record_missed_storage_round();
+            }
+        }
+    }
+
+    /// Applies a new configuration. The next round is never postponed.
+    fn apply_config(&mut self, task_config: TaskConfig, last_due: Option<Instant>) {
+        let interval = task_config.interval;
+        let now = clock::now();
+        if interval != self.task_config.interval {
+            let mut readiness = self.common.health.readiness();
+            readiness.retimed(self.rounds.labels(), interval, now);
+            drop(readiness);
+            self.schedule.change(now, last_due, interval);
+        }
+        self.task_config = task_config;
+    }
+
+    /// Sleeps until the round is due, the pollster's own timer expires, or the task is woken through its mailbox.
+    fn wait(&self) -> WakeReason {
+        let round_due = self.schedule.due;
+        let deadline = match self.pollster.wake_at() {
+            Some(pollster_timer) => pollster_timer.min(round_due),
+            None => round_due,
+        };
+        let stop = &self.common.stop;
+        match stop.wait_until_or(deadline, &self.mailbox.wake_flag) {
+            Woken::Stop => WakeReason::Shutdown,
+            Woken::Due if deadline == round_due => WakeReason::RoundDue,
+            Woken::Due | Woken::Rung => WakeReason::EventOrReload,
+        }
+    }
+
+    /// Polls once, records the result for metrics, readiness and self-fencing, and publishes the samples.
+    fn run_round(&mut self, due: Instant) {
+        let started = clock::now();
+        let late = started.saturating_duration_since(due);
+        let samples = self.pollster.poll(due);
+        let ended = clock::now();
+        if let Some(self_fencing) = &self.self_fencing {
+            self_fencing.record_storage_round(&samples, self.task_config.interval);
+        }
+        let took = ended.saturating_duration_since(started);
+        self.rounds.record_round(took, late, &samples, ended);
+        self.pollster.record(self.rounds.labels());
+        self.update_readiness(&samples, ended);
+        self.deliver(samples);
+    }
+
+    /// Reports a completed round and its failures to the health endpoints.
+    fn update_readiness(&self, samples: &[Sample], ended: Instant) {
+        // With storage discovery, a node without instances may have no storage to probe yet, which is not a fault.
+        let is_discovery_enabled = self.task_config.settings.storage_probes.storage_discovery;
+        let is_expected =
+            |reason: FailReason| is_discovery_enabled && reason == FailReason::NotConfigured;
+        let faults = failures(samples).filter(|reason| !is_expected(*reason));
+        let mut readiness = self.common.health.readiness();
+        readiness.round_ended(self.rounds.labels(), faults, ended);
+    }
+
+    /// Publishes the pollster's event-driven samples, if it has any.
+    fn deliver_events(&mut self) {
+        let samples = self.pollster.news();
+        if samples.is_empty() {
+            return;
+        }
+        self.rounds.record_events(&samples);
+        self.deliver(samples);
+    }
+
+    /// Completes the samples, numbers those that the source selects, and queues them for every publisher.
+    fn deliver(&self, mut samples: Vec<Sample>) {
+        // The storage and instance pollsters have extra steps. These need all samples, so they come before the filter.
+        let [_source, pollster] = self.rounds.labels();
+        match pollster {
+            storage::VERDICT => self.describe_lost_storage(&mut samples),
+            instances::NAME => self.remember_instances(&samples),
+            _ => {}
+        }
+
+        samples.retain(|sample| wants(&self.task_config.meters, sample));
+        if samples.is_empty() {
+            return;
+        }
+        let common = &self.common;
+        common.clock_watch.check(&common.emitter);
+        common
+            .emitter
+            .emit(self.task_config.interval, samples, |readings| {
+                let batch: Arc<[_]> = readings.into();
+                for publisher_handle in &self.task_config.publisher_handles {
+                    publisher_handle.push(Arc::clone(&batch), &common.health);
+                }
+            });
+    }
+
+    /// If the storage pollster's samples report lost storage, adds what that pollster cannot know: which publishers
+    /// use the storage network, and whether all NFS storage must count as lost.
+    fn describe_lost_storage(&self, samples: &mut [Sample]) {
+        let publishers = self.common.udp_publishers.get();
+        let settings = &self.task_config.settings.compute;
+        storage_paths::annotate(samples, &publishers, settings, &self.common.memory);
+        self.common.nfs_servers.lock().widen(samples);
+    }
+
+    /// Remembers the running instances for the shutdown announcement, and their NFS servers for the storage task.
+    fn remember_instances(&self, samples: &[Sample]) {
+        self.common.running_instances.lock().update(samples);
+        self.common.nfs_servers.lock().update(samples);
+    }
+}
+
+/// Whether a source's meter filter accepts a sample. `pollster.failed` is accepted unless it is excluded by name,
+/// because it explains missing readings.
+pub(super) fn wants(filter: &MeterFilter, sample: &Sample) -> bool {
+    let name = &sample.meter.name;
+    if sample.meter == meters::POLLSTER_FAILED {
+        !filter.excludes_by_name(name)
+    } else {
+        selects(filter, &sample.meter)
+    }
 }
 
 /// Passes updates to a task. A newer update replaces one that is still pending.
@@ -135,192 +335,5 @@ impl Mailbox {
 
     fn wake(&self) {
         self.stop.ring(&self.wake_flag);
-    }
-}
-
-/// The polling loop of one pollster of one source.
-pub(super) struct Task {
-    pub(super) pollster: Box<dyn Pollster>,
-    pub(super) rounds: Rounds,
-    pub(super) task_config: TaskConfig,
-    pub(super) schedule: Schedule,
-    pub(super) mailbox: Arc<Mailbox>,
-    pub(super) common: Arc<Common>,
-    /// Self-fencing, which also needs the results. Set only for the storage pollster.
-    pub(super) self_fencing: Option<Arc<SelfFencing>>,
-}
-
-impl Task {
-    /// Polls until the agent shuts down or a reload stops the task.
-    pub(super) fn run(mut self) {
-        let mut last_due = None;
-        let mut next_pollster = None;
-        loop {
-            let on_exit = || self.common.health.pollster_stopped(self.rounds.labels());
-            let Some(update) = self.mailbox.take_update(on_exit) else {
-                return;
-            };
-            if update.pollster.is_some() {
-                next_pollster = update.pollster;
-            }
-            if let Some(task_config) = update.task_config {
-                self.apply_config(task_config, last_due);
-            }
-            match self.wait() {
-                Woken::Stop => return,
-                Woken::Due => {}
-                // The task was woken before its round was due, by an event of the pollster or by a reload.
-                Woken::Rung => {
-                    self.deliver_events();
-                    continue;
-                }
-            }
-            // Switch to the new pollster only now, so that the old pollster keeps receiving events until the round
-            // starts. The old pollster is dropped after the round.
-            let _old_pollster;
-            if let Some(pollster) = next_pollster.take() {
-                _old_pollster = self.replace_pollster(pollster);
-            }
-
-            let due = self.schedule.due;
-            self.run_round(due);
-            last_due = Some(due);
-            self.schedule_next_round();
-        }
-    }
-
-    /// Switches to a new pollster, and returns the old one.
-    fn replace_pollster(&mut self, pollster: Box<dyn Pollster>) -> Box<dyn Pollster> {
-        if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.storage_targets_changed();
-        }
-        std::mem::replace(&mut self.pollster, pollster)
-    }
-
-    /// Advances the schedule, and records the rounds whose time has passed meanwhile.
-    fn schedule_next_round(&mut self) {
-        let missed = self.schedule.advance(clock::now());
-        if missed > 0 {
-            self.rounds.missed(missed);
-            if let Some(self_fencing) = &self.self_fencing {
-                self_fencing.record_missed_storage_round();
-            }
-        }
-    }
-
-    /// Applies a new configuration. The next round is never postponed.
-    fn apply_config(&mut self, task_config: TaskConfig, last_due: Option<Instant>) {
-        let interval = task_config.interval;
-        let now = clock::now();
-        if interval != self.task_config.interval {
-            let mut readiness = self.common.health.readiness();
-            readiness.retimed(self.rounds.labels(), interval, now);
-            drop(readiness);
-            self.schedule.change(now, last_due, interval);
-        }
-        self.task_config = task_config;
-    }
-
-    /// Sleeps until the round is due or the task is woken. Reaching the pollster's own `wake_at` time also counts as
-    /// being woken.
-    fn wait(&self) -> Woken {
-        let due = self.schedule.due;
-        let wake_at = self.pollster.wake_at().map_or(due, |at| at.min(due));
-        match self
-            .common
-            .stop
-            .wait_until_or(wake_at, &self.mailbox.wake_flag)
-        {
-            // The deadline that passed was the pollster's own and not the round's, so report an early wake-up.
-            Woken::Due if wake_at < due => Woken::Rung,
-            woken => woken,
-        }
-    }
-
-    /// Polls once, records the result for metrics, readiness and self-fencing, and publishes the samples.
-    fn run_round(&mut self, due: Instant) {
-        let started = clock::now();
-        let late = started.saturating_duration_since(due);
-        let samples = self.pollster.poll(due);
-        let ended = clock::now();
-        if let Some(self_fencing) = &self.self_fencing {
-            self_fencing.record_storage_round(&samples, self.task_config.interval);
-        }
-        let took = ended.saturating_duration_since(started);
-        self.rounds.ended(took, late, &samples, ended);
-        self.pollster.record(self.rounds.labels());
-        // Report the round's failures to `/readyz`. With storage discovery, a node without instances may have no
-        // storage to probe yet, so `NotConfigured` is not a fault there.
-        let is_discovery_enabled = self.task_config.settings.storage_probes.storage_discovery;
-        let is_expected =
-            |reason: FailReason| is_discovery_enabled && reason == FailReason::NotConfigured;
-        let faults = failures(&samples).filter(|reason| !is_expected(*reason));
-        self.common
-            .health
-            .readiness()
-            .round_ended(self.rounds.labels(), faults, ended);
-        self.deliver(samples);
-    }
-
-    /// Publishes the pollster's event-driven samples, if it has any.
-    fn deliver_events(&mut self) {
-        let samples = self.pollster.news();
-        if samples.is_empty() {
-            return;
-        }
-        self.rounds.record_events(&samples);
-        self.deliver(samples);
-    }
-
-    /// Completes the samples, numbers those that the source selects, and queues them for every publisher.
-    fn deliver(&self, mut samples: Vec<Sample>) {
-        // These steps need all samples, whichever of them the source publishes, so they come before the filter.
-        let [_source, pollster] = self.rounds.labels();
-        match pollster {
-            VERDICT => self.describe_lost_storage(&mut samples),
-            instances::NAME => self.remember_instances(&samples),
-            _ => {}
-        }
-
-        samples.retain(|sample| wants(&self.task_config.meters, sample));
-        if samples.is_empty() {
-            return;
-        }
-        let common = &self.common;
-        common.clock_watch.check(&common.emitter);
-        common
-            .emitter
-            .emit(self.task_config.interval, samples, |readings| {
-                let batch: Arc<[_]> = readings.into();
-                for publisher_handle in &self.task_config.publisher_handles {
-                    publisher_handle.push(Arc::clone(&batch), &common.health);
-                }
-            });
-    }
-
-    /// If the storage pollster's samples report lost storage, adds what that pollster cannot know: which publishers
-    /// use the storage network, and whether all NFS storage must count as lost.
-    fn describe_lost_storage(&self, samples: &mut [Sample]) {
-        let publishers = self.common.udp_publishers.get();
-        let settings = &self.task_config.settings.compute;
-        storage_paths::annotate(samples, &publishers, settings, &self.common.memory);
-        self.common.nfs_servers.lock().widen(samples);
-    }
-
-    /// Remembers the running instances for the shutdown announcement, and their NFS servers for the storage task.
-    fn remember_instances(&self, samples: &[Sample]) {
-        self.common.running_instances.lock().update(samples);
-        self.common.nfs_servers.lock().update(samples);
-    }
-}
-
-/// Whether a source's meter filter accepts a sample. `pollster.failed` is accepted unless it is excluded by name,
-/// because it explains missing readings.
-pub(super) fn wants(filter: &MeterFilter, sample: &Sample) -> bool {
-    let name = &sample.meter.name;
-    if sample.meter == meters::POLLSTER_FAILED {
-        !filter.excludes_by_name(name)
-    } else {
-        selects(filter, &sample.meter)
     }
 }

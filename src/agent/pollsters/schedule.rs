@@ -23,20 +23,26 @@ impl Schedule {
         let mut hasher = std::hash::DefaultHasher::new();
         key.hash(&mut hasher);
         let thousandths = u32::try_from(hasher.finish() % 1000).unwrap_or(0);
+        let offset_max = (interval / 2).min(SPREAD_MAX);
+        let offset = offset_max * thousandths / 1000;
         Schedule {
-            due: now + (interval / 2).min(SPREAD_MAX) * thousandths / 1000,
+            due: now + offset,
             interval,
         }
     }
 
     /// Advances to the next scheduled time after a round, and returns the number of missed rounds. If several scheduled
     /// times have already passed, the latest round is due immediately and the earlier rounds count as missed.
+    ///
+    /// For example, with an interval of 1 s, if the round due at 0 s ends at 3.4 s, the round of 3 s is due next, and
+    /// those of 1 s and 2 s are missed.
     pub fn advance(&mut self, now: Instant) -> u64 {
-        let elapsed = now.saturating_duration_since(self.due).as_nanos();
-        let passed = elapsed / self.interval.as_nanos().max(1);
-        let steps = u32::try_from(passed).unwrap_or(u32::MAX).max(1);
+        let elapsed = now.saturating_duration_since(self.due);
+        let whole_intervals = elapsed.as_nanos() / divisor_nanos(self.interval);
+        let steps = saturating_u32(whole_intervals).max(1);
         self.due += self.interval.saturating_mul(steps);
-        u64::from(steps - 1)
+        let missed = steps - 1;
+        u64::from(missed)
     }
 
     /// Changes the interval at `now`. `last` is when the previous round was due, if there was one.
@@ -45,12 +51,22 @@ impl Schedule {
     /// the hosts of a fleet staggered. The round is never due later than it would have been with the old interval.
     pub fn change(&mut self, now: Instant, last: Option<Instant>, interval: Duration) {
         let base = last.unwrap_or(now);
-        let elapsed = now.saturating_duration_since(base).as_nanos();
-        let steps = elapsed.div_ceil(interval.as_nanos().max(1)).max(1);
-        let steps = u32::try_from(steps).unwrap_or(u32::MAX);
-        self.due = self.due.min(base + interval.saturating_mul(steps));
+        let elapsed = now.saturating_duration_since(base);
+        let started_intervals = elapsed.as_nanos().div_ceil(divisor_nanos(interval));
+        let steps = saturating_u32(started_intervals).max(1);
+        let due_with_new_interval = base + interval.saturating_mul(steps);
+        self.due = self.due.min(due_with_new_interval);
         self.interval = interval;
     }
+}
+
+/// Returns the interval in nanoseconds, but at least 1, to avoid a division by zero.
+fn divisor_nanos(interval: Duration) -> u128 {
+    interval.as_nanos().max(1)
+}
+
+fn saturating_u32(count: u128) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Holds the gateway state that survives restarts: the routes on which gateways answered, and resolved names.
+//! Holds what the agent remembers across restarts: which gateways, storage paths and hypervisors have ever answered,
+//! resolved names, and the Ceph clusters of instances.
 //!
 //! Pure: no I/O and no clock.
 //!
@@ -23,7 +24,7 @@ use super::super::pollsters::ping::path::{Directness, Route, SourceNetwork};
 /// ignored. A gateway typically has one IPv4 and one IPv6 address, or a few more.
 pub const ADDRESSES_MAX: usize = 8;
 
-/// The state that is saved under `state_path`.
+/// The part of the saved state that the public API exposes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentMemory {
     /// The most direct route over which each gateway has answered, keyed by [`gateway_key`].
@@ -37,7 +38,7 @@ pub struct AgentMemory {
     pub hypervisors: BTreeSet<String>,
 }
 
-/// Everything that is persisted, including entries of an older state file.
+/// The whole saved state: [`AgentMemory`], and the fields that are private to this crate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemorySnapshot {
     #[serde(flatten)]
@@ -84,24 +85,17 @@ impl PathLocation {
             None
         }
     }
-
-    /// Whether this location was a mount that hid the local directory to which the path now leads. `self` is the path's
-    /// previous location, and `local` is its current one. For example, after an NFS share is unmounted from
-    /// `/mnt/data`, the path `/mnt/data/probe` leads to the root file system, and reading it says nothing about the
-    /// share.
-    pub(crate) fn hid(&self, local: &PathLocation) -> bool {
-        !self.is_local() || self.mount_point != local.mount_point
-    }
 }
 
 /// Returns the key under which a gateway's route is saved. The key includes the probe settings, because a reply
 /// received with other settings does not show that the current settings work.
 pub fn gateway_key(gateway: IpAddr, settings: &ComputeSettings) -> String {
-    let interface = settings.storage_interface.as_deref();
-    let interface = interface.map_or_else(String::new, |name| format!(" by {name}"));
-    let source = settings.source_for(gateway);
-    let source = source.map_or_else(String::new, |source| format!(" from {source}"));
-    format!("{gateway}{interface}{source}")
+    match (&settings.storage_interface, settings.source_for(gateway)) {
+        (Some(interface), Some(source)) => format!("{gateway} by {interface} from {source}"),
+        (Some(interface), None) => format!("{gateway} by {interface}"),
+        (None, Some(source)) => format!("{gateway} from {source}"),
+        (None, None) => gateway.to_string(),
+    }
 }
 
 /// The most direct route by which a gateway ever answered.
@@ -147,10 +141,7 @@ pub struct SharedMemory {
 
 #[derive(Debug, Default)]
 struct VersionedMemory {
-    memory: AgentMemory,
-    legacy_interfaces: BTreeMap<IpAddr, String>,
-    paths: BTreeMap<String, PathLocation>,
-    ceph_fsids: CephFsids,
+    state: MemorySnapshot,
     /// Incremented at every change, so that the saving thread can tell whether there is anything to save.
     version: u64,
 }
@@ -166,18 +157,9 @@ impl SharedMemory {
 
     /// Starts from the contents of a state file.
     pub(crate) fn restore(snapshot: MemorySnapshot) -> Self {
-        let MemorySnapshot {
-            memory,
-            legacy_interfaces,
-            paths,
-            ceph_fsids,
-        } = snapshot;
         SharedMemory {
             inner: Arc::new(Mutex::new(VersionedMemory {
-                memory,
-                legacy_interfaces,
-                paths,
-                ceph_fsids,
+                state: snapshot,
                 version: 0,
             })),
         }
@@ -185,25 +167,31 @@ impl SharedMemory {
 
     /// The interface on which a gateway answered according to a format 1 state file.
     pub(crate) fn legacy_interface(&self, gateway: IpAddr) -> Option<String> {
-        self.inner.lock().legacy_interfaces.get(&gateway).cloned()
+        let inner = self.inner.lock();
+        inner.state.legacy_interfaces.get(&gateway).cloned()
     }
 
     /// Removes a gateway's entry from a format 1 state file, after a saved route has replaced it.
     pub(super) fn remove_legacy_interface(&self, gateway: IpAddr) {
         let mut inner = self.inner.lock();
-        if inner.legacy_interfaces.remove(&gateway).is_some() {
+        if inner.state.legacy_interfaces.remove(&gateway).is_some() {
             inner.version += 1;
         }
     }
 
     /// Returns the most direct route over which this gateway has answered, if any.
     pub fn best_route(&self, gateway_key: &str) -> Option<BestRoute> {
-        self.inner.lock().memory.routes.get(gateway_key).copied()
+        let inner = self.inner.lock();
+        inner.state.memory.routes.get(gateway_key).copied()
     }
 
     /// Records that a gateway answered over a route that is more direct than any before.
     pub fn answered(&self, gateway_key: String, route: BestRoute) {
-        self.change(|memory| memory.routes.insert(gateway_key, route) != Some(route));
+        let mut inner = self.inner.lock();
+        let previous = inner.state.memory.routes.insert(gateway_key, route);
+        if previous != Some(route) {
+            inner.version += 1;
+        }
     }
 
     /// Returns a gateway's addresses: its literal address, or the last known addresses of its name.
@@ -212,33 +200,34 @@ impl SharedMemory {
             return vec![address];
         }
         let inner = self.inner.lock();
-        let known = inner.memory.addresses.get(gateway);
+        let known = inner.state.memory.addresses.get(gateway);
         known.into_iter().flatten().copied().collect()
     }
 
     /// Records the addresses of a resolved name. An empty list keeps the previous ones.
     pub fn resolved(&self, name: &str, addresses: &[IpAddr]) {
-        let all: BTreeSet<IpAddr> = addresses.iter().copied().collect();
-        let kept: BTreeSet<IpAddr> = all.into_iter().take(ADDRESSES_MAX).collect();
-        self.change(|memory| {
-            if kept.is_empty() {
-                return false;
-            }
-            let previous = memory.addresses.insert(name.to_owned(), kept.clone());
-            previous != Some(kept)
-        });
+        if addresses.is_empty() {
+            return;
+        }
+        let sorted: BTreeSet<IpAddr> = addresses.iter().copied().collect();
+        let lowest: BTreeSet<IpAddr> = sorted.into_iter().take(ADDRESSES_MAX).collect();
+        let mut inner = self.inner.lock();
+        if inner.state.memory.addresses.get(name) != Some(&lowest) {
+            inner.state.memory.addresses.insert(name.to_owned(), lowest);
+            inner.version += 1;
+        }
     }
 
     /// Returns a path's location at its last successful read, if any.
     pub(crate) fn path_location(&self, name: &str) -> Option<PathLocation> {
-        self.inner.lock().paths.get(name).cloned()
+        self.inner.lock().state.paths.get(name).cloned()
     }
 
-    /// Records a successful read of a path.
-    pub(crate) fn path_was_read(&self, name: &str, location: &PathLocation) {
+    /// Records a path's location after a successful read.
+    pub(crate) fn record_path_location(&self, name: &str, location: &PathLocation) {
         let mut inner = self.inner.lock();
-        if inner.paths.get(name) != Some(location) {
-            inner.paths.insert(name.to_owned(), location.clone());
+        if inner.state.paths.get(name) != Some(location) {
+            inner.state.paths.insert(name.to_owned(), location.clone());
             inner.version += 1;
         }
     }
@@ -246,12 +235,12 @@ impl SharedMemory {
     /// Returns the fsid that was recorded for an instance's disks with these monitors.
     pub(crate) fn ceph_fsid(&self, uuid: &str, monitors: &str) -> Option<String> {
         let inner = self.inner.lock();
-        inner.ceph_fsids.get(uuid)?.get(monitors).cloned()
+        inner.state.ceph_fsids.get(uuid)?.get(monitors).cloned()
     }
 
     pub(crate) fn remember_ceph_fsid(&self, uuid: &str, monitors: &str, fsid: &str) {
         let mut inner = self.inner.lock();
-        let of_instance = inner.ceph_fsids.entry(uuid.to_owned()).or_default();
+        let of_instance = inner.state.ceph_fsids.entry(uuid.to_owned()).or_default();
         of_instance.insert(monitors.to_owned(), fsid.to_owned());
         inner.version += 1;
     }
@@ -259,21 +248,25 @@ impl SharedMemory {
     /// Forgets the fsids of the instances that have left the host.
     pub(crate) fn retain_ceph_fsids(&self, is_present: impl Fn(&str) -> bool) {
         let mut inner = self.inner.lock();
-        let before = inner.ceph_fsids.len();
-        inner.ceph_fsids.retain(|uuid, _| is_present(uuid));
-        if inner.ceph_fsids.len() != before {
+        let before = inner.state.ceph_fsids.len();
+        inner.state.ceph_fsids.retain(|uuid, _| is_present(uuid));
+        if inner.state.ceph_fsids.len() != before {
             inner.version += 1;
         }
     }
 
     /// Whether the libvirt at `uri` has ever responded.
     pub fn hypervisor_answered(&self, uri: &str) -> bool {
-        self.inner.lock().memory.hypervisors.contains(uri)
+        self.inner.lock().state.memory.hypervisors.contains(uri)
     }
 
     /// Records that the libvirt at `uri` responded.
     pub fn hypervisor_answers(&self, uri: &str) {
-        self.change(|memory| memory.hypervisors.insert(uri.to_owned()));
+        let mut inner = self.inner.lock();
+        let is_new = inner.state.memory.hypervisors.insert(uri.to_owned());
+        if is_new {
+            inner.version += 1;
+        }
     }
 
     /// Returns the current version and the state to save, if the state has changed since version `seen`.
@@ -288,21 +281,13 @@ impl SharedMemory {
         if inner.version == seen {
             return None;
         }
-        let snapshot = MemorySnapshot {
-            memory: inner.memory.clone(),
-            legacy_interfaces: inner.legacy_interfaces.clone(),
-            paths: inner.paths.clone(),
-            ceph_fsids: inner.ceph_fsids.clone(),
-        };
-        Some((inner.version, snapshot))
+        Some((inner.version, inner.state.clone()))
     }
 
-    /// Applies `change`, and increments the version if it returns true.
-    fn change(&self, change: impl FnOnce(&mut AgentMemory) -> bool) {
-        let mut inner = self.inner.lock();
-        if change(&mut inner.memory) {
-            inner.version += 1;
-        }
+    /// Returns the current version and everything that is persisted.
+    pub(crate) fn snapshot(&self) -> (u64, MemorySnapshot) {
+        let inner = self.inner.lock();
+        (inner.version, inner.state.clone())
     }
 }
 

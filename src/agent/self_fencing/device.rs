@@ -29,7 +29,7 @@ pub(super) struct WatchdogInfo {
     /// The driver name.
     pub(super) driver: String,
     /// Whether the watchdog caused the last reset. Not every driver reports this.
-    pub(super) has_reset: bool,
+    pub(super) caused_last_reboot: bool,
 }
 
 /// Inspects a watchdog for later use, or explains why it cannot be used.
@@ -90,30 +90,38 @@ fn inspect(device: &Path) -> Result<WatchdogInfo, &'static str> {
 
 /// Reads the properties of the watchdog with this major and minor device number from sysfs.
 fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static str> {
-    let first = sysfs.join("class/watchdog/watchdog0");
+    const NO_PROPERTIES: &str = "is not a watchdog, or its driver reports no timeout in sysfs";
+
+    if number != LEGACY_DEVICE {
+        let (major_number, minor_number) = number;
+        let directory = sysfs.join(format!("dev/char/{major_number}:{minor_number}"));
+        return describe_core_driver(&directory).ok_or(NO_PROPERTIES);
+    }
+
+    // The device is `/dev/watchdog`. The kernel's watchdog core creates `watchdog0` only for the driver that owns it.
+    let watchdog0 = sysfs.join("class/watchdog/watchdog0");
+    if watchdog0.exists() {
+        return describe_core_driver(&watchdog0).ok_or(NO_PROPERTIES);
+    }
+
+    // No core driver owns `/dev/watchdog`, so try `ipmi_watchdog`.
     let ipmi = sysfs.join("module/ipmi_watchdog");
-    let info = if number != LEGACY_DEVICE {
-        describe_core_driver(&sysfs.join(format!("dev/char/{}:{}", number.0, number.1)))
-    } else if first.exists() {
-        // The kernel's watchdog core creates `watchdog0` only for the driver that also owns `/dev/watchdog`.
-        describe_core_driver(&first)
-    } else if read_attribute(&ipmi, "parameters/action").as_deref() == Some("none") {
+    if read_attribute(&ipmi, "parameters/action").as_deref() == Some("none") {
         return Err("would not reset the node: ipmi_watchdog has action=none; set action=reset");
-    } else {
-        describe_ipmi(&ipmi)
-    };
-    info.ok_or("is not a watchdog, or its driver reports no timeout in sysfs")
+    }
+    describe_ipmi(&ipmi).ok_or(NO_PROPERTIES)
 }
 
 /// Reads the properties of a driver that is built on the kernel's watchdog core.
 fn describe_core_driver(directory: &Path) -> Option<WatchdogInfo> {
+    // The bit of `bootstatus` that says that this watchdog caused the last reboot.
     const WDIOF_CARDRESET: u32 = 0x20;
     Some(WatchdogInfo {
         timeout: Duration::from_secs(read_number(directory, "timeout")?.into()),
         can_be_stopped: read_number(directory, "nowayout") == Some(0),
         is_running: read_attribute(directory, "state")? == "active",
         driver: read_attribute(directory, "identity").unwrap_or_default(),
-        has_reset: read_number(directory, "bootstatus")
+        caused_last_reboot: read_number(directory, "bootstatus")
             .is_some_and(|status| status & WDIOF_CARDRESET != 0),
     })
 }
@@ -126,7 +134,7 @@ fn describe_ipmi(module: &Path) -> Option<WatchdogInfo> {
         // An open device holds a reference to the module.
         is_running: read_number(module, "refcnt").is_some_and(|count| count > 0),
         driver: "IPMI".to_owned(),
-        has_reset: false,
+        caused_last_reboot: false,
     })
 }
 

@@ -3,16 +3,14 @@
 //! Pure: no I/O and no clock.
 //!
 //! ```text
-//!               isolated                  continuously for `reset_after`
-//!  Watching ───────────────► Counting ────────────────────────────────────► CountingDown
-//!     ▲                         │                                               │
-//!     └──── anything else ──────┴───────────────── anything else ───────────────┘
+//!           storage and all publishers lost               for `reset_after`
+//!  Normal ───────────────────────────────────► Isolated ─────────────────────► WatchdogRunning
+//!     ▲                                           │                                  │
+//!     └───────────────────────────────────────────┴──────────────────────────────────┘
+//!                       any reply, inconclusive probe or overdue probe
 //! ```
 //!
-//! - Watching → Counting: the latest probes found both storage and all publisher destinations unreachable.
-//! - Counting → CountingDown: every probe during `reset_after` found the same. Only this transition starts the
-//!   watchdog.
-//! - Back to Watching: any reply, inconclusive probe or overdue probe. This stops the watchdog.
+//! The publishers are lost if none of the collectors and brokers that they send to is reachable.
 //!
 //! Two more conditions apply. First, storage must have been reachable with the current settings, or a mistyped address
 //! would count as an outage. Second, the publishers must fail soon after storage failed, because a node that has been
@@ -39,9 +37,9 @@ pub(super) enum Observation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     /// The node is isolated: start the `reset_after` timer.
-    Count,
+    StartTimer,
     /// The timer has expired: open the watchdog and do not feed it.
-    Open,
+    StartWatchdog,
     /// The isolation has ended or is no longer certain: close the watchdog if it is open.
     Cancel {
         /// Whether the watchdog had been opened.
@@ -53,11 +51,11 @@ pub(super) enum Step {
 enum FencingState {
     /// The node is not known to be isolated.
     #[default]
-    Watching,
+    Normal,
     /// The node is isolated, but not yet for `reset_after`.
-    Counting,
+    Isolated,
     /// The watchdog is running.
-    CountingDown,
+    WatchdogRunning,
 }
 
 /// The self-fencing state machine of one node.
@@ -66,10 +64,11 @@ pub(super) struct Judge {
     reset_after: Duration,
     state: FencingState,
     /// The ongoing loss of storage, if any.
-    storage: Option<Loss>,
+    storage_loss: Option<Loss>,
+    /// `None` if storage has never been reachable with the current settings.
     storage_last_reachable: Option<Instant>,
     /// The ongoing loss of all publisher destinations, if any.
-    publishers: Option<Loss>,
+    publisher_loss: Option<Loss>,
 }
 
 /// A loss that every probe since `since` has confirmed.
@@ -77,7 +76,7 @@ pub(super) struct Judge {
 struct Loss {
     since: Instant,
     /// The deadline for the next probe, after which the evidence expires.
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl Judge {
@@ -92,14 +91,14 @@ impl Judge {
     /// Records a storage probe result, which expires after `valid_for`.
     pub(super) fn record_storage(
         &mut self,
-        finding: Observation,
+        observation: Observation,
         now: Instant,
         valid_for: Duration,
     ) {
-        if finding == Observation::Reachable {
+        if observation == Observation::Reachable {
             self.storage_last_reachable = Some(now);
         }
-        self.storage = loss_after(self.storage, finding, now, valid_for);
+        self.storage_loss = loss_after(self.storage_loss, observation, now, valid_for);
     }
 
     /// Forgets that storage was reachable, because the probe targets have changed.
@@ -110,54 +109,56 @@ impl Judge {
     /// Records a publisher probe result, which expires after `valid_for`. `Lost` means that all publishers are lost.
     pub(super) fn record_publishers(
         &mut self,
-        finding: Observation,
+        observation: Observation,
         now: Instant,
         valid_for: Duration,
     ) {
-        self.publishers = loss_after(self.publishers, finding, now, valid_for);
+        self.publisher_loss = loss_after(self.publisher_loss, observation, now, valid_for);
     }
 
-    /// Whether storage that was reachable before is now lost. That is one half of isolation, so the caller then probes
-    /// the other half, the publishers' destinations, more often.
-    pub(super) fn is_alarmed(&self, now: Instant) -> bool {
-        self.storage_last_reachable.is_some() && lost_since(self.storage, now).is_some()
+    /// Whether storage that was reachable before is now lost.
+    pub(super) fn has_lost_storage(&self, now: Instant) -> bool {
+        self.storage_last_reachable.is_some() && lost_since(self.storage_loss, now).is_some()
     }
 
     /// Advances the state machine, and returns an action if the state changed.
     pub(super) fn decide(&mut self, now: Instant) -> Option<Step> {
-        let state = match self.all_lost_since(now) {
-            None => FencingState::Watching,
-            Some(since) if now - since < self.reset_after => FencingState::Counting,
-            Some(_) => FencingState::CountingDown,
+        let state = match self.isolated_since(now) {
+            None => FencingState::Normal,
+            Some(since) if now - since < self.reset_after => FencingState::Isolated,
+            Some(_) => FencingState::WatchdogRunning,
         };
         let previous = std::mem::replace(&mut self.state, state);
         if previous == state {
             return None;
         }
         match (previous, state) {
-            (_, FencingState::CountingDown) => Some(Step::Open),
-            // This includes a return to `Counting`, when a gap between probes has restarted the timer.
-            (FencingState::CountingDown, _) => Some(Step::Cancel { was_open: true }),
-            (_, FencingState::Watching) => Some(Step::Cancel { was_open: false }),
-            (_, FencingState::Counting) => Some(Step::Count),
+            (_, FencingState::WatchdogRunning) => Some(Step::StartWatchdog),
+            // This includes a return to `Isolated`, when a gap between probes has restarted the timer.
+            (FencingState::WatchdogRunning, _) => Some(Step::Cancel { was_open: true }),
+            (_, FencingState::Normal) => Some(Step::Cancel { was_open: false }),
+            (_, FencingState::Isolated) => Some(Step::StartTimer),
         }
     }
 
     /// Records that the watchdog failed to open, so that the next decision retries.
-    pub(super) fn not_opened(&mut self) {
-        self.state = FencingState::Counting;
+    pub(super) fn record_watchdog_start_failure(&mut self) {
+        self.state = FencingState::Isolated;
     }
 
-    /// Returns the time since which both storage and all publishers have been lost.
-    fn all_lost_since(&self, now: Instant) -> Option<Instant> {
-        let storage_lost_at = lost_since(self.storage, now)?;
-        let publishers_lost_at = lost_since(self.publishers, now)?;
+    /// Returns when the isolation began, or `None` if the node is not isolated in a way that justifies a reset.
+    fn isolated_since(&self, now: Instant) -> Option<Instant> {
+        let storage_lost_at = lost_since(self.storage_loss, now)?;
+        let publishers_lost_at = lost_since(self.publisher_loss, now)?;
         // Storage that was never reachable with the current settings may just be misconfigured.
         let storage_reachable_at = self.storage_last_reachable?;
-        // A node that has reported its storage outage for this long was deliberately left running.
-        if publishers_lost_at.saturating_duration_since(storage_reachable_at) > LOSS_GAP_MAX {
+        let outage_reported_for =
+            publishers_lost_at.saturating_duration_since(storage_reachable_at);
+        if outage_reported_for > LOSS_GAP_MAX {
+            // A node that has reported its storage outage for this long was deliberately left running.
             return None;
         }
+        // The isolation began with the later of the two losses.
         Some(storage_lost_at.max(publishers_lost_at))
     }
 }
@@ -165,23 +166,25 @@ impl Judge {
 /// Returns the loss after a probe. A lost probe continues an unexpired loss, and any other result ends it.
 fn loss_after(
     before: Option<Loss>,
-    finding: Observation,
+    observation: Observation,
     now: Instant,
     valid_for: Duration,
 ) -> Option<Loss> {
-    if finding != Observation::Lost {
+    if observation != Observation::Lost {
         return None;
     }
     Some(Loss {
         since: lost_since(before, now).unwrap_or(now),
-        until: now + valid_for,
+        expires_at: now + valid_for,
     })
 }
 
 /// Returns the start of an uninterrupted loss; `None` if there is no loss or its evidence has expired.
 fn lost_since(loss: Option<Loss>, now: Instant) -> Option<Instant> {
-    let loss = loss.filter(|loss| now <= loss.until)?;
-    Some(loss.since)
+    match loss {
+        Some(loss) if now <= loss.expires_at => Some(loss.since),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -239,7 +242,7 @@ mod tests {
         let mut case = Case::new();
         assert_eq!(case.pass(700, Reachable, Reachable), []);
         let steps = case.pass(60, Lost, Lost);
-        assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
+        assert_eq!(steps, [(1, Step::StartTimer), (11, Step::StartWatchdog)]);
     }
 
     #[test]
@@ -254,7 +257,7 @@ mod tests {
             case.pass(10, Lost, Lost);
             assert_eq!(case.pass(1, storage, publishers), [(1, CANCELLED)]);
             let steps = case.pass(11, Lost, Lost);
-            assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
+            assert_eq!(steps, [(1, Step::StartTimer), (11, Step::StartWatchdog)]);
             assert_eq!(case.pass(1, storage, publishers), [(1, CLOSED)]);
         }
     }
@@ -270,7 +273,7 @@ mod tests {
         case.pass(10, Lost, Lost);
         case.now += VALID_FOR;
         assert_eq!(case.pass(10, Lost, Lost), [], "the timer restarted");
-        assert_eq!(case.pass(1, Lost, Lost), [(1, Step::Open)]);
+        assert_eq!(case.pass(1, Lost, Lost), [(1, Step::StartWatchdog)]);
     }
 
     #[test]
@@ -280,7 +283,7 @@ mod tests {
             now: clock::now(),
         };
         assert_eq!(case.pass(60, Lost, Lost), []);
-        assert!(!case.judge.is_alarmed(case.now));
+        assert!(!case.judge.has_lost_storage(case.now));
         let mut case = Case::new();
         case.judge.storage_targets_changed();
         assert_eq!(case.pass(60, Lost, Lost), []);
@@ -291,7 +294,7 @@ mod tests {
         let mut case = Case::new();
         case.pass(599, Lost, Reachable);
         let steps = case.pass(60, Lost, Lost);
-        assert_eq!(steps, [(1, Step::Count), (11, Step::Open)]);
+        assert_eq!(steps, [(1, Step::StartTimer), (11, Step::StartWatchdog)]);
         // An inconclusive round does not restart the `LOSS_GAP_MAX` period.
         let mut case = Case::new();
         case.pass(590, Lost, Reachable);
@@ -303,9 +306,9 @@ mod tests {
     fn failed_watchdog_open_is_retried() {
         let mut case = Case::new();
         case.pass(11, Lost, Lost);
-        case.judge.not_opened();
-        assert_eq!(case.pass(1, Lost, Lost), [(1, Step::Open)]);
-        case.judge.not_opened();
+        case.judge.record_watchdog_start_failure();
+        assert_eq!(case.pass(1, Lost, Lost), [(1, Step::StartWatchdog)]);
+        case.judge.record_watchdog_start_failure();
         assert_eq!(case.pass(1, Reachable, Lost), [(1, CANCELLED)]);
     }
 
@@ -319,10 +322,11 @@ mod tests {
     }
 
     fn events() -> impl Strategy<Value = Vec<(u64, Event)>> {
-        let finding = || prop_oneof![60 => Just(Lost), 1 => Just(Reachable), 1 => Just(Unknown)];
+        let observation =
+            || prop_oneof![60 => Just(Lost), 1 => Just(Reachable), 1 => Just(Unknown)];
         let event = prop_oneof![
-            40 => finding().prop_map(Event::Storage),
-            40 => finding().prop_map(Event::Publishers),
+            40 => observation().prop_map(Event::Storage),
+            40 => observation().prop_map(Event::Publishers),
             1 => Just(Event::TargetsChanged),
             40 => Just(Event::Decide),
         ];
@@ -339,7 +343,7 @@ mod tests {
         };
         let ends = probes[first + 1..].iter().map(|(at, _)| *at).chain([now]);
         let mut periods = probes[first..].iter().zip(ends);
-        periods.all(|((at, finding), end)| *finding == Lost && end - *at <= VALID_FOR)
+        periods.all(|((at, observation), end)| *observation == Lost && end - *at <= VALID_FOR)
     }
 
     proptest! {
@@ -356,14 +360,14 @@ mod tests {
             for (wait, event) in events {
                 now += Duration::from_millis(wait);
                 match event {
-                    Event::Storage(finding) => {
-                        was_reachable |= finding == Reachable;
-                        storage.push((now, finding));
-                        judge.record_storage(finding, now, VALID_FOR);
+                    Event::Storage(observation) => {
+                        was_reachable |= observation == Reachable;
+                        storage.push((now, observation));
+                        judge.record_storage(observation, now, VALID_FOR);
                     }
-                    Event::Publishers(finding) => {
-                        publishers.push((now, finding));
-                        judge.record_publishers(finding, now, VALID_FOR);
+                    Event::Publishers(observation) => {
+                        publishers.push((now, observation));
+                        judge.record_publishers(observation, now, VALID_FOR);
                     }
                     Event::TargetsChanged => {
                         was_reachable = false;
@@ -372,7 +376,7 @@ mod tests {
                     }
                     Event::Decide => {
                         match judge.decide(now) {
-                            Some(Step::Open) => {
+                            Some(Step::StartWatchdog) => {
                                 prop_assert!(!is_open);
                                 is_open = true;
                             }
@@ -380,7 +384,7 @@ mod tests {
                                 prop_assert_eq!(is_open, was_open);
                                 is_open = false;
                             }
-                            Some(Step::Count) | None => {}
+                            Some(Step::StartTimer) | None => {}
                         }
                         let all_lost = was_lost(&storage, now) && was_lost(&publishers, now);
                         prop_assert_eq!(is_open, was_reachable && all_lost);

@@ -8,8 +8,8 @@
 //! [`reachability`] interprets the results and [`device`] controls the watchdog.
 //!
 //! A *destination* is where one publisher sends its readings: a collector or a message broker. The node is *isolated*
-//! while its storage and all destinations are lost. It is *alarmed* as soon as storage that was reachable before is
-//! lost, and then probes the destinations more often.
+//! while its storage and all destinations are lost. The storage pollster reports on the storage, and a thread of
+//! this module probes the destinations.
 
 mod destinations;
 mod device;
@@ -33,9 +33,9 @@ use ha_support::log::now_and_then;
 use ha_support::metrics::metrics;
 use parking_lot::Mutex;
 
-use self::destinations::{ReportDestination, ReportHosts, destinations};
+use self::destinations::{Destination, DestinationMonitor, destinations};
 use self::judge::{Judge, Observation, Step};
-use self::reachability::HostReach;
+use self::reachability::Reach;
 use super::Common;
 use super::health::AgentHealth;
 use crate::pollsters::pollsters_of;
@@ -47,13 +47,13 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// short, so that one failed probe (for example on a busy machine at boot) does not disable self-fencing for long.
 const UNCERTAIN_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between destination probes while storage is lost.
-const ALARMED_INTERVAL: Duration = Duration::from_secs(1);
+const STORAGE_LOST_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which the result of a destination probe stays valid. This allows for a probe that gets no replies, which
 /// takes 0.7 s, and for one late probe.
 const PROBE_VALID_FOR: Duration = Duration::from_secs(3);
 /// Maximum storage polling interval for self-fencing. A recovery goes unnoticed between rounds, so a source with a
 /// longer interval never triggers a reset.
-const INTERVAL_MAX: Duration = Duration::from_secs(5);
+const STORAGE_POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 metrics! {
     /// Metrics that exist only if self-fencing is configured.
@@ -75,9 +75,10 @@ pub(super) struct SelfFencing {
     /// Time from isolation until the reset: `reset_after` plus the watchdog's own timeout.
     pub(super) time_to_reset: Duration,
     reset_after: Duration,
+    /// The state machine that decides when to start and stop the watchdog.
     judge: Mutex<Judge>,
     watchdog: Mutex<Watchdog>,
-    destinations: Shared<Vec<ReportDestination>>,
+    destinations: Shared<Vec<Destination>>,
     /// Wakes the thread that probes the destinations.
     wake_flag: AtomicBool,
     conditions: Mutex<ReadyConditions>,
@@ -100,7 +101,7 @@ enum Watchdog {
     Closed,
     Open(File),
     /// The agent is shutting down, so the device is never opened again.
-    Done,
+    Disarmed,
 }
 
 impl SelfFencing {
@@ -119,7 +120,7 @@ impl SelfFencing {
                 return Ok(None);
             }
         };
-        if watchdog_info.has_reset {
+        if watchdog_info.caused_last_reboot {
             tracing::warn!("the last reboot of this node was caused by the watchdog");
         }
         let time_to_reset = settings.reset_after + watchdog_info.timeout;
@@ -144,7 +145,7 @@ impl SelfFencing {
         let watching = Arc::clone(&fencing);
         // Shutdown does not join this thread, because it may be blocked in the resolver.
         Workers::default().spawn("self-fencing".into(), move || {
-            watching.common.realtime.begin();
+            watching.common.realtime.apply_to_current_thread();
             watching.watch();
         })?;
         Ok(Some(fencing))
@@ -163,68 +164,64 @@ impl SelfFencing {
         let destinations = destinations(pipeline, settings);
         if *self.destinations.get() != destinations {
             self.destinations.set(destinations);
-            self.common.stop.ring(&self.wake_flag);
+            self.wake_thread();
         }
     }
 
     /// Records a completed round of the storage pollster, which runs every `interval`.
     pub(super) fn record_storage_round(&self, samples: &[Sample], interval: Duration) {
-        let finding = storage_observation(samples);
-        let now = clock::now();
-        let mut judge = self.judge.lock();
-        let was_alarmed = judge.is_alarmed(now);
-        // Keep the result valid for two intervals, because the next round starts after one interval and may take
-        // another.
-        judge.record_storage(finding, now, interval.min(INTERVAL_MAX) * 2);
-        let has_changed = judge.is_alarmed(now) != was_alarmed;
-        drop(judge);
-        if has_changed {
-            self.common.stop.ring(&self.wake_flag);
-        }
+        // The next round starts after one interval, and may take another.
+        let valid_for = interval.min(STORAGE_POLL_INTERVAL_MAX) * 2;
+        self.record_storage(storage_observation(samples), valid_for);
     }
 
-    /// Records a skipped storage round.
+    /// Records a skipped storage round. It counts as inconclusive, and so cancels a pending reset.
     pub(super) fn record_missed_storage_round(&self) {
-        // Record the round as one without samples, which counts as inconclusive and so cancels a pending reset. The
-        // interval only determines how long a loss stays valid, so its value does not matter here.
-        self.record_storage_round(&[], Duration::ZERO);
+        self.record_storage(Observation::Unknown, Duration::ZERO);
+    }
+
+    fn record_storage(&self, observation: Observation, valid_for: Duration) {
+        let now = clock::now();
+        let mut judge = self.judge.lock();
+        let was_lost = judge.has_lost_storage(now);
+        judge.record_storage(observation, now, valid_for);
+        let is_lost = judge.has_lost_storage(now);
+        drop(judge);
+        if is_lost != was_lost {
+            self.wake_thread();
+        }
     }
 
     /// Records that the storage probe targets have changed.
     pub(super) fn storage_targets_changed(&self) {
         self.judge.lock().storage_targets_changed();
-        self.common.stop.ring(&self.wake_flag);
+        self.wake_thread();
     }
 
     /// Disarms the watchdog for an orderly shutdown, which must not reset the node.
     pub(super) fn disarm_for_shutdown(&self) {
-        self.stop_watchdog(Watchdog::Done);
+        self.stop_watchdog(Watchdog::Disarmed);
     }
 
     /// Probes the destinations and acts on the results until the agent stops.
     fn watch(&self) {
-        let mut hosts = ReportHosts::default();
-        // The last reported list of the destinations that cannot be monitored.
+        let mut monitor = DestinationMonitor::default();
+        // The destinations that cannot be monitored, as last reported. `None` before the first report.
         let mut unmonitored: Option<Vec<String>> = None;
         loop {
             // Run the pending action first, because resolving and probing can block.
             self.run_next_step();
             let now = clock::now();
-            let is_alarmed = self.judge.lock().is_alarmed(now);
+            let has_lost_storage = self.judge.lock().has_lost_storage(now);
             let destinations = self.destinations.get();
-            if !is_alarmed {
-                // This resolves host names, which can block, so it is skipped during a storage outage.
-                hosts.prepare(&destinations);
-            }
-            let is_disconnected = |path: &str| self.common.health.readiness().is_away(path);
-            // One result per destination: reachable, lost or unknown, or `None` for a destination on this host.
-            let reaches = hosts.check(&destinations, is_disconnected);
-            // The result is unknown if all publishers send to the local host.
-            let finding = reachability::any_of(&reaches).unwrap_or(Observation::Unknown);
-            self.judge
-                .lock()
-                .record_publishers(finding, clock::now(), PROBE_VALID_FOR);
-            if !is_alarmed {
+            if has_lost_storage {
+                // Use the addresses and replies from before the outage, because the resolver may hang now.
+                self.probe_destinations(&mut monitor, &destinations);
+            } else {
+                monitor.resolve_hosts(&destinations);
+                monitor.expire_old_replies();
+                let reaches = self.probe_destinations(&mut monitor, &destinations);
+
                 let current = unmonitored_paths(&destinations, &reaches);
                 let has_changed = unmonitored.as_ref() != Some(&current);
                 if has_changed && !destinations.is_empty() {
@@ -233,24 +230,43 @@ impl SelfFencing {
                 }
             }
             self.run_next_step();
-            let has_unmonitored = unmonitored
-                .as_ref()
-                .is_some_and(|unmonitored| !unmonitored.is_empty());
-            let interval = if is_alarmed {
-                ALARMED_INTERVAL
-            } else if has_unmonitored {
+
+            let interval = if has_lost_storage {
+                STORAGE_LOST_INTERVAL
+            } else if unmonitored.as_ref().is_some_and(|paths| !paths.is_empty()) {
                 UNCERTAIN_INTERVAL
             } else {
                 IDLE_INTERVAL
             };
-            let woken = self
-                .common
-                .stop
-                .wait_until_or(now + interval, &self.wake_flag);
-            if woken == Woken::Stop {
+            let stop = &self.common.stop;
+            if stop.wait_until_or(now + interval, &self.wake_flag) == Woken::Stop {
                 return;
             }
         }
+    }
+
+    /// Probes the destinations, and passes the combined result to the state machine. Returns each one's own result.
+    fn probe_destinations(
+        &self,
+        monitor: &mut DestinationMonitor,
+        destinations: &[Destination],
+    ) -> Vec<Reach> {
+        let is_disconnected = |path: &str| self.common.health.readiness().is_away(path);
+        let reaches = monitor.check(destinations, is_disconnected);
+        let observation = match reachability::any_of(&reaches) {
+            Reach::Remote(observation) => observation,
+            // All publishers send to this node, which says nothing about isolation.
+            Reach::Local => Observation::Unknown,
+        };
+        self.judge
+            .lock()
+            .record_publishers(observation, clock::now(), PROBE_VALID_FOR);
+        reaches
+    }
+
+    /// Makes the thread in [`Self::watch`] probe and decide now, instead of at the end of its interval.
+    fn wake_thread(&self) {
+        self.common.stop.ring(&self.wake_flag);
     }
 
     /// Executes the state machine's next action, if any.
@@ -258,7 +274,7 @@ impl SelfFencing {
         let step = self.judge.lock().decide(clock::now());
         match step {
             None => {}
-            Some(Step::Count) => {
+            Some(Step::StartTimer) => {
                 STAGE.set(&[], STAGE_WAITING);
                 tracing::warn!(
                     seconds = self.reset_after.as_secs(),
@@ -266,7 +282,7 @@ impl SelfFencing {
                      watchdog starts after reset_after"
                 );
             }
-            Some(Step::Open) => self.start_watchdog(),
+            Some(Step::StartWatchdog) => self.start_watchdog(),
             Some(Step::Cancel { was_open }) => {
                 STAGE.set(&[], STAGE_IDLE);
                 tracing::warn!(
@@ -296,7 +312,7 @@ impl SelfFencing {
             }
             Err(error) => {
                 // Make the next decision retry opening the watchdog. This happens every second.
-                self.judge.lock().not_opened();
+                self.judge.lock().record_watchdog_start_failure();
                 STAGE.set(&[], STAGE_WAITING);
                 // Rate-limit the message. There is only one watchdog, so the limiter's subject is empty.
                 if let Some(suppressed) = now_and_then("watchdog", "", clock::now()) {
@@ -312,7 +328,7 @@ impl SelfFencing {
     /// Stops the watchdog if it is open, and moves to state `next`. Does nothing after shutdown has begun.
     fn stop_watchdog(&self, next: Watchdog) {
         let mut watchdog = self.watchdog.lock();
-        if let Watchdog::Done = *watchdog {
+        if let Watchdog::Disarmed = *watchdog {
             return;
         }
         let Watchdog::Open(file) = std::mem::replace(&mut *watchdog, next) else {
@@ -351,22 +367,21 @@ impl SelfFencing {
 
 /// Returns the paths of the destinations whose state the probes cannot determine, such as a collector that never
 /// answers pings. `reaches` has one probe result per destination.
-fn unmonitored_paths(destinations: &[ReportDestination], reaches: &[HostReach]) -> Vec<String> {
-    let is_known =
-        |reach: &HostReach| matches!(reach, Some(Observation::Reachable | Observation::Lost));
-    let has_known = reaches.iter().any(is_known);
-    let is_unmonitored = |reach: &HostReach| match reach {
-        Some(Observation::Reachable | Observation::Lost) => false,
-        Some(Observation::Unknown) => true,
-        // A local destination is ignored as long as a remote one can be monitored.
-        None => !has_known,
-    };
-    destinations
-        .iter()
-        .zip(reaches)
-        .filter(|(_, reach)| is_unmonitored(reach))
-        .map(|(destination, _)| destination.path.clone())
-        .collect()
+fn unmonitored_paths(destinations: &[Destination], reaches: &[Reach]) -> Vec<String> {
+    let monitors_any_remote = reaches.contains(&Reach::Remote(Observation::Reachable))
+        || reaches.contains(&Reach::Remote(Observation::Lost));
+    let mut paths = Vec::new();
+    for (destination, reach) in destinations.iter().zip(reaches) {
+        let is_unmonitored = match reach {
+            Reach::Remote(observation) => *observation == Observation::Unknown,
+            // A local destination is ignored as long as a remote one can be monitored.
+            Reach::Local => !monitors_any_remote,
+        };
+        if is_unmonitored {
+            paths.push(destination.path.clone());
+        }
+    }
+    paths
 }
 
 /// Reports that self-fencing is configured but unavailable.
@@ -385,12 +400,12 @@ fn find_obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
     if !is_polled {
         return Some(format!(
             "no source polls {VERDICT} at an interval that is long enough for all probes and at most {} s",
-            INTERVAL_MAX.as_secs()
+            STORAGE_POLL_INTERVAL_MAX.as_secs()
         ));
     }
     let is_all_local = destinations(pipeline, settings)
         .iter()
-        .all(ReportDestination::is_loopback);
+        .all(Destination::is_loopback);
     if is_all_local {
         return Some("all publishers send to the local host".to_owned());
     }
@@ -401,14 +416,16 @@ fn find_obstacle(pipeline: &Pipeline, settings: &Settings) -> Option<String> {
 /// times out, and short enough to notice a recovery in time.
 fn polls_storage_in_time(source: &Source, settings: &Settings) -> bool {
     let compute = &settings.compute;
-    let sending = compute.ping_interval * u32::from(compute.ping_count.saturating_sub(1));
-    let round_duration = sending + effective_timeout(source.interval, compute);
-    let has_suitable_interval = (round_duration..=INTERVAL_MAX).contains(&source.interval);
+    let sending_time = compute.ping_interval * u32::from(compute.ping_count.saturating_sub(1));
+    let round_duration = sending_time + effective_timeout(source.interval, compute);
+    let has_suitable_interval =
+        (round_duration..=STORAGE_POLL_INTERVAL_MAX).contains(&source.interval);
     has_suitable_interval
         && pollsters_of(source, settings).any(|pollster| pollster.name() == VERDICT)
 }
 
-/// Describes when the node would reset itself, or why it would not; `None` if self-fencing is not configured.
+/// Describes self-fencing for the operator: `Ok` with when the node would reset itself, or `Err` with why it would not.
+/// Returns `None` if self-fencing is not configured.
 pub(crate) fn plan(pipeline: &Pipeline, settings: &Settings) -> Option<Result<String, String>> {
     let SelfFencingSettings {
         watchdog_device,

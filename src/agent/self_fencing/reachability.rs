@@ -10,16 +10,20 @@ use super::judge::Observation;
 use crate::pollsters::ping::path::PathState;
 use crate::pollsters::ping::round::ProbeTally;
 
-/// Reachability of a destination host or a whole publisher. `None` stands for the local host, which does not count
-/// because it fails together with the agent.
-pub(super) type HostReach = Option<Observation>;
+/// The reachability of an address, a host or a publisher's whole destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// It is this node itself, which does not count because it fails together with the agent.
+    Local,
+    Remote(Observation),
+}
 
 /// The evidence about a remote host after a round of pings.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PingEvidence {
     /// State of the local end of the path.
     pub(super) path: PathState,
-    /// Ping results; `None` if there was no path to send on.
+    /// The pings, counted by result; `None` if there was no path to send on.
     pub(super) tally: Option<ProbeTally>,
     /// Whether the next hop fails to answer ARP or NDP.
     pub(super) next_hop_is_silent: bool,
@@ -28,44 +32,55 @@ pub(super) struct PingEvidence {
 }
 
 /// Evaluates a host that was sent `count` pings. Any doubt prevents a reset. A reply counts even if it is late or
-/// arrives on another interface. An ICMP error that a filter may have sent does not count as a loss.
-pub(super) fn host(evidence: &PingEvidence, count: u16) -> Observation {
+/// arrives on another interface.
+pub(super) fn judge_host(evidence: &PingEvidence, count: u16) -> Observation {
     let tally = evidence.tally.unwrap_or_default();
     if tally.answered + tally.too_late > 0 {
         return Observation::Reachable;
     }
-    // Silence proves nothing if the host never answered, this node failed to send, or a filter may be in the way.
-    let refusals = tally.prohibited + tally.time_exceeded + tally.path_error;
-    if !evidence.answered_before || tally.fault.is_some() || refusals > 0 {
+
+    // Silence means nothing if the host never answered, this node failed to send, or a filter may be in the way.
+    let has_local_fault = tally.fault.is_some();
+    let may_be_filtered = tally.prohibited + tally.time_exceeded + tally.path_error > 0;
+    if !evidence.answered_before || has_local_fault || may_be_filtered {
         return Observation::Unknown;
     }
-    let is_path_down = if evidence.tally.is_none() {
-        !evidence.path.can_send()
-    } else if tally.local_path > 0 {
-        // The link, address or route disappeared while the pings were being sent.
-        true
-    } else {
-        let sent_all = tally.sent >= u32::from(count);
-        sent_all && (evidence.path == PathState::LinkDown || evidence.next_hop_is_silent)
-    };
-    if is_path_down {
+
+    if is_path_down(evidence, count) {
         Observation::Lost
     } else {
         Observation::Unknown
     }
 }
 
-/// Combines the results of a publisher's hosts, or of a node's publishers; one reachable entry is sufficient. Local
-/// entries are ignored. If all are local, the result is `None`, because there is no remote destination to lose.
-pub(super) fn any_of(reaches: &[HostReach]) -> HostReach {
-    if reaches.contains(&Some(Observation::Reachable)) {
-        Some(Observation::Reachable)
-    } else if reaches.is_empty() || reaches.contains(&Some(Observation::Unknown)) {
-        Some(Observation::Unknown)
-    } else if reaches.contains(&Some(Observation::Lost)) {
-        Some(Observation::Lost)
+/// Whether there is evidence, beyond the missing replies, that packets cannot reach the host.
+fn is_path_down(evidence: &PingEvidence, count: u16) -> bool {
+    let Some(tally) = evidence.tally else {
+        // No ping was sent, which is evidence only if the route, interface or address is gone.
+        return !evidence.path.can_send();
+    };
+    if tally.local_path > 0 {
+        // The link, address or route disappeared while the pings were being sent.
+        return true;
+    }
+    let has_sent_all = tally.sent >= u32::from(count);
+    let is_first_hop_down = evidence.path == PathState::LinkDown || evidence.next_hop_is_silent;
+    has_sent_all && is_first_hop_down
+}
+
+/// Combines the results of a publisher's hosts, or of a node's publishers. One reachable entry is sufficient, and the
+/// whole is lost only if every remote entry is lost.
+pub(super) fn any_of(reaches: &[Reach]) -> Reach {
+    let is_any = |observation: Observation| reaches.contains(&Reach::Remote(observation));
+    if is_any(Observation::Reachable) {
+        Reach::Remote(Observation::Reachable)
+    } else if reaches.is_empty() || is_any(Observation::Unknown) {
+        // The list is empty for a host name that has never resolved, for example.
+        Reach::Remote(Observation::Unknown)
+    } else if is_any(Observation::Lost) {
+        Reach::Remote(Observation::Lost)
     } else {
-        None
+        Reach::Local
     }
 }
 
@@ -91,7 +106,7 @@ mod tests {
         };
         change(&mut tally);
         let tally = Some(tally);
-        host(&PingEvidence { tally, ..evidence }, 3)
+        judge_host(&PingEvidence { tally, ..evidence }, 3)
     }
 
     #[test]
@@ -155,14 +170,14 @@ mod tests {
                 answered_before,
                 ..SILENT
             };
-            assert_eq!(host(&evidence, 3), expected, "{evidence:?}");
+            assert_eq!(judge_host(&evidence, 3), expected, "{evidence:?}");
         }
     }
 
     #[test]
     fn one_reachable_or_unknown_host_prevents_a_loss() {
-        let [lost, unknown, reachable] = [Lost, Unknown, Reachable].map(Some);
-        let local = None;
+        let [lost, unknown, reachable] = [Lost, Unknown, Reachable].map(Reach::Remote);
+        let local = Reach::Local;
         for (hosts, expected) in [
             (&[lost, lost][..], lost),
             (&[lost, local], lost),

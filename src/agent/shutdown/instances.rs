@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use ha_model::storage_probe::INSTANCES_PATH;
-use ha_model::{Sample, Volume, meters};
+use ha_model::{Sample, Volume, instance_state_name, meters};
 
 /// The IDs of the running instances. `None` until a poll completes, and after a poll fails.
 #[derive(Debug, Default)]
@@ -19,33 +19,28 @@ pub(crate) struct RunningInstances {
 impl RunningInstances {
     /// Applies the samples of one poll or of a batch of events.
     pub(crate) fn update(&mut self, samples: &[Sample]) {
+        // The states are applied at the end, because only a later sample shows whether they belong to a poll.
         let mut states: Vec<&Sample> = Vec::new();
         for sample in samples {
             if sample.meter == meters::INSTANCE_STATE {
                 states.push(sample);
-            } else if sample.meter == meters::POLLSTER_FAILED {
-                // After a failed poll, the count is unknown. The exception is a failure that only reports a lost mount
-                // of Nova's instances directory, which does not affect the list of instances.
-                if !sample.resource_id.ends_with(INSTANCES_PATH) {
-                    self.ids = None;
-                }
-            } else if sample.meter == meters::INSTANCE_ROUND
-                && let Volume::Int(count) = sample.volume
-            {
-                // Keep only the last `count` states, which belong to the poll. Earlier states come from events, and may
-                // refer to instances that no longer exist.
-                let count = usize::try_from(count).unwrap_or_default();
-                states.drain(..states.len().saturating_sub(count));
+            } else if is_failed_poll(sample) {
+                self.ids = None;
+            } else if let Some(polled_count) = polled_instance_count(sample) {
+                // A poll lists every instance, so it replaces the set. Any states before the poll's own come from
+                // events, and may refer to instances that no longer exist.
+                let event_count = states.len().saturating_sub(polled_count);
+                states.drain(..event_count);
                 self.ids = Some(BTreeSet::new());
             }
         }
+
+        // Events alone cannot give a complete count.
         let Some(running) = &mut self.ids else {
             return;
         };
         for state in states {
-            // Running, blocked, paused, shutting down or suspended to memory.
-            let is_running = matches!(state.volume, Volume::Int(1..=4 | 7));
-            if is_running {
+            if is_running(state) {
                 running.insert(state.resource_id.clone());
             } else {
                 running.remove(&state.resource_id);
@@ -53,9 +48,37 @@ impl RunningInstances {
         }
     }
 
+    /// Returns the number of running instances, if it is known.
     pub(super) fn count(&self) -> Option<u64> {
         u64::try_from(self.ids.as_ref()?.len()).ok()
     }
+}
+
+/// Whether the sample reports that the instances could not be listed. A failure that only reports a lost mount of
+/// Nova's instances directory does not affect the list.
+fn is_failed_poll(sample: &Sample) -> bool {
+    sample.meter == meters::POLLSTER_FAILED && !sample.resource_id.ends_with(INSTANCES_PATH)
+}
+
+/// If the sample ends a poll, returns the number of instances that the poll found.
+fn polled_instance_count(sample: &Sample) -> Option<usize> {
+    match sample.volume {
+        Volume::Int(count) if sample.meter == meters::INSTANCE_ROUND => {
+            Some(usize::try_from(count).unwrap_or_default())
+        }
+        _ => None,
+    }
+}
+
+/// Whether an `instance.state` sample counts as running. In libvirt, `shutdown` means that it is still shutting down.
+fn is_running(state: &Sample) -> bool {
+    let Volume::Int(code) = state.volume else {
+        return false;
+    };
+    matches!(
+        instance_state_name(code),
+        Some("running" | "blocked" | "paused" | "shutdown" | "pmsuspended")
+    )
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use ha_support::clock;
 use ha_transport::publisher::queue::Batch;
 
 pub(super) use self::instances::RunningInstances;
+use self::reason::Reason;
 use super::Common;
 use super::publishers::PublisherHandle;
 
@@ -35,17 +36,26 @@ pub(super) struct Announcement {
 }
 
 impl Announcement {
-    /// Sends the shutdown reading once the pollsters have stopped, or after [`WAIT_LIMIT`]. Nothing is ever sent on
-    /// `polls`: its sender is dropped when the pollsters have stopped, which ends the wait.
-    pub(super) fn send(&self, host: &str, common: &Common, polls: &Receiver<()>) {
+    /// Sends the shutdown reading once the pollsters have stopped, or after [`WAIT_LIMIT`].
+    pub(super) fn send(&self, host: &str, common: &Common, pollsters_stopped: &Receiver<()>) {
         if self.publisher_handles.is_empty() {
             return;
         }
         let deadline = clock::now() + WAIT_LIMIT;
         let reason = reason::from_systemd(deadline);
-        let _ = polls.recv_timeout(deadline.saturating_duration_since(clock::now()));
+        // Nothing is ever sent on this channel. Its sender is dropped when the pollsters have stopped.
+        let _ = pollsters_stopped.recv_timeout(deadline.saturating_duration_since(clock::now()));
         tracing::info!(reason = reason.as_str(), "announcing shutdown");
 
+        let sample = self.build_sample(host, reason, common);
+        let batch = Batch::from([common.emitter.emit_last(INTERVAL, sample)]);
+        for publisher_handle in &self.publisher_handles {
+            publisher_handle.push(Arc::clone(&batch), &common.health);
+        }
+        self.repeat_over_udp(&batch, common);
+    }
+
+    fn build_sample(&self, host: &str, reason: Reason, common: &Common) -> Sample {
         let mut sample = Sample::of_host(meters::SHUTDOWN, reason as i64, host, clock::utc());
         let metadata = &mut sample.metadata;
         metadata.insert("reason".to_owned(), reason.as_str().into());
@@ -55,18 +65,17 @@ impl Announcement {
         {
             metadata.insert("running_instances".to_owned(), count.into());
         }
-        let batch = Batch::from([common.emitter.emit_last(INTERVAL, sample)]);
-        for publisher_handle in &self.publisher_handles {
-            publisher_handle.push(Arc::clone(&batch), &common.health);
-        }
+        sample
+    }
+
+    fn repeat_over_udp(&self, batch: &Batch, common: &Common) {
         for _ in 0..REPEATS {
             // The copies are spaced so that one loss burst cannot drop them all.
             #[allow(clippy::disallowed_methods)]
             std::thread::sleep(REPEAT_SPACING);
             for publisher_handle in &self.publisher_handles {
-                let is_udp = publisher_handle.endpoints.is_some();
-                if is_udp {
-                    publisher_handle.push(Arc::clone(&batch), &common.health);
+                if publisher_handle.is_udp() {
+                    publisher_handle.push(Arc::clone(batch), &common.health);
                 }
             }
         }

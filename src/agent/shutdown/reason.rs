@@ -10,7 +10,7 @@ use std::time::Instant;
 use ha_config::CommandLine;
 use ha_support::clock;
 
-use crate::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder};
+use crate::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport};
 
 /// Why the agent stops. The discriminant is the volume of `compute.shutdown`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,30 +36,11 @@ pub(super) fn from_systemd(deadline: Instant) -> Reason {
     if !Path::new("/run/systemd/system").is_dir() {
         return Reason::Stop;
     }
-    let command = CommandLine {
-        program: "systemctl".to_owned(),
-        arguments: Vec::new(),
-    };
-    let list_jobs = || {
-        let order = CommandOrder {
-            command: &command,
-            more: &["list-jobs", "--no-legend", "--full", "*.target"],
-            user: None,
-            limits: CommandLimits {
-                time: deadline.saturating_duration_since(clock::now()),
-                output_bytes: 1 << 20,
-                memory_bytes: 1 << 30,
-            },
-        };
-        // The flag would kill the command when the agent shuts down. This command runs during the shutdown, so it gets
-        // a flag that is never set.
-        exec::run(&order, &AtomicBool::new(false))
-    };
-    let mut report = list_jobs();
+    let mut report = list_target_jobs(deadline);
     // Retry once if `systemctl` was killed. When stopping the agent, systemd signals the whole control group, which can
     // include this newly started child.
     if matches!(report.end, CommandEnd::Died(_)) {
-        report = list_jobs();
+        report = list_target_jobs(deadline);
     }
     if report.end != CommandEnd::Exited(0) {
         tracing::warn!(
@@ -71,19 +52,40 @@ pub(super) fn from_systemd(deadline: Instant) -> Reason {
     from_jobs(&String::from_utf8_lossy(&report.output))
 }
 
-/// Reads lines of the form `ID UNIT TYPE STATE`.
+/// Runs `systemctl list-jobs` for all target units.
+fn list_target_jobs(deadline: Instant) -> CommandReport {
+    let command = CommandLine {
+        program: "systemctl".to_owned(),
+        arguments: Vec::new(),
+    };
+    let order = CommandOrder {
+        command: &command,
+        more: &["list-jobs", "--no-legend", "--full", "*.target"],
+        user: None,
+        limits: CommandLimits {
+            time: deadline.saturating_duration_since(clock::now()),
+            output_bytes: 1024 * 1024,
+            memory_bytes: 1024 * 1024 * 1024,
+        },
+    };
+    // Other commands are cancelled when the agent shuts down, but this one runs during the shutdown.
+    let never_cancelled = AtomicBool::new(false);
+    exec::run(&order, &never_cancelled)
+}
+
+/// Finds the reason in the output of `systemctl list-jobs`, whose lines have the form `ID UNIT TYPE STATE`.
 fn from_jobs(jobs: &str) -> Reason {
-    let reason = jobs.lines().find_map(|line| {
-        let mut words = line.split_whitespace().skip(1);
-        match (words.next()?, words.next()?) {
-            ("reboot.target" | "kexec.target" | "soft-reboot.target", "start") => {
-                Some(Reason::Reboot)
+    for line in jobs.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        if let [_id, unit, "start", ..] = columns.as_slice() {
+            match *unit {
+                "reboot.target" | "kexec.target" | "soft-reboot.target" => return Reason::Reboot,
+                "poweroff.target" | "halt.target" => return Reason::PowerOff,
+                _ => {}
             }
-            ("poweroff.target" | "halt.target", "start") => Some(Reason::PowerOff),
-            _ => None,
         }
-    });
-    reason.unwrap_or(Reason::Stop)
+    }
+    Reason::Stop
 }
 
 #[cfg(test)]

@@ -88,8 +88,9 @@ fn parse_item(name: &str, value: &Json, reserved: &[String]) -> Result<PluginIte
     {
         return Err("resource_id must have 1 to 255 printable characters".to_owned());
     }
-    let is_key = |key: &String| is_valid_name(key, "_-", KEY_CHARS_MAX) && !reserved.contains(key);
-    if sample.metadata.len() > METADATA_MAX || !sample.metadata.keys().all(is_key) {
+    let is_allowed_key =
+        |key: &String| is_valid_name(key, "_-", KEY_CHARS_MAX) && !reserved.contains(key);
+    if sample.metadata.len() > METADATA_MAX || !sample.metadata.keys().all(is_allowed_key) {
         return Err(
             "metadata has too many keys, an invalid key or a key reserved by the agent".to_owned(),
         );
@@ -125,15 +126,18 @@ fn is_own_meter(plugin: &str, meter: &str) -> bool {
     }
 }
 
-/// Whether a text consists of 1 to `chars_max` ASCII letters, digits and characters from `signs`.
-fn is_valid_name(text: &str, signs: &str, chars_max: usize) -> bool {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || signs.contains(c);
+/// Whether a text consists of 1 to `chars_max` ASCII letters, digits and characters from `punctuation`.
+fn is_valid_name(text: &str, punctuation: &str, chars_max: usize) -> bool {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
     (1..=chars_max).contains(&text.len()) && text.chars().all(is_plain)
 }
 
+/// Converts a number, keeping integers exact. Returns `None` if it is not finite.
 fn parse_volume(number: &Number) -> Option<Volume> {
-    let whole = number.as_i64().map(Volume::Int);
-    whole.or_else(|| Volume::measured(number.as_f64()?))
+    match number.as_i64() {
+        Some(integer) => Some(Volume::Int(integer)),
+        None => number.as_f64().and_then(Volume::measured),
+    }
 }
 
 /// Converts a metadata value. Returns `None` unless it is a boolean, a number or a short string.

@@ -37,12 +37,13 @@ pub struct Plugin {
     user: String,
     limits: CommandLimits,
     /// The metadata keys that a plug-in may not set: the agent's own keys and the host tags.
-    reserved: Vec<String>,
-    ending: Arc<AtomicBool>,
+    reserved_keys: Vec<String>,
+    /// Set when the agent shuts down, which kills a running plug-in.
+    is_shutting_down: Arc<AtomicBool>,
     /// The previous round's failure, so that each failure is logged only once.
     last_failure: Option<FailReason>,
     /// The number of rejected samples that are not yet added to the metric.
-    refused: u64,
+    unrecorded_rejections: u64,
 }
 
 impl Plugin {
@@ -61,10 +62,10 @@ impl Plugin {
                 output_bytes: settings.output_max << 10,
                 memory_bytes: settings.memory_max << 20,
             },
-            reserved: agent_keys.chain(tags.map(|(key, _)| key.clone())).collect(),
-            ending: Arc::clone(&context.ending),
+            reserved_keys: agent_keys.chain(tags.map(|(key, _)| key.clone())).collect(),
+            is_shutting_down: Arc::clone(&context.ending),
             last_failure: None,
-            refused: 0,
+            unrecorded_rejections: 0,
         }
     }
 
@@ -73,23 +74,23 @@ impl Plugin {
         let name = &self.spec.name;
         let output = &report.output;
         let CommandEnd::Exited(status) = report.end else {
+            // The plug-in did not start, crashed or was killed. Only the agent's shutdown is not a failure.
             return report.end.failure().map(Err);
         };
         Some(match self.spec.format {
             PluginFormat::Nagios => Ok(nagios::read(name, status, output)),
             // A script that failed midway may have printed incomplete data.
             PluginFormat::Json if status != 0 => Err(FailReason::PluginCrashed),
-            PluginFormat::Json => Ok(json::read(name, output, &self.reserved)),
+            PluginFormat::Json => Ok(json::read(name, output, &self.reserved_keys)),
         })
     }
 
     /// Converts parsed items into samples. Fails if the plug-in printed only invalid items.
     fn build_samples(
-        &mut self,
+        &self,
         parsed: PluginItems,
         timestamp: UtcTime,
     ) -> Result<Vec<Sample>, FailReason> {
-        self.refused += parsed.rejected_count;
         tracing::debug!(name = self.spec.name, refused = ?parsed.rejections, "parsed plug-in output");
         if parsed.has_only_rejections() {
             return Err(FailReason::PluginGarbage);
@@ -117,11 +118,14 @@ impl Pollster for Plugin {
             user: Some(&self.user),
             limits: self.limits,
         };
-        let report = exec::run(&order, &self.ending);
+        let report = exec::run(&order, &self.is_shutting_down);
         let now = clock::utc();
         let Some(parsed) = self.parse_report(&report) else {
             return Vec::new();
         };
+        if let Ok(items) = &parsed {
+            self.unrecorded_rejections += items.rejected_count;
+        }
         let result = parsed.and_then(|items| self.build_samples(items, now));
         let failure = result.as_ref().err().copied();
         log::log_stderr(&self.spec.name, &report.errors, failure, self.last_failure);
@@ -129,9 +133,10 @@ impl Pollster for Plugin {
         result.unwrap_or_else(|reason| vec![failed(&self.host, &self.spec.name, reason, now)])
     }
 
+    /// Adds the rejections to the metric. `labels` are the names of the source and the pollster.
     fn record(&mut self, labels: [&str; 2]) {
-        if self.refused > 0 {
-            REFUSED.add(&labels, std::mem::take(&mut self.refused));
+        if self.unrecorded_rejections > 0 {
+            REFUSED.add(&labels, std::mem::take(&mut self.unrecorded_rejections));
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
         return PluginItems::all_rejected("the status line is missing");
     }
     let mut parsed = PluginItems::default();
-    let verdict = PluginItem {
+    let status_item = PluginItem {
         meter: name.to_owned(),
         kind: MeterType::Gauge,
         unit: String::new(),
@@ -35,7 +35,7 @@ pub(super) fn read(name: &str, status: i32, output: &[u8]) -> PluginItems {
         resource: None,
         metadata: metadata([("status", Value::from(*status_name))]),
     };
-    parsed.add(name, Ok(verdict));
+    parsed.add(name, Ok(status_item));
     for (label, value) in split_performance_data(&performance_data(&text)) {
         match parse_performance_value(name, &label, value) {
             Ok(Some(item)) => parsed.add(&label, Ok(item)),
@@ -61,37 +61,46 @@ fn split_performance_data(data: &str) -> Vec<(String, &str)> {
     let mut tokens = Vec::new();
     let mut rest = data.trim_start();
     while !rest.is_empty() {
-        let (label, after) = split_label(rest);
-        let end = after.find(char::is_whitespace).unwrap_or(after.len());
-        let (value, next) = after.split_at_checked(end).unwrap_or((after, ""));
+        let (label, after_label) = split_label(rest);
+        let (value, next) = split_before(after_label, char::is_whitespace);
         tokens.push((label, value));
         rest = next.trim_start();
     }
     tokens
 }
 
-/// Splits a text into its leading label and the remainder after `=`. The value is empty if there is no `=`.
+/// Splits a text into its leading label and the remainder, without the `=` between them.
 fn split_label(text: &str) -> (String, &str) {
-    let Some(quoted) = text.strip_prefix('\'') else {
-        let end = text
-            .find(|c: char| c == '=' || c.is_whitespace())
-            .unwrap_or(text.len());
-        let (label, after) = text.split_at_checked(end).unwrap_or((text, ""));
-        return (label.to_owned(), after.strip_prefix('=').unwrap_or(after));
-    };
-    let mut label = String::new();
-    let mut rest = quoted;
-    while let Some((part, after)) = rest.split_once('\'') {
-        label.push_str(part);
-        match after.strip_prefix('\'') {
-            Some(more) => {
-                label.push('\'');
-                rest = more;
-            }
-            None => return (label, after.strip_prefix('=').unwrap_or(after)),
+    let (label, rest) = match text.strip_prefix('\'') {
+        Some(after_opening_quote) => split_quoted_label(after_opening_quote),
+        None => {
+            let (label, rest) = split_before(text, |c| c == '=' || c.is_whitespace());
+            (label.to_owned(), rest)
         }
+    };
+    (label, rest.strip_prefix('=').unwrap_or(rest))
+}
+
+/// Splits a text at the closing quote of a label: `it''s'=2` gives `it's` and `=2`. The remainder is empty if the quote
+/// is never closed.
+fn split_quoted_label(text: &str) -> (String, &str) {
+    let mut label = String::new();
+    let mut rest = text;
+    while let Some((part, after_quote)) = rest.split_once('\'') {
+        label.push_str(part);
+        let Some(after_doubled_quote) = after_quote.strip_prefix('\'') else {
+            return (label, after_quote);
+        };
+        label.push('\'');
+        rest = after_doubled_quote;
     }
     (label, "")
+}
+
+/// Splits a text before the first character that matches. The second part is empty if none does.
+fn split_before(text: &str, is_match: impl Fn(char) -> bool) -> (&str, &str) {
+    let end = text.find(is_match).unwrap_or(text.len());
+    text.split_at_checked(end).unwrap_or((text, ""))
 }
 
 /// Parses one performance value into an item; `None` for `U`, which means undetermined.
@@ -100,6 +109,7 @@ fn parse_performance_value(
     label: &str,
     value: &str,
 ) -> Result<Option<PluginItem>, &'static str> {
+    // Drop the thresholds and the range.
     let value = value.split(';').next().unwrap_or_default();
     // Some plug-ins also separate values with commas.
     let value = value.strip_suffix(',').unwrap_or(value);

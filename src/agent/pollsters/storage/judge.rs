@@ -45,79 +45,102 @@ pub fn route(
     let result = weigh(tally, count, accepted_loss)?;
     let is_path_broken =
         result.status == GatewayStatus::LocalPathLost || path.state != PathState::Usable;
-    let Some(best) = best else {
+    match best {
+        Some(best) => {
+            let compared = path.route.map(|route| best.compare(&route));
+            judge_known_address(result, compared, is_path_broken)
+        }
+        None if result.is_up() => Ok(result),
         // The address has never answered, so a failure may be a configuration error and is never a loss.
-        return if result.is_up() {
-            Ok(result)
-        } else if is_path_broken {
-            Err(FailReason::PathNeverSeen)
-        } else {
-            Err(FailReason::NeverAnswered)
-        };
-    };
-    let compared = path.route.map(|route| best.compare(&route));
-    if result.is_up() {
-        // A reply counts only if its route is at least as direct as the best one.
-        return match compared {
-            Some(Compared::Better | Compared::Same) => Ok(result),
-            Some(Compared::Around) => Ok(PingResult {
-                status: GatewayStatus::CameAround,
-                ..result
-            }),
-            Some(Compared::Changed) | None => Err(FailReason::PathChanged),
-        };
+        None if is_path_broken => Err(FailReason::PathNeverSeen),
+        None => Err(FailReason::NeverAnswered),
     }
-    // A route through another network shows that the link of the best route is down.
-    if is_path_broken || compared == Some(Compared::Around) {
-        return Ok(PingResult::LOCAL_PATH_LOST);
+}
+
+/// Evaluates an address that has answered before. `compared` is how its current route compares with its best route.
+fn judge_known_address(
+    result: PingResult,
+    compared: Option<Compared>,
+    is_path_broken: bool,
+) -> PingVerdict {
+    if !result.is_up() {
+        // The kernel takes a detour through another network only if the link of the best route is down.
+        let is_detour = compared == Some(Compared::Around);
+        if is_path_broken || is_detour {
+            return Ok(PingResult::LOCAL_PATH_LOST);
+        }
+        return Ok(result);
     }
-    Ok(result)
+    match compared {
+        Some(Compared::Better | Compared::Same) => Ok(result),
+        // The reply took a detour, such as through the management network, so the gateway counts as lost.
+        Some(Compared::Around) => Ok(PingResult {
+            status: GatewayStatus::CameAround,
+            ..result
+        }),
+        // The route cannot be ranked, so the reply says nothing about the storage network.
+        Some(Compared::Changed) | None => Err(FailReason::PathChanged),
+    }
 }
 
 /// Combines the verdicts of an address that was probed twice: through `storage_interface`, and through the interface
-/// that the kernel chose.
-///
-/// The first verdict is used, unless it is not up and the second probe got a reply. If the first verdict is a loss and
-/// the second probe had a local fault, the result is inconclusive.
+/// that the kernel chose. A reply to either probe is enough.
 pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> PingVerdict {
     match (by_interface, without) {
         (Ok(result), _) if result.is_up() => by_interface,
         (_, Ok(result)) if result.is_up() => without,
-        (Ok(_), Err(_)) => without,
+        // The first probe was lost, but the second was inconclusive, so the loss is not certain.
+        (Ok(_), Err(reason)) => Err(reason),
         _ => by_interface,
     }
 }
 
-/// Selects the address whose verdict represents the gateway. In order of preference:
-///
-/// 1. an address that is up,
-/// 2. an address that has answered before and whose state is unknown,
-/// 3. an address that has answered before and is lost,
-/// 4. the first address.
+/// How well an address represents its gateway, from most to least preferred. With this order, a gateway is lost only if
+/// all its addresses that have ever answered are lost.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Preference {
+    Up,
+    Unknown,
+    Lost,
+    NeverAnswered,
+}
+
+/// Selects the address whose verdict represents a gateway with several addresses: preferably one that is up, then one
+/// whose state is unknown, then a lost one, and last one that has never answered. Among equals, the first wins.
 pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
-    addresses.iter().min_by_key(|judged| match judged.verdict {
-        Ok(result) if result.is_up() => 0,
-        Err(_) if judged.has_answered => 1,
-        Ok(_) => 2,
-        Err(_) => 3,
-    })
+    addresses
+        .iter()
+        .min_by_key(|address| match address.verdict {
+            Ok(result) if result.is_up() => Preference::Up,
+            Err(_) if address.has_answered => Preference::Unknown,
+            Ok(_) => Preference::Lost,
+            Err(_) => Preference::NeverAnswered,
+        })
 }
 
 /// Returns the storage verdict: true if enough gateways are up for `quorum`, false if too many are down to reach it,
 /// and otherwise `None`. A gateway without a reading counts as neither up nor down. A gateway that has never answered
 /// is excluded from the quorum, because its address may be mistyped.
 pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
-    let known = gateways.iter().filter(|gateway| gateway.has_answered);
-    let total = known.clone().count();
+    let mut up: usize = 0;
+    let mut down: usize = 0;
+    let mut unknown: usize = 0;
+    for gateway in gateways.iter().filter(|gateway| gateway.has_answered) {
+        match gateway.verdict {
+            Ok(result) if result.is_up() => up += 1,
+            Ok(_) => down += 1,
+            Err(_) => unknown += 1,
+        }
+    }
+
+    let total = up + down + unknown;
     let needed = quorum.needed(total);
     if total < needed {
-        return None;
-    }
-    let results = known.filter_map(|gateway| gateway.verdict.ok());
-    let (up, down): (Vec<PingResult>, Vec<PingResult>) = results.partition(PingResult::is_up);
-    if up.len() >= needed {
+        // Too few gateways have ever answered, which may be a configuration error.
+        None
+    } else if up >= needed {
         Some(true)
-    } else if down.len() > total - needed {
+    } else if up + unknown < needed {
         Some(false)
     } else {
         None
@@ -127,15 +150,18 @@ pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
 /// Returns the reason for a missing verdict: the reason shared by all counted gateways, or else `NoQuorum`.
 pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
     // Gateways that have never answered count only if there are no others.
-    let any_answered = gateways.iter().any(|gateway| gateway.has_answered);
-    let counts = |gateway: &&GatewayVerdict| gateway.has_answered || !any_answered;
-    let mut reasons = gateways
+    let has_any_answered = gateways.iter().any(|gateway| gateway.has_answered);
+    let mut verdicts = gateways
         .iter()
-        .filter(counts)
-        .map(|gateway| gateway.verdict.err());
-    match reasons.next().flatten() {
-        Some(first) if reasons.all(|reason| reason == Some(first)) => first,
-        _ => FailReason::NoQuorum,
+        .filter(|gateway| gateway.has_answered || !has_any_answered)
+        .map(|gateway| gateway.verdict);
+    let Some(Err(first_reason)) = verdicts.next() else {
+        return FailReason::NoQuorum;
+    };
+    if verdicts.all(|verdict| verdict == Err(first_reason)) {
+        first_reason
+    } else {
+        FailReason::NoQuorum
     }
 }
 

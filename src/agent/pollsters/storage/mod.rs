@@ -54,8 +54,11 @@ pub struct StoragePollster {
     /// The compute settings, with `storage_server_address` reduced to the pinged gateways.
     settings: ComputeSettings,
     interval: Duration,
-    plan: Plan,
-    rounds: Rounds,
+    /// The number and timing of the pings to each gateway.
+    ping_plan: Plan,
+    /// Pings the gateways, and carries state from one round to the next.
+    ping_rounds: Rounds,
+    /// Probes the services and paths.
     probes: Probes,
     /// Whether this pollster is polled only once; see [`Self::one_shot`].
     is_one_shot: bool,
@@ -82,13 +85,13 @@ impl StoragePollster {
             probes,
             is_one_shot: false,
             host: context.settings.host.clone(),
-            plan: Plan {
+            ping_plan: Plan {
                 count: settings.ping_count,
                 spacing: settings.ping_interval,
                 timeout: ha_config::effective_timeout(context.interval, &settings),
                 enough: verdict::enough(settings.ping_count, settings.accepted_loss()),
             },
-            rounds: Rounds::new(settings.clone(), context.memory.clone()),
+            ping_rounds: Rounds::new(settings.clone(), context.memory.clone()),
             settings,
         }
     }
@@ -102,8 +105,9 @@ impl StoragePollster {
     /// Makes every round send all probes, for one-off checks that measure packet loss.
     #[must_use]
     pub fn thorough(mut self) -> Self {
-        self.plan.enough = self.plan.count;
-        self.rounds.is_thorough = true;
+        // The pings to a gateway normally stop early, once `enough` of them are answered.
+        self.ping_plan.enough = self.ping_plan.count;
+        self.ping_rounds.treats_all_as_lossy = true;
         self
     }
 
@@ -112,11 +116,11 @@ impl StoragePollster {
         if self.settings.storage_server_address.is_empty() {
             return Err(FailReason::NotConfigured);
         }
-        let mut node = LocalNetwork {
+        let mut network = LocalNetwork {
             settings: &self.settings,
-            plan: self.plan,
+            ping_plan: self.ping_plan,
         };
-        self.rounds.round(&mut node)
+        self.ping_rounds.round(&mut network)
     }
 
     /// The gateways that are pinged.
@@ -133,11 +137,14 @@ impl StoragePollster {
 
     /// Returns how long a round may wait for service and path probes, measured from the start of the round. The limit
     /// is the time that unanswered pings take, capped at 80 % of the polling interval.
-    fn wait_limit(&self) -> Duration {
-        let gaps = u32::from(self.plan.count.saturating_sub(1));
-        (self.plan.spacing * gaps + self.plan.timeout).min(self.interval * 4 / 5)
+    fn probe_wait_limit(&self) -> Duration {
+        let gaps_between_pings = u32::from(self.ping_plan.count.saturating_sub(1));
+        let unanswered_pings_take =
+            self.ping_plan.spacing * gaps_between_pings + self.ping_plan.timeout;
+        unanswered_pings_take.min(self.interval * 4 / 5)
     }
 
+    /// Builds the `storage_connectivity` sample, or `pollster.failed` if there is no verdict.
     fn verdict_sample(&self, verdict: Result<Storage, FailReason>, at: UtcTime) -> Sample {
         let verdict = match verdict {
             Ok(verdict) => verdict,
@@ -157,9 +164,6 @@ impl StoragePollster {
     /// Builds the samples of a service or path probe. They are the same as a gateway's samples, but include the error
     /// and omit the loss ratio.
     fn probe_samples(&self, probe: &ProbeReport, at: UtcTime) -> Vec<Sample> {
-        if probe.is_pending {
-            return Vec::new();
-        }
         let mut samples = self.gateway_samples(&probe.name, &probe.result, at);
         samples.retain(|sample| sample.meter != meters::GATEWAY_LOSS_RATIO);
         for sample in &mut samples {
@@ -176,6 +180,7 @@ impl StoragePollster {
         samples
     }
 
+    /// Builds a gateway's samples of status, loss ratio and round-trip time, or `pollster.failed` if it has no result.
     fn gateway_samples(&self, name: &str, gateway: &GatewayVerdict, at: UtcTime) -> Vec<Sample> {
         let result = match gateway.verdict {
             Ok(result) => result,
@@ -188,9 +193,8 @@ impl StoragePollster {
         let threshold = self.settings.accepted_loss().to_string();
         metadata.insert("loss_threshold".to_owned(), threshold.into());
         // For a gateway configured by name, record which address was probed.
-        if let Some(address) = gateway.address
-            && storage_probe::address(name).is_none()
-        {
+        let is_host_name = storage_probe::address(name).is_none();
+        if is_host_name && let Some(address) = gateway.address {
             metadata.insert("address".to_owned(), address.to_string().into());
         }
         let resource = format!("{}/{name}", self.host);
@@ -211,8 +215,9 @@ impl StoragePollster {
 impl Pollster for StoragePollster {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
         let started = clock::now();
+        // A one-shot poll runs its probes after the pings. A regular poll overlaps the two to save time.
         if !self.is_one_shot {
-            self.probes.begin(started);
+            self.probes.before_pings(started);
         }
         let (gateways, pings) = match self.round() {
             Ok(gateways) => {
@@ -221,25 +226,29 @@ impl Pollster for StoragePollster {
             }
             Err(reason) => (Vec::new(), Err(reason)),
         };
-        let deadline = started + self.wait_limit();
         let probes = if self.is_one_shot {
             self.probes.once()
         } else {
-            self.probes.finish(pings, started, deadline)
+            let deadline = started + self.probe_wait_limit();
+            self.probes.after_pings(pings, started, deadline)
         };
+
         let at = clock::utc();
         let verdict = combine(pings, &probes, self.settings.storage_quorum);
         let mut samples = vec![self.verdict_sample(verdict, at)];
         for (name, gateway) in self.gateways().iter().zip(&gateways) {
             samples.extend(self.gateway_samples(name, gateway, at));
         }
-        let relevant = probes.iter().filter(|probe| probe.is_relevant());
-        samples.extend(relevant.flat_map(|probe| self.probe_samples(probe, at)));
+        for probe in &probes {
+            if probe.is_relevant() && !probe.is_pending {
+                samples.extend(self.probe_samples(probe, at));
+            }
+        }
         samples
     }
 
     fn record(&mut self, labels: [&str; 2]) {
-        attempt::record(std::mem::take(&mut self.rounds.probes), labels);
+        attempt::record(std::mem::take(&mut self.ping_rounds.ping_counts), labels);
     }
 }
 
@@ -260,7 +269,7 @@ pub fn check_route(
 /// The real network of this node, for one round.
 struct LocalNetwork<'a> {
     settings: &'a ComputeSettings,
-    plan: Plan,
+    ping_plan: Plan,
 }
 
 impl Network for LocalNetwork<'_> {
@@ -278,7 +287,11 @@ impl Network for LocalNetwork<'_> {
     }
 
     fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults {
-        prober::probe(self.plan, targets, &self.settings.storage_source_address)
+        prober::probe(
+            self.ping_plan,
+            targets,
+            &self.settings.storage_source_address,
+        )
     }
 
     fn subnet_of(&mut self, local: IpAddr) -> SourceNetwork {

@@ -58,7 +58,7 @@ struct MtuResult<'a> {
 
 /// The targets of one attempt, by result. A target is in neither list if a local fault may explain its missing reply.
 #[derive(Default)]
-struct Pinged<'a> {
+struct PingResults<'a> {
     answered: Vec<&'a Target<'a>>,
     silent: Vec<&'a Target<'a>>,
 }
@@ -70,33 +70,44 @@ impl MtuPollster {
         }
     }
 
-    /// Returns the probe target for an address, unless it is local or its usual route is gone.
+    /// Returns the addresses to probe, grouped by the MTU of their routes.
+    fn targets_by_mtu(&self) -> BTreeMap<u32, Vec<Target<'_>>> {
+        let mut by_mtu: BTreeMap<u32, Vec<Target<'_>>> = BTreeMap::new();
+        for gateway in &self.context.settings.compute.storage_server_address {
+            for address in self.context.memory.addresses_of(gateway) {
+                if let Some(target) = self.probe_target_for(gateway, address) {
+                    by_mtu.entry(target.mtu).or_default().push(target);
+                }
+            }
+        }
+        by_mtu
+    }
+
+    /// Returns the probe target for an address. Returns `None` if pings to it would not test the storage network, or if
+    /// its route is unknown.
     fn probe_target_for<'a>(&self, gateway: &'a str, address: IpAddr) -> Option<Target<'a>> {
-        let (path, best) = check_route(
-            address,
-            &self.context.settings.compute,
-            &self.context.memory,
-        )
-        .ok()?;
-        if path.state != PathState::Usable {
+        let settings = &self.context.settings.compute;
+        let (path, best_route) = check_route(address, settings, &self.context.memory).ok()?;
+        let interface = path.interface?;
+        let route_mtu = path.mtu?;
+
+        let is_this_node = interface == LOOPBACK;
+        let goes_through_another_network = match (best_route, path.route) {
+            (Some(best), Some(current)) => best.compare(&current) == Compared::Around,
+            _ => false,
+        };
+        if path.state != PathState::Usable || is_this_node || goes_through_another_network {
             return None;
         }
-        if let Some(best) = best
-            && let Some(route) = path.route
-            && best.compare(&route) == Compared::Around
-        {
-            return None;
-        }
-        let interface = path.interface.filter(|index| *index != LOOPBACK)?;
-        let mtu = path.mtu?.min(PACKET_BYTES_MAX);
         Some(Target {
             gateway,
             probe: ProbeTarget {
                 address,
                 interface,
+                // Treat the address as free of recent packet loss, so that one reply is enough.
                 is_well: true,
             },
-            mtu,
+            mtu: route_mtu.min(PACKET_BYTES_MAX),
         })
     }
 
@@ -139,22 +150,22 @@ impl MtuPollster {
     }
 
     /// Pings the targets with packets of `packet_bytes`, or with small packets if it is `None`.
-    fn ping<'a>(&self, packet_bytes: Option<u32>, targets: &[&'a Target<'a>]) -> Pinged<'a> {
-        let mut pinged = Pinged::default();
+    fn ping<'a>(&self, packet_bytes: Option<u32>, targets: &[&'a Target<'a>]) -> PingResults<'a> {
+        let mut results = PingResults::default();
         if targets.is_empty() || self.context.ending.load(Ordering::Relaxed) {
-            return pinged;
+            return results;
         }
         let probes = targets.iter().map(|target| target.probe).collect();
         let sources = &self.context.settings.compute.storage_source_address;
         let answers = mtu::answers(packet_bytes, PLAN, probes, sources);
         for (&target, has_answered) in targets.iter().zip(answers) {
             match has_answered {
-                Some(true) => pinged.answered.push(target),
-                Some(false) => pinged.silent.push(target),
+                Some(true) => results.answered.push(target),
+                Some(false) => results.silent.push(target),
                 None => {}
             }
         }
-        pinged
+        results
     }
 
     fn sample(&self, target: &Target<'_>, passes: bool) -> Sample {
@@ -178,26 +189,25 @@ impl MtuPollster {
 
 impl Pollster for MtuPollster {
     fn poll(&mut self, _due: Instant) -> Vec<Sample> {
-        let mut by_mtu: BTreeMap<u32, Vec<Target<'_>>> = BTreeMap::new();
-        for gateway in &self.context.settings.compute.storage_server_address {
-            let addresses = self.context.memory.addresses_of(gateway).into_iter();
-            for target in addresses.filter_map(|address| self.probe_target_for(gateway, address)) {
-                by_mtu.entry(target.mtu).or_default().push(target);
-            }
-        }
+        let by_mtu = self.targets_by_mtu();
         let mut results = Vec::new();
         for (mtu, targets) in &by_mtu {
+            // Small batches keep the large replies from overflowing the receive buffer.
             for batch in targets.chunks(AT_ONCE) {
                 results.extend(self.check_full_size(*mtu, batch));
             }
         }
 
-        // A gateway with several addresses fails if any of them does: false sorts before true, and the deduplication
-        // keeps each gateway's first result.
-        results.sort_by_key(|result| (result.target.gateway, result.passes));
-        results.dedup_by_key(|result| result.target.gateway);
-        results
-            .into_iter()
+        // A gateway with several addresses fails if any of them does.
+        let mut by_gateway: BTreeMap<&str, &MtuResult<'_>> = BTreeMap::new();
+        for result in &results {
+            let reported = by_gateway.entry(result.target.gateway).or_insert(result);
+            if reported.passes && !result.passes {
+                *reported = result;
+            }
+        }
+        by_gateway
+            .values()
             .map(|result| self.sample(result.target, result.passes))
             .collect()
     }

@@ -23,14 +23,17 @@ pub const REFRESH: Duration = Duration::from_secs(60);
 /// Interval between lookups while any name fails to resolve.
 pub const RETRY: Duration = Duration::from_secs(2);
 
-/// The host names among the `configured` gateways and services.
+/// Returns the host names of the `configured` gateways and services, without duplicates. IP addresses are left out.
 pub fn names_in(configured: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let hosts = configured.iter().filter_map(|entry| host_of(entry));
-    hosts
-        .filter(|host| host.parse::<IpAddr>().is_err() && seen.insert(*host))
-        .map(str::to_owned)
-        .collect()
+    let mut names = Vec::new();
+    for host in configured.iter().filter_map(|entry| host_of(entry)) {
+        let is_address = host.parse::<IpAddr>().is_ok();
+        if !is_address && seen.insert(host) {
+            names.push(host.to_owned());
+        }
+    }
+    names
 }
 
 /// Returns the host name or address of a gateway or service, without brackets. Returns `None` for a storage path.
@@ -38,7 +41,8 @@ pub(crate) fn host_of(entry: &str) -> Option<&str> {
     Some(storage_probe::server(entry)?.trim_matches(['[', ']']))
 }
 
-/// Resolves every name once, and returns the delay until the next refresh. Blocks on the resolver.
+/// Resolves every name once, caches its addresses in `memory`, and returns the delay until the next refresh. A name
+/// that fails to resolve keeps its cached addresses. Blocks on the resolver.
 pub fn refresh(names: &[String], memory: &SharedMemory) -> Duration {
     let mut delay = REFRESH;
     for name in names {

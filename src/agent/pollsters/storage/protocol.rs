@@ -57,59 +57,101 @@ impl Protocol {
     /// Returns the request to send after connecting. `token` is random and identifies the request.
     pub fn request(self, token: u32) -> Vec<u8> {
         match self {
+            // A Ceph daemon speaks first.
             Protocol::Ceph => Vec::new(),
-            Protocol::Nfs => {
-                // The ten words are: the request ID, 0 for "call", RPC version 2, the program, NFS version 4, procedure
-                // 0 (NULL, which does nothing), and two zeros each for empty credentials and an empty verifier. The
-                // record mark before them gives their length, 40 bytes.
-                let call = [token, 0, 2, NFS_PROGRAM, 4, 0, 0, 0, 0, 0];
-                let words = [RPC_LAST_FRAGMENT | 40].into_iter().chain(call);
-                words.flat_map(u32::to_be_bytes).collect()
-            }
+            Protocol::Nfs => build_nfs_null_call(token),
             Protocol::Iscsi => build_iscsi_login(token),
         }
     }
 
     /// Parses everything received in response to [`Self::request`].
     pub fn reply(self, token: u32, bytes: &[u8]) -> Reply {
-        let reply = match self {
+        match self {
             Protocol::Ceph => parse_ceph_banner(bytes),
-            Protocol::Nfs => parse_rpc_reply(token, bytes),
+            Protocol::Nfs => parse_nfs_null_reply(token, bytes),
             Protocol::Iscsi => parse_iscsi_login_response(token, bytes),
-        };
-        reply.unwrap_or(Reply::Incomplete)
+        }
     }
 }
 
 /// Returns a valid reply once all of its `length` bytes have arrived. The whole reply must be read, because closing a
 /// socket with unread data resets the connection.
-fn valid_if_complete(bytes: &[u8], length: usize, logout: Option<Vec<u8>>) -> Option<Reply> {
+fn valid_if_complete(bytes: &[u8], length: usize, logout: Option<Vec<u8>>) -> Reply {
     if length > REPLY_BYTES_MAX {
-        return Some(Reply::Invalid);
+        Reply::Invalid
+    } else if bytes.len() < length {
+        Reply::Incomplete
+    } else {
+        Reply::Valid { logout }
     }
-    (bytes.len() >= length).then_some(Reply::Valid { logout })
 }
 
-/// Reads a big-endian 32-bit word at a byte offset.
+/// Reads a big-endian 32-bit word at a byte offset. Returns `None` if `bytes` is too short.
 fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-/// Parses the banner of a Ceph daemon. Returns `None` if more bytes are needed.
-fn parse_ceph_banner(bytes: &[u8]) -> Option<Reply> {
+fn parse_ceph_banner(bytes: &[u8]) -> Reply {
     if let Some(rest) = bytes.strip_prefix(CEPH_V2_BANNER) {
-        let payload = usize::from(u16::from_le_bytes(*rest.first_chunk()?));
-        valid_if_complete(bytes, CEPH_V2_BANNER.len() + 2 + payload, None)
+        // The banner is followed by a 16-bit length, and a payload of that length.
+        let Some(length_field) = rest.first_chunk::<2>() else {
+            return Reply::Incomplete;
+        };
+        let payload_bytes = usize::from(u16::from_le_bytes(*length_field));
+        let length = CEPH_V2_BANNER.len() + length_field.len() + payload_bytes;
+        valid_if_complete(bytes, length, None)
     } else if bytes.starts_with(CEPH_V1_BANNER) {
         valid_if_complete(bytes, CEPH_V1_BANNER.len() + CEPH_V1_ADDRESS_BYTES, None)
+    } else if CEPH_V2_BANNER.starts_with(bytes) || CEPH_V1_BANNER.starts_with(bytes) {
+        Reply::Incomplete
     } else {
-        let is_start = CEPH_V2_BANNER.starts_with(bytes) || CEPH_V1_BANNER.starts_with(bytes);
-        if is_start { None } else { Some(Reply::Invalid) }
+        Reply::Invalid
     }
 }
 
-/// Parses the reply to the NFS NULL call. Returns `None` if more bytes are needed.
-fn parse_rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
+fn build_nfs_null_call(token: u32) -> Vec<u8> {
+    const CALL_BYTES: u32 = 40;
+    let words = [
+        RPC_LAST_FRAGMENT | CALL_BYTES, // record mark
+        token,                          // request ID
+        0,                              // message type: call
+        2,                              // RPC version
+        NFS_PROGRAM,                    // program
+        4,                              // NFS version
+        0,                              // procedure: NULL, which does nothing
+        0,                              // credentials: none
+        0,                              // length of the credentials
+        0,                              // verifier: none
+        0,                              // length of the verifier
+    ];
+    words.into_iter().flat_map(u32::to_be_bytes).collect()
+}
+
+fn parse_nfs_null_reply(token: u32, bytes: &[u8]) -> Reply {
+    const RECORD_MARK_BYTES: usize = 4;
+
+    let Some(record_mark) = u32_at(bytes, 0) else {
+        return Reply::Incomplete;
+    };
+    let length = RECORD_MARK_BYTES + (record_mark & !RPC_LAST_FRAGMENT) as usize;
+    if length > REPLY_BYTES_MAX {
+        return Reply::Invalid;
+    }
+    match bytes.get(..length) {
+        None => Reply::Incomplete,
+        Some(record) if is_reply_of_nfs_server(token, record) => Reply::Valid { logout: None },
+        Some(_) => Reply::Invalid,
+    }
+}
+
+/// Whether a complete RPC record, including its record mark, is an NFS server's reply to the call with ID `token`.
+fn is_reply_of_nfs_server(token: u32, record: &[u8]) -> bool {
+    const REQUEST_ID_OFFSET: usize = 4;
+    const MESSAGE_TYPE_OFFSET: usize = 8;
+    const REPLY_STATUS_OFFSET: usize = 12;
+    const VERIFIER_LENGTH_OFFSET: usize = 20;
+    const VERIFIER_OFFSET: usize = 24;
+
     const REPLY: u32 = 1;
     const MSG_ACCEPTED: u32 = 0;
     const MSG_DENIED: u32 = 1;
@@ -117,26 +159,23 @@ fn parse_rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     // Returned by a server without NFSv4.
     const PROG_MISMATCH: u32 = 2;
 
-    // The record mark holds the length of the fragment that follows it.
-    let length = (u32_at(bytes, 0)? & !RPC_LAST_FRAGMENT) as usize + 4;
-    let valid = valid_if_complete(bytes, length, None)?;
-    let field = |offset| u32_at(bytes.get(..length)?, offset);
-    // The fields by byte offset: 4 the request ID, 8 the message type, 12 whether the call was accepted, 20 the length
-    // of the verifier's body, which starts at 24.
-    if field(4) != Some(token) || field(8) != Some(REPLY) {
-        return Some(Reply::Invalid);
+    let field = |offset: usize| u32_at(record, offset);
+    if field(REQUEST_ID_OFFSET) != Some(token) || field(MESSAGE_TYPE_OFFSET) != Some(REPLY) {
+        return false;
     }
-    // The status follows the verifier, whose padded body has a variable length.
-    let accept_status = || {
-        let verifier_bytes = (field(20)? as usize).min(length);
-        field(24 + verifier_bytes.next_multiple_of(4))
-    };
-    let is_valid = match field(12) {
-        Some(MSG_ACCEPTED) => matches!(accept_status(), Some(SUCCESS | PROG_MISMATCH)),
+    match field(REPLY_STATUS_OFFSET) {
         Some(MSG_DENIED) => true,
+        Some(MSG_ACCEPTED) => {
+            let Some(verifier_length) = field(VERIFIER_LENGTH_OFFSET) else {
+                return false;
+            };
+            // The call's result follows the verifier, which is padded to a multiple of four bytes.
+            let verifier_bytes = (verifier_length as usize).min(record.len());
+            let result = field(VERIFIER_OFFSET + verifier_bytes.next_multiple_of(4));
+            matches!(result, Some(SUCCESS | PROG_MISMATCH))
+        }
         _ => false,
-    };
-    Some(if is_valid { valid } else { Reply::Invalid })
+    }
 }
 
 /// Builds an iSCSI message (a PDU, protocol data unit) from the first eight words of its header and its data. The rest
@@ -150,43 +189,99 @@ fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
 }
 
 fn build_iscsi_login(token: u32) -> Vec<u8> {
-    // 0x43 is the opcode of a login request (0x03) with the bit for immediate delivery (0x40).
-    let opcode = u32::from_be_bytes([0x43, ISCSI_LOGIN_FLAGS, 0, 0]);
-    let length = u32::try_from(ISCSI_LOGIN_KEYS.len()).unwrap_or_default();
+    // The opcode of a login request (0x03), with the bit for immediate delivery (0x40).
+    const IMMEDIATE_LOGIN: u8 = 0x43;
+
+    let opcode_and_flags = u32::from_be_bytes([IMMEDIATE_LOGIN, ISCSI_LOGIN_FLAGS, 0, 0]);
+    let data_bytes = u32::try_from(ISCSI_LOGIN_KEYS.len()).unwrap_or_default();
     // All nodes use the same initiator name. A random session ID (ISID) prevents one node's login from replacing
-    // another node's session.
-    let isid = [0x8000_0000 | (token >> 16), token << 16];
-    // The last four words are the task tag, the connection ID, the command sequence number and the expected status
-    // sequence number.
-    let fields = [opcode, length, isid[0], isid[1], token, 0, 1, 0];
+    // another node's session. The ID has six bytes: 0x80 for the type "random", a zero, and the token.
+    let session_id_high = 0x8000_0000 | (token >> 16);
+    let session_id_low = token << 16;
+    let fields = [
+        opcode_and_flags,
+        data_bytes,
+        session_id_high,
+        session_id_low,
+        token, // task tag
+        0,     // connection ID
+        1,     // command sequence number
+        0,     // expected status sequence number
+    ];
     iscsi_pdu(fields, ISCSI_LOGIN_KEYS)
 }
 
-/// Parses an iSCSI login response, and builds the logout request if a session was opened. Returns `None` if more bytes
-/// are needed.
-fn parse_iscsi_login_response(token: u32, bytes: &[u8]) -> Option<Reply> {
-    const LOGIN_RESPONSE: u8 = 0x23;
+fn build_iscsi_logout(token: u32, login: &LoginResponse) -> Vec<u8> {
+    // The opcode of a logout request with immediate delivery (0x46), and the reason "close the session" (0x80).
     const IMMEDIATE_LOGOUT: u32 = 0x4680_0000;
-    // The transit bit, with the full feature phase as the next stage.
-    const TO_FULL_FEATURE_PHASE: u8 = 0x83;
 
-    // The header's fields by byte offset: 0 the opcode (low six bits), 1 the flags, 5 to 7 the data length, 16 the task
-    // tag, 24 the status sequence number, 28 the next expected command sequence number, and 36 the status class, in
-    // which 0 means success.
-    let [opcode, flags, ..] = u32_at(bytes, 0)?.to_be_bytes();
-    if opcode & 0x3f != LOGIN_RESPONSE || u32_at(bytes, 16)? != token {
-        return Some(Reply::Invalid);
+    let next_status_number = login.status_number.wrapping_add(1);
+    let fields = [
+        IMMEDIATE_LOGOUT,
+        0,     // data length
+        0,     // reserved
+        0,     // reserved
+        token, // task tag
+        0,     // connection ID
+        login.expected_command_number,
+        next_status_number,
+    ];
+    iscsi_pdu(fields, &[])
+}
+
+/// Parses an iSCSI login response, and builds the logout request if a session was opened.
+fn parse_iscsi_login_response(token: u32, bytes: &[u8]) -> Reply {
+    const OPCODE_MASK: u8 = 0x3f;
+    const LOGIN_RESPONSE: u8 = 0x23;
+    const TASK_TAG_OFFSET: usize = 16;
+
+    // Reject a foreign reply as early as possible, because it may never grow to the size of a header.
+    let Some(&[opcode, ..]) = bytes.first_chunk::<4>() else {
+        return Reply::Incomplete;
+    };
+    let has_wrong_tag = u32_at(bytes, TASK_TAG_OFFSET).is_some_and(|tag| tag != token);
+    if opcode & OPCODE_MASK != LOGIN_RESPONSE || has_wrong_tag {
+        return Reply::Invalid;
     }
-    let data = (u32_at(bytes, 4)? & 0x00ff_ffff) as usize;
-    let stat_sn = u32_at(bytes, 24)?;
-    let cmd_sn = u32_at(bytes, 28)?;
-    let status_class = u32_at(bytes, 36)? >> 24;
-    let is_logged_in =
-        status_class == 0 && (flags & TO_FULL_FEATURE_PHASE) == TO_FULL_FEATURE_PHASE;
-    let next = stat_sn.wrapping_add(1);
-    let logout = [IMMEDIATE_LOGOUT, 0, 0, 0, token, 0, cmd_sn, next];
-    let logout = is_logged_in.then(|| iscsi_pdu(logout, &[]));
-    valid_if_complete(bytes, ISCSI_HEADER_BYTES + data.next_multiple_of(4), logout)
+
+    let Some(login) = LoginResponse::parse(bytes) else {
+        return Reply::Incomplete;
+    };
+    let logout = login
+        .has_opened_session
+        .then(|| build_iscsi_logout(token, &login));
+    let length = ISCSI_HEADER_BYTES + login.data_bytes.next_multiple_of(4);
+    valid_if_complete(bytes, length, logout)
+}
+
+/// The header of an iSCSI login response.
+struct LoginResponse {
+    data_bytes: usize,
+    /// The sequence number `StatSN`.
+    status_number: u32,
+    /// The sequence number `ExpCmdSN`.
+    expected_command_number: u32,
+    has_opened_session: bool,
+}
+
+impl LoginResponse {
+    /// Returns `None` if `bytes` is too short.
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        const SUCCESS: u8 = 0;
+        // The transit bit, with the full feature phase as the next stage.
+        const TO_FULL_FEATURE_PHASE: u8 = 0x83;
+
+        let [_opcode, flags, ..] = u32_at(bytes, 0)?.to_be_bytes();
+        let [status_class, ..] = u32_at(bytes, 36)?.to_be_bytes();
+        let is_negotiation_complete = (flags & TO_FULL_FEATURE_PHASE) == TO_FULL_FEATURE_PHASE;
+        Some(LoginResponse {
+            // The length has 24 bits.
+            data_bytes: (u32_at(bytes, 4)? & 0x00ff_ffff) as usize,
+            status_number: u32_at(bytes, 24)?,
+            expected_command_number: u32_at(bytes, 28)?,
+            has_opened_session: status_class == SUCCESS && is_negotiation_complete,
+        })
+    }
 }
 
 #[cfg(test)]

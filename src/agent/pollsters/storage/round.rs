@@ -4,10 +4,12 @@
 //!
 //! The network is a trait ([`Network`]), so that tests can simulate it.
 //!
-//! An *attempt* is the pinging of one address over one route. If `storage_interface` is set, attempts are *pinned* to
-//! that interface. An *unpinned* attempt is an extra one over the route that the kernel chooses. A gateway's *best
-//! route* is the most direct one over which it has ever answered, and a round is *void* if a local problem makes all
-//! its results unreliable.
+//! An attempt is the pinging of one address over one route. Each address is pinged as configured, that is, through
+//! `storage_interface` if it is set. If that interface was renamed or added to a bond, a second, fallback attempt uses
+//! the route that the kernel chooses.
+//!
+//! For each address, the agent saves the *best route*: the most direct one over which it has ever answered. Comparing
+//! with it shows when a reply has only come through another network.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -38,22 +40,23 @@ pub trait Network {
 #[derive(Debug)]
 pub struct Rounds {
     settings: ComputeSettings,
+    /// The agent's saved state: resolved names and best routes.
     memory: SharedMemory,
     /// Addresses that lost probes in their previous round, and therefore get more probes.
     lossy: BTreeSet<IpAddr>,
-    /// Whether all addresses are treated as lossy.
-    pub(super) is_thorough: bool,
-    /// The probe counts of the last round.
-    pub(super) probes: attempt::Probes,
+    /// Set for one-off checks that measure packet loss.
+    pub(super) treats_all_as_lossy: bool,
+    /// The last round's pings by result, for the metrics.
+    pub(super) ping_counts: attempt::Probes,
 }
 
-/// Identifies the gateway and route of an attempt.
+/// Identifies the gateway and route of an attempt. Stored in [`Attempt::target`].
 #[derive(Debug, Clone, Copy)]
 struct GatewayRoute {
     /// The gateway's index in the configuration.
     gateway: usize,
     /// Whether the attempt bypasses the configured `storage_interface`.
-    is_unpinned: bool,
+    is_fallback: bool,
 }
 
 impl Rounds {
@@ -63,32 +66,27 @@ impl Rounds {
             settings,
             memory,
             lossy: BTreeSet::new(),
-            is_thorough: false,
-            probes: attempt::Probes::new(),
+            treats_all_as_lossy: false,
+            ping_counts: attempt::Probes::new(),
         }
     }
 
-    /// Runs one round. Returns the gateways' verdicts in configuration order, or the reason why the round is void.
+    /// Runs one round. Returns the gateways' verdicts in configuration order. Fails if a local problem, such as late
+    /// timers, makes all results of the round unreliable.
     pub fn round(&mut self, network: &mut impl Network) -> Result<Vec<GatewayVerdict>, FailReason> {
         let mut attempts = self.plan_attempts(network);
-        let is_well = |address| !self.is_thorough && !self.lossy.contains(&address);
-        let void_reason = probe(&mut attempts, is_well, |targets| network.probe(targets));
-        let tallies = attempts.iter().map(|attempt| attempt.tally);
-        self.probes = count_probes(self.settings.ping_count, tallies, void_reason.is_some());
-        if let Some(reason) = void_reason {
-            return Err(reason);
-        }
-        let lossy = attempts.iter().filter(|attempt| attempt.has_loss());
-        self.lossy = lossy.map(|attempt| attempt.address).collect();
-        let interface = self.settings.storage_interface.as_deref();
+        self.send_pings(&mut attempts, network)?;
+
+        // Where pings were lost, look up the path again, because a link may have gone down during the round.
         look_again(&mut attempts, |attempt| {
-            let interface = if attempt.target.is_unpinned {
+            let interface = if attempt.target.is_fallback {
                 None
             } else {
-                interface
+                self.settings.storage_interface.as_deref()
             };
             network.path(attempt.address, interface)
         });
+
         let gateway_count = self.settings.storage_server_address.len();
         Ok((0..gateway_count)
             .map(|index| self.judge_gateway(index, &attempts, network))
@@ -102,42 +100,61 @@ impl Rounds {
         for (gateway, name) in self.settings.storage_server_address.iter().enumerate() {
             for address in self.memory.addresses_of(name) {
                 let path = network.path(address, interface);
-                let by_settings = GatewayRoute {
+                let configured = GatewayRoute {
                     gateway,
-                    is_unpinned: false,
+                    is_fallback: false,
                 };
-                attempts.push(Attempt::new(by_settings, address, path));
-                if let Some(unpinned_path) = self.unpinned_path(address, path, network) {
-                    let unpinned = GatewayRoute {
+                attempts.push(Attempt::new(configured, address, path));
+                if interface.is_some()
+                    && let Some(fallback_path) = self.fallback_path(address, path, network)
+                {
+                    let fallback = GatewayRoute {
                         gateway,
-                        is_unpinned: true,
+                        is_fallback: true,
                     };
-                    attempts.push(Attempt::new(unpinned, address, Ok(unpinned_path)));
+                    attempts.push(Attempt::new(fallback, address, Ok(fallback_path)));
                 }
             }
         }
         attempts
     }
 
-    /// Returns the path that the kernel would choose without `storage_interface`. Returns `None` unless that path uses
-    /// a different interface and is at least as direct as the best route. Such a path exists after the configured
-    /// interface was renamed or added to a bond.
-    fn unpinned_path(
+    /// Sends the pings, and stores the results in `attempts`. Fails if a local problem makes them all unreliable.
+    fn send_pings(
+        &mut self,
+        attempts: &mut [Attempt<GatewayRoute>],
+        network: &mut impl Network,
+    ) -> Result<(), FailReason> {
+        let was_lossless = |address| !self.treats_all_as_lossy && !self.lossy.contains(&address);
+        let local_fault = probe(attempts, was_lossless, |targets| network.probe(targets));
+        let tallies = attempts.iter().map(|attempt| attempt.tally);
+        self.ping_counts = count_probes(self.settings.ping_count, tallies, local_fault.is_some());
+        if let Some(reason) = local_fault {
+            return Err(reason);
+        }
+        let lossy = attempts.iter().filter(|attempt| attempt.has_loss());
+        self.lossy = lossy.map(|attempt| attempt.address).collect();
+        Ok(())
+    }
+
+    /// Returns the path that the kernel would choose without `storage_interface`, if it looks like the usual storage
+    /// network on another interface.
+    fn fallback_path(
         &self,
         address: IpAddr,
-        by_settings: Result<LocalPath, FailReason>,
+        configured: Result<LocalPath, FailReason>,
         network: &mut impl Network,
     ) -> Option<LocalPath> {
-        self.settings.storage_interface.as_ref()?;
+        // If the address has never answered, its usual network is unknown.
         let best = self.best_route(address)?;
         let path = network.path(address, None).ok()?;
-        let is_other_interface = by_settings.is_ok_and(|pinned| pinned.interface != path.interface);
-        if !is_other_interface {
-            return None;
-        }
         let route = path.route?;
-        let is_as_good = matches!(best.compare(&route), Compared::Better | Compared::Same);
-        (is_as_good && best.subnet.contains(route.from)).then_some(path)
+
+        let is_other_interface =
+            configured.is_ok_and(|configured| configured.interface != path.interface);
+        let is_as_direct = matches!(best.compare(&route), Compared::Better | Compared::Same);
+        let is_usual_subnet = best.subnet.contains(route.from);
+        (is_other_interface && is_as_direct && is_usual_subnet).then_some(path)
     }
 
     fn best_route(&self, address: IpAddr) -> Option<BestRoute> {
@@ -151,6 +168,7 @@ impl Rounds {
         let interface = self.memory.legacy_interface(address)?;
         let configured = self.settings.storage_interface.as_ref();
         if configured.is_some_and(|name| *name != interface) {
+            // A reply on another interface does not show that the configured one has ever worked.
             return None;
         }
         let path = network.path(address, Some(&interface)).ok()?;
@@ -181,58 +199,59 @@ impl Rounds {
         let own_attempts = attempts
             .iter()
             .filter(|attempt| attempt.target.gateway == index);
-        let mut judged = Vec::new();
-        for attempt in own_attempts.clone() {
-            if attempt.target.is_unpinned {
-                // It is judged together with the regular attempt for the same address.
-                continue;
-            }
-            let unpinned = own_attempts
+        let configured_attempts = own_attempts
+            .clone()
+            .filter(|attempt| !attempt.target.is_fallback);
+        let mut verdicts = Vec::new();
+        for configured in configured_attempts {
+            let fallback = own_attempts
                 .clone()
-                .find(|other| other.target.is_unpinned && other.address == attempt.address);
-            judged.push(self.judge_address(attempt, unpinned, network));
+                .find(|other| other.target.is_fallback && other.address == configured.address);
+            verdicts.push(self.judge_address_and_save_route(configured, fallback, network));
         }
 
-        let unresolved = GatewayVerdict {
-            address: None,
-            verdict: Err(FailReason::NameUnresolved),
-            has_answered: false,
-        };
-        GatewayVerdict {
-            has_answered: judged.iter().any(|address| address.has_answered),
-            ..*judge::speaker(&judged).unwrap_or(&unresolved)
+        match judge::speaker(&verdicts) {
+            Some(representative) => GatewayVerdict {
+                has_answered: verdicts.iter().any(|address| address.has_answered),
+                ..*representative
+            },
+            None => GatewayVerdict {
+                address: None,
+                verdict: Err(FailReason::NameUnresolved),
+                has_answered: false,
+            },
         }
     }
 
-    /// Evaluates an address. If it answered over a more direct route than ever before, saves that route.
-    ///
-    /// `by_settings` is the attempt with the configured settings. `unpinned` is the additional attempt that bypassed
-    /// `storage_interface`, if there was one.
-    fn judge_address(
+    /// Evaluates the attempts on one address. If the configured attempt was answered over a more direct route than ever
+    /// before, saves that route.
+    fn judge_address_and_save_route(
         &self,
-        by_settings: &Attempt<GatewayRoute>,
-        unpinned: Option<&Attempt<GatewayRoute>>,
+        configured: &Attempt<GatewayRoute>,
+        fallback: Option<&Attempt<GatewayRoute>>,
         network: &mut impl Network,
     ) -> GatewayVerdict {
-        let address = by_settings.address;
-        let recorded = self.best_route(address);
-        let best = recorded.or_else(|| self.legacy_route(address, network));
-        let mut verdict = self.judge_attempt(by_settings, best.as_ref());
-        let route = by_settings.path.ok().and_then(|path| path.route);
-        if verdict.is_ok_and(|result| result.is_up())
-            && let Some(route) = route
-            && recorded.is_none_or(|best| best.compare(&route) == Compared::Better)
-        {
-            self.save_best_route(address, route, network);
+        let address = configured.address;
+        let saved = self.best_route(address);
+        let best = saved.or_else(|| self.legacy_route(address, network));
+        let mut verdict = self.judge_attempt(configured, best.as_ref());
+
+        let is_up = verdict.is_ok_and(|result| result.is_up());
+        if is_up && let Some(route) = configured.path.ok().and_then(|path| path.route) {
+            let is_new_best = saved.is_none_or(|saved| saved.compare(&route) == Compared::Better);
+            if is_new_best {
+                self.save_best_route(address, route, network);
+            }
         }
 
-        if let Some(unpinned) = unpinned {
-            verdict =
-                judge::without_interface(verdict, self.judge_attempt(unpinned, best.as_ref()));
+        if let Some(fallback) = fallback {
+            let fallback_verdict = self.judge_attempt(fallback, best.as_ref());
+            verdict = judge::without_interface(verdict, fallback_verdict);
         }
         GatewayVerdict {
             address: Some(address),
             verdict,
+            // Without a best route, only a reply gives a conclusive verdict.
             has_answered: best.is_some() || verdict.is_ok(),
         }
     }
@@ -253,7 +272,9 @@ impl Rounds {
         attempt: &Attempt<GatewayRoute>,
         best: Option<&BestRoute>,
     ) -> PingVerdict {
-        let rule = (self.settings.ping_count, self.settings.accepted_loss());
-        judge::route(&attempt.path?, attempt.tally.as_ref(), best, rule)
+        let path = attempt.path?;
+        let count = self.settings.ping_count;
+        let accepted_loss = self.settings.accepted_loss();
+        judge::route(&path, attempt.tally.as_ref(), best, (count, accepted_loss))
     }
 }

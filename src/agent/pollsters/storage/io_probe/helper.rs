@@ -45,7 +45,7 @@ const TIMEOUT_STEPS: u32 = 10;
 #[derive(Default)]
 struct PathState {
     /// The file that the last successful read opened, and its backing storage.
-    last_success: Option<(Opened, PathLocation)>,
+    last_success: Option<(FileIdentity, PathLocation)>,
     /// The read that has timed out and may still be blocked.
     stuck: Option<RunningRead>,
     /// The threads of reads that hang on mounts that have since been replaced.
@@ -55,13 +55,13 @@ struct PathState {
 /// A read that runs in its own thread, and the mount on which it was started.
 struct RunningRead {
     thread: JoinHandle<()>,
-    result: Receiver<io::Result<Opened>>,
+    result: Receiver<io::Result<FileIdentity>>,
     mount: Option<Mount>,
 }
 
 /// Identifies a file that was read.
 #[derive(PartialEq)]
-struct Opened {
+struct FileIdentity {
     /// The path with symbolic links resolved.
     path: PathBuf,
     file_system: u64,
@@ -75,21 +75,26 @@ pub(crate) fn run() {
         let _ = prctl::set_name(&name);
     }
     let mut paths: BTreeMap<(Access, PathBuf), Arc<Mutex<PathState>>> = BTreeMap::new();
-    let lines = io::stdin().lines();
-    let requests = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
-    for request in requests {
+    while let Some(request) = next_request() {
         let Request {
             id,
             access,
             path,
             timeout,
         } = request;
+        // Each request gets a thread, so that a slow path does not delay the others.
         let state = Arc::clone(paths.entry((access, path.clone())).or_default());
         let serve = move || respond(id, state.lock().probe(access, &path, timeout));
         if let Err(error) = thread::Builder::new().spawn(serve) {
             respond(id, ReadResult::Inconclusive(error.to_string()));
         }
     }
+}
+
+/// Reads the next request from standard input. Returns `None` if the input has ended or is invalid.
+fn next_request() -> Option<Request> {
+    let line = io::stdin().lines().next()?.ok()?;
+    serde_json::from_str(&line).ok()
 }
 
 fn respond(id: u64, result: ReadResult) {
@@ -107,16 +112,10 @@ impl PathState {
             None => mount_of(path),
         };
 
-        if let Some(earlier) = self.stuck.take()
-            && earlier.is_blocked()
-        {
-            let is_mount_replaced = mount.is_some() && mount != earlier.mount;
-            if !is_mount_replaced {
-                // A new read would only block another thread.
-                self.stuck = Some(earlier);
-                return ReadResult::TimedOut;
-            }
-            self.abandoned.push(earlier.thread);
+        self.release_stuck_read(mount.as_ref());
+        if self.stuck.is_some() {
+            // A new read would only block another thread.
+            return ReadResult::TimedOut;
         }
         self.abandoned.retain(|thread| !thread.is_finished());
         if self.abandoned.len() >= ABANDONED_READS_MAX {
@@ -141,18 +140,35 @@ impl PathState {
         }
     }
 
+    /// Clears `stuck` if that read has returned meanwhile, or abandons the read if its mount has been replaced.
+    fn release_stuck_read(&mut self, current_mount: Option<&Mount>) {
+        let Some(read) = self.stuck.take() else {
+            return;
+        };
+        if !read.is_blocked() {
+            return;
+        }
+        let is_mount_replaced = current_mount.is_some() && current_mount != read.mount.as_ref();
+        if is_mount_replaced {
+            self.abandoned.push(read.thread);
+        } else {
+            self.stuck = Some(read);
+        }
+    }
+
     /// Whether an error is a failure of the storage, rather than a local problem such as a missing file.
     fn is_storage_failure(&self, access: Access, error: &io::Error) -> bool {
         // When CephFS evicts a client (ends its session and blocks it), the client's accesses fail with "permission
         // denied". An agent that simply lacks the permission gets the same error, so a denial counts as an eviction
         // only after an earlier access has succeeded.
-        let is_evicted =
-            error.kind() == io::ErrorKind::PermissionDenied && self.last_success.is_some();
-        is_io_error(error) || is_stale(error) || (access == Access::Stat && is_evicted)
+        let is_evicted = access == Access::Stat
+            && error.kind() == io::ErrorKind::PermissionDenied
+            && self.last_success.is_some();
+        is_io_error(error) || is_stale(error) || is_evicted
     }
 
     /// Records a successful access. The backing storage is looked up again only if the path now leads to another file.
-    fn record_success(&mut self, file: Opened, took: Duration) -> ReadResult {
+    fn record_success(&mut self, file: FileIdentity, took: Duration) -> ReadResult {
         let location = match self.last_success.take() {
             Some((before, location)) if before == file => Some(location),
             _ => locate(&file),
@@ -186,7 +202,7 @@ impl RunningRead {
     }
 
     /// Waits for the result. Returns `None` after `timeout`.
-    fn wait(&self, timeout: Duration) -> Option<io::Result<Opened>> {
+    fn wait(&self, timeout: Duration) -> Option<io::Result<FileIdentity>> {
         let step = timeout / TIMEOUT_STEPS;
         (0..TIMEOUT_STEPS).find_map(|_| self.result.recv_timeout(step).ok())
     }
@@ -197,15 +213,18 @@ impl RunningRead {
     }
 }
 
-/// Reads the first block of a file on this mount, and reclassifies two ambiguous errors: "stale file handle" and
-/// "permission denied". Either can mean that the server has removed the export, which is a storage failure. Either can
-/// also concern just this file, which is stale for a moment when someone replaces it, and unreadable after a `chmod`.
-/// The mount itself is therefore checked, and the returned error is a stale handle only if the whole mount is unusable.
-fn read_on_mount(path: &Path, mount: Option<&Mount>) -> io::Result<Opened> {
+/// Reads the first block of a file on this mount. Fails with a stale handle only if the whole mount is unusable.
+fn read_on_mount(path: &Path, mount: Option<&Mount>) -> io::Result<FileIdentity> {
     let error = match read_first_block(path) {
-        Err(error) if is_stale(&error) || error.kind() == io::ErrorKind::PermissionDenied => error,
-        result => return result,
+        Ok(file) => return Ok(file),
+        Err(error) => error,
     };
+    // Two errors can mean that the server has removed the export, but can also concern just this file. It is stale for
+    // a moment when someone replaces it, and unreadable after a `chmod`. Checking the mount tells the cases apart.
+    let is_ambiguous = is_stale(&error) || error.kind() == io::ErrorKind::PermissionDenied;
+    if !is_ambiguous {
+        return Err(error);
+    }
     let kind = if mount.is_some_and(has_lost_its_export) {
         io::ErrorKind::StaleNetworkFileHandle
     } else {
@@ -239,40 +258,42 @@ fn is_stale(error: &io::Error) -> bool {
 }
 
 /// Reads the first block of a regular file or block device with direct I/O.
-fn read_first_block(path: &Path) -> io::Result<Opened> {
+fn read_first_block(path: &Path) -> io::Result<FileIdentity> {
     // Checked before opening, which has side effects on some character devices.
     let kind = fs::metadata(path)?.file_type();
     if !kind.is_file() && !kind.is_block_device() {
         return Err(io::Error::other("not a regular file or block device"));
     }
-    let explain = |error: io::Error| match error.raw_os_error() {
+    let explain_einval = |error: io::Error| match error.raw_os_error() {
         Some(libc::EINVAL) => io::Error::other("its file system does not support direct I/O"),
         _ => error,
     };
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(libc::O_DIRECT);
-    let file = options.open(path).map_err(explain)?;
+    let file = options.open(path).map_err(explain_einval)?;
     // Direct I/O needs an aligned buffer, and one of twice the size always contains an aligned block.
     let mut buffer = vec![0; 2 * BLOCK_BYTES];
     let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
     let block = buffer.get_mut(start..start.saturating_add(BLOCK_BYTES));
-    let count = file.read_at(block.unwrap_or_default(), 0);
-    if count.map_err(explain)? == 0 {
+    let bytes_read = file
+        .read_at(block.unwrap_or_default(), 0)
+        .map_err(explain_einval)?;
+    if bytes_read == 0 {
         let error = "the file is empty, so reading it does not reach the storage";
         return Err(io::Error::other(error));
     }
     let metadata = file.metadata()?;
-    Ok(Opened {
+    Ok(FileIdentity {
         path: fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?,
         file_system: metadata.dev(),
         device: kind.is_block_device().then(|| metadata.rdev()),
     })
 }
 
-fn stat_mount(mount_point: &Path) -> io::Result<Opened> {
+fn stat_mount(mount_point: &Path) -> io::Result<FileIdentity> {
     // A client may answer stat(2) from its cache, but always asks the server for statfs(2).
     statvfs::statvfs(mount_point)?;
-    Ok(Opened {
+    Ok(FileIdentity {
         path: mount_point.to_owned(),
         file_system: fs::metadata(mount_point)?.dev(),
         device: None,
@@ -301,7 +322,7 @@ fn mount_of(path: &Path) -> Option<Mount> {
 }
 
 /// Returns a file's mount point and backing storage, or `None` if its mount cannot be found.
-fn locate(file: &Opened) -> Option<PathLocation> {
+fn locate(file: &FileIdentity) -> Option<PathLocation> {
     Some(match file.device {
         Some(device) => PathLocation {
             mount_point: None,

@@ -30,13 +30,13 @@ const HELPER_GRACE: Duration = Duration::from_secs(5);
 
 static HELPER: Mutex<Option<Helper>> = Mutex::new(None);
 
-/// The result channel of each pending request, keyed by request ID. `None` once the helper's output has ended.
+/// The result channel of each pending request, keyed by request ID. `None` after [`close_requests`].
 type PendingRequests = Arc<Mutex<Option<BTreeMap<u64, Sender<ReadResult>>>>>;
 
 /// The agent's handle to the helper process.
 struct Helper {
     child: Child,
-    waiting: PendingRequests,
+    pending: PendingRequests,
     next_id: u64,
 }
 
@@ -58,38 +58,45 @@ pub(crate) fn recheck(mount_point: &Path, timeout: Duration) -> ReadResult {
 /// Sends a request to the helper and waits for the result. A helper that does not respond is killed.
 fn request(access: Access, path: &Path, timeout: Duration) -> ReadResult {
     let failed = |why: &str| ReadResult::Inconclusive(format!("the I/O probe process {why}"));
-    let (pid, result) = match send(access, path, timeout) {
+    let (helper_pid, response) = match send_to_running_helper(access, path, timeout) {
         Ok(sent) => sent,
         Err(error) => return failed(&format!("is unavailable: {error}")),
     };
-    if let Ok(result) = result.recv_timeout(timeout + HELPER_GRACE) {
-        return result;
+    match response.recv_timeout(timeout + HELPER_GRACE) {
+        Ok(result) => result,
+        Err(_) => {
+            kill_helper(helper_pid);
+            failed("did not respond")
+        }
     }
-    let mut slot = HELPER.lock();
-    // Another request may already have replaced the helper.
-    if let Some(helper) = slot.as_mut()
+}
+
+/// Kills the helper with this PID, unless another request has already replaced it.
+fn kill_helper(pid: u32) {
+    let mut current = HELPER.lock();
+    if let Some(helper) = current.as_mut()
         && helper.child.id() == pid
     {
         helper.kill();
     }
-    failed("did not respond")
 }
 
 /// Sends a request, starting the helper if needed. Returns the helper's PID and the channel that receives the result.
-fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Receiver<ReadResult>)> {
-    let mut slot = HELPER.lock();
-    let has_exited = slot
-        .as_mut()
-        .is_some_and(|helper| matches!(helper.child.try_wait(), Ok(Some(_))));
-    if has_exited {
-        *slot = None;
+fn send_to_running_helper(
+    access: Access,
+    path: &Path,
+    timeout: Duration,
+) -> io::Result<(u32, Receiver<ReadResult>)> {
+    let mut current = HELPER.lock();
+    if current.as_mut().is_some_and(Helper::has_exited) {
+        *current = None;
     }
-    let helper = match &mut *slot {
+    let helper = match &mut *current {
         Some(helper) => helper,
-        None => slot.insert(Helper::start()?),
+        None => current.insert(Helper::start()?),
     };
     match helper.send(access, path, timeout) {
-        Ok(result) => Ok((helper.child.id(), result)),
+        Ok(response) => Ok((helper.child.id(), response)),
         Err(error) => {
             helper.kill();
             Err(error)
@@ -98,11 +105,15 @@ fn send(access: Access, path: &Path, timeout: Duration) -> io::Result<(u32, Rece
 }
 
 /// Passes each response to the request that waits for it, until the helper's output ends or is invalid.
-fn forward_responses(output: ChildStdout, waiting: &PendingRequests) {
-    let lines = BufReader::new(output).lines();
-    let responses = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
-    for Response { id, result } in responses {
-        if let Some(senders) = waiting.lock().as_mut()
+fn forward_responses(output: ChildStdout, pending: &PendingRequests) {
+    for line in BufReader::new(output).lines() {
+        let Ok(line) = line else {
+            return;
+        };
+        let Ok(Response { id, result }) = serde_json::from_str::<Response>(&line) else {
+            return;
+        };
+        if let Some(senders) = pending.lock().as_mut()
             && let Some(sender) = senders.remove(&id)
         {
             let _ = sender.send(result);
@@ -110,39 +121,60 @@ fn forward_responses(output: ChildStdout, waiting: &PendingRequests) {
     }
 }
 
+/// Fails all pending requests at once, by dropping their channels, and rejects new ones.
+fn close_requests(pending: &PendingRequests) {
+    *pending.lock() = None;
+}
+
+/// Starts the helper process, with pipes for its standard input and output.
+fn spawn_process() -> io::Result<Child> {
+    // Keep the helper from inheriting any descriptor after stdin, stdout and stderr. The empty list means no
+    // exceptions.
+    close_fds::set_fds_cloexec_threadsafe(3, &[]);
+    // The environment may hold secrets, so pass on only what the dynamic loader needs.
+    let library_path = std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH");
+    // This link works even after an upgrade has replaced the program's file.
+    Command::new("/proc/self/exe")
+        .arg0(helper::NAME)
+        .arg(HELPER_FLAG)
+        .current_dir("/")
+        .env_clear()
+        .envs(library_path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+}
+
 impl Helper {
+    /// Starts the process, and a thread that reads its responses.
     fn start() -> io::Result<Self> {
-        // Keep the helper from inheriting any descriptor after stdin, stdout and stderr. The empty list means no
-        // exceptions.
-        close_fds::set_fds_cloexec_threadsafe(3, &[]);
-        // This link works even after an upgrade has replaced the program's file.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0(helper::NAME).arg(HELPER_FLAG).current_dir("/");
-        // The environment may hold secrets.
-        let loader = std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH");
-        command.env_clear().envs(loader);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut helper = Helper {
-            child: command.stderr(Stdio::null()).spawn()?,
-            waiting: Arc::new(Mutex::new(Some(BTreeMap::new()))),
+            child: spawn_process()?,
+            pending: Arc::new(Mutex::new(Some(BTreeMap::new()))),
             next_id: 0,
         };
         let output = helper.child.stdout.take();
-        let waiting = Arc::clone(&helper.waiting);
+        let pending = Arc::clone(&helper.pending);
         let receive = move || {
             if let Some(output) = output {
-                forward_responses(output, &waiting);
+                forward_responses(output, &pending);
             }
-            // Dropping the senders ends the wait of every pending request.
-            waiting.lock().take();
+            close_requests(&pending);
         };
         let thread = std::thread::Builder::new().name("io probe".into());
         if thread.spawn(receive).is_err() {
+            // The killed helper is still returned, so that a later request reaps its process.
             helper.kill();
         }
         Ok(helper)
     }
 
+    fn has_exited(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(Some(_)))
+    }
+
+    /// Writes a request to the helper's input. Returns the channel that receives the result.
     fn send(
         &mut self,
         access: Access,
@@ -151,17 +183,16 @@ impl Helper {
     ) -> io::Result<Receiver<ReadResult>> {
         let (sender, receiver) = mpsc::channel();
         let id = self.next_id;
-        let path = path.to_owned();
         self.next_id += 1;
         let request = Request {
             id,
             access,
-            path,
+            path: path.to_owned(),
             timeout,
         };
         let line = serde_json::to_string(&request)? + "\n";
         let still_exiting = || io::Error::other("the previous one has not exited");
-        match self.waiting.lock().as_mut() {
+        match self.pending.lock().as_mut() {
             Some(senders) => senders.insert(id, sender),
             // The helper was killed, or its output has ended.
             None => return Err(still_exiting()),
@@ -174,6 +205,6 @@ impl Helper {
     /// Kills the helper without waiting, because a read in uninterruptible sleep delays its exit.
     fn kill(&mut self) {
         let _ = self.child.kill();
-        self.waiting.lock().take();
+        close_requests(&self.pending);
     }
 }

@@ -13,20 +13,24 @@ use socket2::Socket;
 /// requests to one port.
 pub(super) const NEXT_PORT_AFTER: Duration = Duration::from_millis(200);
 
-/// The connection requests of one attempt.
+/// Non-blocking connection requests that race each other, one for each port.
 #[derive(Default)]
 pub(super) struct Requests {
+    /// The sockets that are still connecting.
     pub(super) pending: Vec<Socket>,
-    /// The errors with which the server or the network answered.
+    /// The errors of the requests that have failed, in the order in which they were noticed.
     pub(super) errors: Vec<io::Error>,
 }
 
 impl Requests {
-    /// Returns the first socket that connects, or `None` at the deadline or when all requests have failed.
-    pub(super) fn wait(&mut self, deadline: Instant) -> io::Result<Option<Socket>> {
-        while !self.pending.is_empty()
-            && let Some(index) = first_ready(&self.pending, PollFlags::POLLOUT, deadline)?
-        {
+    /// Returns the first socket that connects, or `None` at the deadline or when all requests have failed. A request
+    /// that fails meanwhile moves from `pending` to `errors`.
+    pub(super) fn wait_for_connection(&mut self, deadline: Instant) -> io::Result<Option<Socket>> {
+        while !self.pending.is_empty() {
+            // A connecting socket becomes writable when the request succeeds or fails.
+            let Some(index) = first_ready(&self.pending, PollFlags::POLLOUT, deadline)? else {
+                break;
+            };
             let socket = self.pending.remove(index);
             match socket.take_error()? {
                 None => return Ok(Some(socket)),
@@ -37,9 +41,10 @@ impl Requests {
     }
 }
 
-/// Waits until the socket has data or is closed.
-pub(super) fn is_readable(socket: &Socket, deadline: Instant) -> io::Result<bool> {
-    Ok(first_ready(std::slice::from_ref(socket), PollFlags::POLLIN, deadline)?.is_some())
+/// Waits until the socket has data or is closed. Returns false if the deadline passes first.
+pub(super) fn wait_until_readable(socket: &Socket, deadline: Instant) -> io::Result<bool> {
+    let ready = first_ready(std::slice::from_ref(socket), PollFlags::POLLIN, deadline)?;
+    Ok(ready.is_some())
 }
 
 /// Waits until one of the sockets is ready for `event` or has an error, and returns its index; `None` at the deadline.
@@ -60,7 +65,12 @@ fn first_ready(
         match poll(&mut polled, timeout) {
             Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
-            Ok(_) => return Ok(polled.iter().position(|fd| fd.any() != Some(false))),
+            Ok(_) => return Ok(polled.iter().position(has_event)),
         }
     }
+}
+
+fn has_event(fd: &PollFd<'_>) -> bool {
+    // `any` returns `None` if the kernel has set an event flag that `nix` does not know.
+    fd.any().unwrap_or(true)
 }

@@ -1,17 +1,15 @@
-//! Schedules the service and path probes around each ping round, and reports their latest results.
+//! Schedules the service and path probes around each round of pings, and reports their latest results.
 //!
-//! While pings succeed, the probes run at their own interval and no round waits for them. When pings fail, only a fresh
-//! probe can distinguish an ICMP filter from a real network failure.
+//! A service probe connects to a storage server, such as a Ceph monitor. A path probe reads a file or block device from
+//! `storage_paths`. Each address of a service, and each path, has a worker thread of its own.
 //!
-//! Every round therefore schedules a probe to start shortly after the first ping, and cancels the probe if the pings
-//! succeed. If the pings time out, the probe's result is already available.
+//! When pings fail, only a fresh probe can distinguish an ICMP filter from a real network failure. Each round therefore
+//! has these steps:
 //!
-//! A *service probe* connects to a storage server, such as a Ceph monitor. A *path probe* reads a file or block device
-//! from `storage_paths`. A target is *lost* if it has answered before and its latest probe failed. A probe is *stalled*
-//! while its connection request has gone unanswered for unusually long, but has not yet timed out.
-//!
-//! A round calls [`Probes::begin`], sends its pings, and then calls [`Probes::finish`]. Each address of a service, and
-//! each path, is probed by a thread of its own, its *worker*.
+//! 1. [`Probes::before_pings`] schedules every probe to start shortly after the first ping.
+//! 2. The caller sends its pings. If they time out, the probes run meanwhile.
+//! 3. [`Probes::after_pings`] collects the results. If the pings succeeded, it cancels the probes that are not due by
+//!    their own interval, and does not wait for the others.
 
 mod connect;
 mod path;
@@ -48,9 +46,10 @@ const PING_HEAD_START: Duration = Duration::from_millis(150);
 pub(crate) struct Probes {
     entries: Vec<Entry>,
     /// The names of the services that nothing on this node uses.
-    unused: BTreeSet<String>,
+    unused_services: BTreeSet<String>,
     compute: ComputeSettings,
     settings: StorageProbeSettings,
+    /// The agent's saved state: resolved names, and which targets have ever answered.
     memory: SharedMemory,
     poll_interval: Duration,
     /// The time at which the pings started failing. A probe that has reached its target since then overrides the failed
@@ -63,16 +62,30 @@ pub(crate) struct Probes {
 /// A configured service or path.
 struct Entry {
     name: String,
-    /// The probe workers, keyed by address. A service has one worker per address. A path has a single worker with the
-    /// key `None`.
-    workers: BTreeMap<Option<IpAddr>, io::Result<Worker>>,
+    /// One worker for each address of a service, or a single one for a path. An error if its thread failed to start.
+    workers: BTreeMap<Target, io::Result<Worker>>,
+}
+
+/// What one worker of an [`Entry`] probes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    ServiceAddress(IpAddr),
+    Path,
+}
+
+/// What to report for a stalled probe: one whose connection request has gone unanswered for unusually long, but has not
+/// yet timed out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnStall {
+    ReportFailure,
+    ReportLastResult,
 }
 
 impl Probes {
     pub(crate) fn new(
         context: &Context,
         settings: &StorageProbeSettings,
-        unused: &BTreeSet<String>,
+        unused_services: &BTreeSet<String>,
     ) -> Self {
         let compute = &context.settings.compute;
         let servers = compute.storage_server_address.iter();
@@ -85,7 +98,7 @@ impl Probes {
         };
         Probes {
             entries: services.chain(paths).map(entry).collect(),
-            unused: unused.clone(),
+            unused_services: unused_services.clone(),
             compute: compute.clone(),
             settings: settings.clone(),
             memory: context.memory.clone(),
@@ -95,8 +108,8 @@ impl Probes {
         }
     }
 
-    /// Starts any missing workers and schedules their probes. Call this before the pings of a round.
-    pub(crate) fn begin(&mut self, started: Instant) {
+    /// Starts any missing workers and schedules their probes.
+    pub(crate) fn before_pings(&mut self, round_started: Instant) {
         // The entries are moved out, so that `self` can be borrowed while they change.
         let mut entries = std::mem::take(&mut self.entries);
         for entry in &mut entries {
@@ -105,29 +118,17 @@ impl Probes {
         self.entries = entries;
 
         for worker in self.workers() {
-            worker.schedule(Some(started + PING_HEAD_START));
+            worker.schedule(round_started + PING_HEAD_START);
         }
     }
 
-    /// Gives an entry one worker for each of its current addresses, and retries those whose thread failed to start.
-    fn update_workers(&self, entry: &mut Entry) {
-        let addresses = self.worker_keys(&entry.name);
-        let workers = &mut entry.workers;
-        workers.retain(|address, worker| addresses.contains(address) && worker.is_ok());
-        for address in addresses {
-            let start = || self.start_worker(&entry.name, address);
-            workers.entry(address).or_insert_with(start);
-        }
-    }
-
-    /// Returns the probe reports. Call this after the pings. Waits until `deadline` for the results that the storage
-    /// verdict depends on.
+    /// Returns the probe reports. Waits until `deadline` for the results that the storage verdict depends on.
     ///
     /// `pings` is whether enough gateways answered the round's pings, or the reason why that is unknown.
-    pub(crate) fn finish(
+    pub(crate) fn after_pings(
         &mut self,
         pings: Result<bool, FailReason>,
-        started: Instant,
+        round_started: Instant,
         deadline: Instant,
     ) -> Vec<ProbeReport> {
         let now = clock::now();
@@ -136,20 +137,19 @@ impl Probes {
         if pings_are_up {
             self.pings_lost_at = None;
         } else if pings_are_lost && self.pings_lost_at.is_none() {
-            // Date the loss no later than the start of this round's probes, so that a reply to one of them counts as
-            // having arrived since the pings started failing.
-            self.pings_lost_at = Some(now.min(started + PING_HEAD_START));
+            // Date the loss at the start of this round's probes, so that their replies count as newer than the loss.
+            let probes_started = now.min(round_started + PING_HEAD_START);
+            self.pings_lost_at = Some(probes_started);
         }
 
-        // Start each probe that `begin` scheduled at once if it is needed, and cancel it otherwise.
         for worker in self.workers() {
             let progress = worker.progress();
-            let has_started = progress.started.is_some_and(|at| at >= started);
+            let has_started_this_round = progress.started_at.is_some_and(|at| at >= round_started);
             let is_needed = !pings_are_up || self.is_due(&progress, now);
-            if is_needed && !has_started {
-                worker.schedule(Some(now));
+            if is_needed && !has_started_this_round {
+                worker.schedule(now);
             } else {
-                worker.schedule(None);
+                worker.cancel_scheduled();
             }
         }
 
@@ -157,37 +157,45 @@ impl Probes {
             self.wait_for_results(deadline);
         }
         self.is_first_round = false;
-        self.build_reports(pings_are_up)
-    }
 
-    /// Waits until `deadline` for the running probes, except those that are already stalled or lost.
-    fn wait_for_results(&self, deadline: Instant) {
-        let is_undecided = |progress: &Progress| !progress.is_stalled && !is_lost(progress);
-        for Entry { name, workers } in &self.entries {
-            for (address, worker) in workers {
-                // An unused service that has never answered does not affect the verdict.
-                let is_relevant = !self.unused.contains(name) || self.has_answered(name, *address);
-                if is_relevant && let Ok(worker) = worker {
-                    worker.wait(deadline, is_undecided);
-                }
-            }
-        }
+        // While pings succeed, a slow connection gets its full timeout, because the server may just be overloaded.
+        let on_stall = if pings_are_up {
+            OnStall::ReportLastResult
+        } else {
+            OnStall::ReportFailure
+        };
+        self.build_reports(on_stall)
     }
 
     /// Probes everything once and waits for the results, for one-shot commands that have just sent their pings.
     pub(crate) fn once(&mut self) -> Vec<ProbeReport> {
         let started = clock::now();
-        self.begin(started);
+        self.before_pings(started);
         for worker in self.workers() {
-            worker.schedule(Some(started));
+            worker.schedule(started);
         }
         // The timeout applies separately to connecting and to the reply, so one probe can take more than one timeout.
         let deadline = started + self.settings.storage_probe_timeout * 3;
         for worker in self.workers() {
-            worker.wait(deadline, |progress| progress.last.is_none());
+            worker.wait(deadline, |progress| progress.last_outcome.is_some());
         }
-        let pings_are_up = true;
-        self.build_reports(pings_are_up)
+        self.build_reports(OnStall::ReportLastResult)
+    }
+
+    /// Waits until `deadline` for the running probes, except those that are already known to be failing.
+    fn wait_for_results(&self, deadline: Instant) {
+        let is_failing = |progress: &Progress| progress.is_stalled || is_lost(progress);
+        for Entry { name, workers } in &self.entries {
+            for (&target, worker) in workers {
+                // An unused service that has never answered does not affect the verdict.
+                if self.unused_services.contains(name) && !self.has_answered(name, target) {
+                    continue;
+                }
+                if let Ok(worker) = worker {
+                    worker.wait(deadline, is_failing);
+                }
+            }
+        }
     }
 
     /// Returns the workers of all services and paths, except those whose thread failed to start.
@@ -199,42 +207,52 @@ impl Probes {
     /// Returns whether the next probe is due. A lost target is probed in every round, so that one failed probe is not
     /// reported for several rounds.
     fn is_due(&self, progress: &Progress, now: Instant) -> bool {
-        let interval = self.settings.storage_probe_interval;
+        let Some(last_started) = progress.started_at else {
+            return true;
+        };
+        let due = last_started + self.settings.storage_probe_interval;
         // Probe in the round that is nearest to the due time, even if that is slightly early.
-        let nearest = now + self.poll_interval / 2;
-        is_lost(progress) || progress.started.is_none_or(|at| at + interval <= nearest)
+        let halfway_to_next_round = now + self.poll_interval / 2;
+        is_lost(progress) || due <= halfway_to_next_round
     }
 
-    /// Returns the keys of an entry's workers.
-    fn worker_keys(&self, name: &str) -> BTreeSet<Option<IpAddr>> {
-        match host_of(name) {
-            Some(host) => self
-                .memory
-                .addresses_of(host)
-                .into_iter()
-                .map(Some)
-                .collect(),
-            None => BTreeSet::from([None]),
+    /// Gives an entry one worker for each of its current targets, and retries those whose thread failed to start.
+    fn update_workers(&self, entry: &mut Entry) {
+        let targets = self.targets_of(&entry.name);
+        let workers = &mut entry.workers;
+        workers.retain(|target, worker| targets.contains(target) && worker.is_ok());
+        for target in targets {
+            workers.entry(target).or_insert_with(|| match target {
+                Target::ServiceAddress(ip) => self.start_service_worker(&entry.name, ip),
+                Target::Path => self.start_path_worker(&entry.name),
+            });
         }
     }
 
-    /// Starts the worker for one address of a service, or for a path if `address` is `None`.
-    fn start_worker(&self, name: &str, address: Option<IpAddr>) -> io::Result<Worker> {
-        let timeout = self.settings.storage_probe_timeout;
-        let memory = self.memory.clone();
-        let kind = ProbeKind::of(name);
-        let Some(ip) = address else {
-            let mut probe = PathProbe {
-                path: PathBuf::from(name.strip_prefix(kind.prefix()).unwrap_or(name)),
-                name: name.to_owned(),
-                timeout,
-                memory,
-                hung_since: None,
-            };
-            return Worker::start(move |attempt| probe.run(attempt));
+    fn targets_of(&self, name: &str) -> BTreeSet<Target> {
+        // Only a service has a host in its name.
+        let Some(host) = host_of(name) else {
+            return BTreeSet::from([Target::Path]);
         };
+        let addresses = self.memory.addresses_of(host);
+        addresses.into_iter().map(Target::ServiceAddress).collect()
+    }
+
+    fn start_path_worker(&self, name: &str) -> io::Result<Worker> {
+        let prefix = ProbeKind::of(name).prefix();
+        let mut probe = PathProbe {
+            path: PathBuf::from(name.strip_prefix(prefix).unwrap_or(name)),
+            name: name.to_owned(),
+            timeout: self.settings.storage_probe_timeout,
+            memory: self.memory.clone(),
+            hung_since: None,
+        };
+        Worker::start(move |progress| probe.run(progress))
+    }
+
+    fn start_service_worker(&self, name: &str, ip: IpAddr) -> io::Result<Worker> {
         let probe = ServiceProbe {
-            protocol: match kind {
+            protocol: match ProbeKind::of(name) {
                 ProbeKind::Ceph => Some(Protocol::Ceph),
                 ProbeKind::Nfs => Some(Protocol::Nfs),
                 ProbeKind::Iscsi => Some(Protocol::Iscsi),
@@ -242,12 +260,12 @@ impl Probes {
             },
             address: SocketAddr::new(ip, port_of(name)),
             other_port: other_port(name),
-            key: self.route_key(name, ip),
-            timeout,
+            route_key: self.route_key(name, ip),
+            timeout: self.settings.storage_probe_timeout,
             settings: self.compute.clone(),
-            memory,
+            memory: self.memory.clone(),
         };
-        Worker::start(move |attempt| probe.run(attempt))
+        Worker::start(move |progress| probe.run(progress))
     }
 
     /// Returns the key under which the saved route of a service's address is stored.
@@ -258,50 +276,57 @@ impl Probes {
     }
 
     /// Whether this address of a service, or this path, has ever responded to this node.
-    fn has_answered(&self, name: &str, address: Option<IpAddr>) -> bool {
-        match address {
-            Some(ip) => self.memory.best_route(&self.route_key(name, ip)).is_some(),
-            None => self.memory.path_location(name).is_some(),
+    fn has_answered(&self, name: &str, target: Target) -> bool {
+        // A route or a location is saved only after a successful probe.
+        match target {
+            Target::ServiceAddress(ip) => {
+                self.memory.best_route(&self.route_key(name, ip)).is_some()
+            }
+            Target::Path => self.memory.path_location(name).is_some(),
         }
     }
 
     /// Builds one report for each service and path.
-    fn build_reports(&self, pings_are_up: bool) -> Vec<ProbeReport> {
-        let report = |entry: &Entry| {
-            let workers = entry.workers.iter();
-            let all: Vec<ProbeReport> = workers
-                .map(|(address, worker)| {
-                    self.build_report(&entry.name, *address, worker, pings_are_up)
-                })
+    fn build_reports(&self, on_stall: OnStall) -> Vec<ProbeReport> {
+        let mut reports = Vec::with_capacity(self.entries.len());
+        for Entry { name, workers } in &self.entries {
+            let worker_reports = workers
+                .iter()
+                .map(|(&target, worker)| self.worker_report(name, target, worker, on_stall))
                 .collect();
-            self.merge_reports(&entry.name, &all)
-        };
-        self.entries.iter().map(report).collect()
+            let mut report = match representative_report(worker_reports) {
+                Some(report) => report,
+                None => self.unresolved_report(name),
+            };
+            report.storage = self.lost_storage_entries(name);
+            reports.push(report);
+        }
+        reports
     }
 
     /// Builds the report for one service address or one path.
-    fn build_report(
+    fn worker_report(
         &self,
         name: &str,
-        address: Option<IpAddr>,
+        target: Target,
         worker: &io::Result<Worker>,
-        pings_are_up: bool,
+        on_stall: OnStall,
     ) -> ProbeReport {
-        let has_answered = self.has_answered(name, address);
+        let address = match target {
+            Target::ServiceAddress(ip) => Some(ip),
+            Target::Path => None,
+        };
+        let has_answered = self.has_answered(name, target);
         let progress = worker.as_ref().map(Worker::progress).unwrap_or_default();
         let outcome = match worker {
             Err(error) => Some(Outcome::unknown(
                 FailReason::SystemError,
                 &format!("failed to start a thread: {error}"),
             )),
-            // A stalled connection counts as a failure only if the pings also fail. While pings succeed, wait for the
-            // full timeout, because an overloaded server also ignores connection requests.
-            Ok(_) if progress.is_stalled && !pings_are_up => Some(Outcome::failed(
-                GatewayStatus::Silent,
-                NO_CONNECTION,
-                has_answered,
-            )),
-            Ok(_) => progress.last,
+            Ok(_) if progress.is_stalled && on_stall == OnStall::ReportFailure => Some(
+                Outcome::failed(GatewayStatus::Silent, NO_CONNECTION, has_answered),
+            ),
+            Ok(_) => progress.last_outcome,
         };
         let is_pending = outcome.is_none();
         let outcome = outcome.unwrap_or(Outcome::unknown(FailReason::NoQuorum, "no result yet"));
@@ -316,9 +341,9 @@ impl Probes {
             is_pending,
             is_local: outcome.is_local,
             is_reached: progress
-                .contact
+                .reached_server_at
                 .is_some_and(|at| self.is_since_ping_loss(at)),
-            is_unused: self.unused.contains(name),
+            is_unused: self.unused_services.contains(name),
             storage: Vec::new(),
         }
     }
@@ -326,23 +351,6 @@ impl Probes {
     /// Whether `at` is no earlier than the time at which the pings started failing. True if they are not failing.
     fn is_since_ping_loss(&self, at: Instant) -> bool {
         self.pings_lost_at.is_none_or(|lost_at| at >= lost_at)
-    }
-
-    /// Merges the reports of a service's addresses into one. Uses the same rule as for a gateway with several
-    /// addresses.
-    fn merge_reports(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
-        let mut addresses = addresses.to_vec();
-        // `judge::speaker` picks the address whose result represents the service, and takes the first of equally good
-        // ones. Sort the addresses so that it prefers one that was reached over the network, and then a remote one.
-        addresses.sort_by_key(|report| (!report.is_reached, report.is_local));
-        let results: Vec<GatewayVerdict> = addresses.iter().map(|report| report.result).collect();
-        let representative = judge::speaker(&results);
-        let chosen = addresses
-            .into_iter()
-            .find(|report| Some(&report.result) == representative);
-        let mut report = chosen.unwrap_or_else(|| self.unresolved_report(name));
-        report.storage = self.lost_storage_entries(name);
-        report
     }
 
     /// Returns the report for a service whose host name has no known address.
@@ -358,7 +366,7 @@ impl Probes {
             is_pending: false,
             is_local: false,
             is_reached: false,
-            is_unused: self.unused.contains(name),
+            is_unused: self.unused_services.contains(name),
             storage: Vec::new(),
         }
     }
@@ -397,8 +405,20 @@ impl Probes {
     }
 }
 
+/// Picks the report that stands for a service with several addresses, by the same rule as for a pinged gateway. Returns
+/// `None` if there are no reports.
+fn representative_report(mut reports: Vec<ProbeReport>) -> Option<ProbeReport> {
+    // `judge::speaker` picks the best result, and the first of equally good ones. So put first the addresses that were
+    // reached over the network, and then the remote ones (false sorts before true).
+    reports.sort_by_key(|report| (!report.is_reached, report.is_local));
+    let results: Vec<GatewayVerdict> = reports.iter().map(|report| report.result).collect();
+    let best = judge::speaker(&results)?;
+    reports.into_iter().find(|report| report.result == *best)
+}
+
+/// Whether the target has answered before, and its latest probe failed.
 fn is_lost(progress: &Progress) -> bool {
-    progress.last.as_ref().is_some_and(Outcome::is_lost)
+    progress.last_outcome.as_ref().is_some_and(Outcome::is_lost)
 }
 
 /// The port in a service's canonical name.

@@ -10,7 +10,7 @@ use ha_model::{FailReason, GatewayStatus};
 use ha_support::clock;
 
 use super::verdict::Outcome;
-use super::worker::Attempt;
+use super::worker::SharedProgress;
 use crate::pollsters::storage::io_probe::{self, ReadResult};
 use crate::pollsters::storage_memory::{PathLocation, SharedMemory};
 
@@ -21,53 +21,60 @@ const NFS_DELAY_MAX: Duration = Duration::from_secs(300);
 /// One file or block device.
 pub(super) struct PathProbe {
     pub(super) path: PathBuf,
-    /// The probe's canonical name.
+    /// The probe's name, under which the path's location is saved.
     pub(super) name: String,
     pub(super) timeout: Duration,
+    /// The agent's saved state, which survives restarts.
     pub(super) memory: SharedMemory,
-    /// Since when every read has timed out.
+    /// When the current series of timed-out reads began. `None` if the last read did not time out.
     pub(super) hung_since: Option<Instant>,
 }
 
 impl PathProbe {
-    /// Reads the path once, and tells `attempt` whether the read reached a remote server.
-    pub(super) fn run(&mut self, attempt: &Attempt) -> Outcome {
+    /// Reads the path once, and records in `progress` whether the read reached a remote server.
+    pub(super) fn run(&mut self, progress: &SharedProgress) -> Outcome {
         let last_location = self.memory.path_location(&self.name);
-        let has_answered_before = last_location.is_some();
+        let was_read_before = last_location.is_some();
         let result = io_probe::read(&self.path, self.timeout);
         if !matches!(result, ReadResult::TimedOut) {
             self.hung_since = None;
         }
 
         let outcome = match &result {
+            ReadResult::Done(_, location) if is_unmounted(last_location.as_ref(), location) => {
+                Outcome::unknown(FailReason::PathChanged, "its file system is not mounted")
+            }
             ReadResult::Done(took, location) => {
-                if is_unmounted(last_location.as_ref(), location) {
-                    Outcome::unknown(FailReason::PathChanged, "its file system is not mounted")
-                } else {
-                    self.memory.path_was_read(&self.name, location);
-                    Outcome::up(*took, location.is_local())
-                }
+                self.memory.record_path_location(&self.name, location);
+                Outcome::up(*took, location.is_local())
             }
-            ReadResult::TimedOut => {
-                let now = clock::now();
-                let hung_since = *self.hung_since.get_or_insert(now);
-                if self.may_be_in_grace_period(last_location.as_ref(), now - hung_since) {
-                    let error =
-                        "the NFS server answers, but delays the read, as in its grace period";
-                    Outcome::unknown(FailReason::SystemError, error)
-                } else {
-                    Outcome::failed(GatewayStatus::Silent, "read timed out", has_answered_before)
-                }
-            }
+            ReadResult::TimedOut => self.handle_timeout(last_location.as_ref()),
             ReadResult::IoError(error) => {
-                Outcome::failed(GatewayStatus::Unreachable, error, has_answered_before)
+                Outcome::failed(GatewayStatus::Unreachable, error, was_read_before)
             }
             ReadResult::Inconclusive(error) => Outcome::unknown(FailReason::SystemError, error),
         };
 
         // Only a successful read from remote storage shows that the network works.
-        attempt.reached(outcome.error.is_none() && !outcome.is_local);
+        let has_succeeded = outcome.error.is_none();
+        if has_succeeded && !outcome.is_local {
+            progress.record_server_reached();
+        } else {
+            progress.record_server_not_reached();
+        }
         outcome
+    }
+
+    /// Records a timed-out read. It counts as a failure, unless an NFS server's grace period may explain it.
+    fn handle_timeout(&mut self, last_location: Option<&PathLocation>) -> Outcome {
+        let now = clock::now();
+        let hung_since = *self.hung_since.get_or_insert(now);
+        if self.may_be_in_grace_period(last_location, now - hung_since) {
+            let error = "the NFS server answers, but delays the read, as in its grace period";
+            return Outcome::unknown(FailReason::SystemError, error);
+        }
+        let was_read_before = last_location.is_some();
+        Outcome::failed(GatewayStatus::Silent, "read timed out", was_read_before)
     }
 
     /// Whether a read that has just timed out may be waiting only for an NFS server's grace period.
@@ -84,8 +91,13 @@ impl PathProbe {
     }
 }
 
-/// Whether a read succeeded only on the local directory below a mount point, because the file system that held the path
-/// before has been unmounted.
+/// Whether the file system that held the path before has been unmounted. For example, after an NFS share is unmounted
+/// from `/mnt/data`, the path `/mnt/data/probe` leads to the root file system, and reading it says nothing about the
+/// share.
 fn is_unmounted(previous: Option<&PathLocation>, current: &PathLocation) -> bool {
-    current.is_local() && previous.is_some_and(|previous| previous.hid(current))
+    let Some(previous) = previous else {
+        return false;
+    };
+    let has_left_its_mount = !previous.is_local() || previous.mount_point != current.mount_point;
+    current.is_local() && has_left_its_mount
 }

@@ -17,9 +17,9 @@ use ha_support::clock;
 use nix::errno::Errno;
 use socket2::{Domain, Socket, Type};
 
-use super::connect::{NEXT_PORT_AFTER, Requests, is_readable};
+use super::connect::{NEXT_PORT_AFTER, Requests, wait_until_readable};
 use super::verdict::Outcome;
-use super::worker::Attempt;
+use super::worker::SharedProgress;
 use crate::pollsters::ping::path::{Directness, PathState, Route};
 use crate::pollsters::ping::routes::{Routes, subnet_of};
 use crate::pollsters::ping::socket::random;
@@ -31,6 +31,8 @@ use crate::pollsters::storage_memory::{BestRoute, Compared, SharedMemory};
 const STALLED_AFTER: Duration = Duration::from_millis(1300);
 /// How long to wait for the response to a logout, which does not affect the result.
 const LOGOUT_TIMEOUT: Duration = Duration::from_millis(200);
+/// The size of one read from the socket.
+const CHUNK_BYTES: usize = 1024;
 
 /// The error of an unanswered connection request.
 pub(super) const NO_CONNECTION: &str = "connection timed out";
@@ -44,10 +46,11 @@ pub(super) struct ServiceProbe {
     pub(super) address: SocketAddr,
     /// The port to try if that of `address` accepts no connection.
     pub(super) other_port: Option<u16>,
-    /// The key of this address among the saved routes.
-    pub(super) key: String,
+    /// The key under which `memory` holds the best route to this address.
+    pub(super) route_key: String,
     pub(super) timeout: Duration,
     pub(super) settings: ComputeSettings,
+    /// The agent's saved state, which survives restarts.
     pub(super) memory: SharedMemory,
 }
 
@@ -58,15 +61,17 @@ struct ChosenRoute<'a> {
     route: Route,
     /// Whether the service runs on this node.
     is_local: bool,
-    /// How the route compares with the best route. `None` if the service is local or has never answered.
+    /// How the route compares with the best route: `Around` is a detour, and `Changed` a different route that cannot be
+    /// ranked. `None` if the service is local or has never answered.
     compared: Option<Compared>,
 }
 
 impl ChosenRoute<'_> {
     /// Whether a response over this route shows that the usual network works.
     fn crosses_usual_network(&self) -> bool {
-        let is_detour = matches!(self.compared, Some(Compared::Around | Compared::Changed));
-        !self.is_local && !is_detour
+        let has_left_best_route =
+            matches!(self.compared, Some(Compared::Around | Compared::Changed));
+        !self.is_local && !has_left_best_route
     }
 }
 
@@ -89,6 +94,14 @@ const NO_REPLY: Failure = Failure::Remote(GatewayStatus::Silent, "connected, but
 const CLOSED: Failure = Failure::Remote(GatewayStatus::Unreachable, "closed without a reply");
 const TIMED_OUT: Failure = Failure::Remote(GatewayStatus::Silent, NO_CONNECTION);
 const PROHIBITED: Failure = Failure::Remote(GatewayStatus::Prohibited, "connection prohibited");
+const INVALID_REPLY: Failure = Failure::Remote(
+    GatewayStatus::Unreachable,
+    "invalid reply for this protocol",
+);
+const ONLY_BY_DETOUR: Failure = Failure::Remote(
+    GatewayStatus::CameAround,
+    "responds only through another network",
+);
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
@@ -107,12 +120,12 @@ impl From<io::Error> for Failure {
 }
 
 impl ServiceProbe {
-    /// Runs the probe once, and reports its progress to `attempt`. The timeout applies separately to connecting and to
-    /// waiting for the reply.
-    pub(super) fn run(&self, attempt: &Attempt) -> Outcome {
-        let best = self.memory.best_route(&self.key);
+    /// Runs the probe once, and records early findings in `progress`. The timeout applies separately to connecting and
+    /// to waiting for the reply.
+    pub(super) fn run(&self, progress: &SharedProgress) -> Outcome {
+        let best = self.memory.best_route(&self.route_key);
         let has_answered_before = best.is_some();
-        match self.probe(attempt, best) {
+        match self.probe(progress, best) {
             Ok(outcome) => outcome,
             Err(Failure::Remote(status, error)) => {
                 Outcome::failed(status, error, has_answered_before)
@@ -125,80 +138,80 @@ impl ServiceProbe {
 
     /// Connects to the service, exchanges one request, and judges the result by its route. Saves the route if it is
     /// more direct than `best`.
-    fn probe(&self, attempt: &Attempt, best: Option<BestRoute>) -> Result<Outcome, Failure> {
-        let chosen = self.choose_route(attempt, best)?;
+    fn probe(
+        &self,
+        progress: &SharedProgress,
+        best: Option<BestRoute>,
+    ) -> Result<Outcome, Failure> {
+        let chosen = if self.runs_on_this_node()? {
+            self.local_route()
+        } else {
+            self.remote_route(best)
+                .inspect_err(|_| progress.record_server_not_reached())?
+        };
 
         let started = clock::now();
-        let connection = self.connect(chosen.interface, attempt);
+        let connection = self.connect(chosen.interface, progress);
         let has_server_responded = match &connection {
             Ok(_) => true,
             Err(failure) => failure.is_refusal(),
         };
         // Reaching the server can override failed pings, so it must show that the usual network works.
-        attempt.reached(has_server_responded && chosen.crosses_usual_network());
+        if has_server_responded && chosen.crosses_usual_network() {
+            progress.record_server_reached();
+        } else {
+            progress.record_server_not_reached();
+        }
         let reply = connection.and_then(|socket| self.exchange(&socket, started));
 
-        let goes_through_another_network = chosen.compared == Some(Compared::Around);
-        let rtt = match reply {
-            Ok(rtt) => rtt,
-            // The kernel takes such a route only if the link of the best route is down.
-            Err(Failure::Remote(..)) if goes_through_another_network => return Err(NO_ROUTE),
-            Err(failure) => return Err(failure),
-        };
-        // A reply counts only if its route is as good as the best one.
-        if goes_through_another_network {
-            let error = "responds only through another network";
-            return Err(Failure::Remote(GatewayStatus::CameAround, error));
+        match (reply, chosen.compared) {
+            // The kernel takes a detour only if the link of the best route is down, so report that as the cause.
+            (Err(Failure::Remote(..)), Some(Compared::Around)) => Err(NO_ROUTE),
+            (Err(failure), _) => Err(failure),
+            // A reply counts only if its route is as good as the best one.
+            (Ok(_), Some(Compared::Around)) => Err(ONLY_BY_DETOUR),
+            (Ok(_), Some(Compared::Changed)) => {
+                let error = "responds over another route than before";
+                Ok(Outcome::unknown(FailReason::PathChanged, error))
+            }
+            (Ok(rtt), Some(Compared::Better | Compared::Same) | None) => {
+                if best.is_none() || chosen.compared == Some(Compared::Better) {
+                    self.save_best_route(chosen.route);
+                }
+                Ok(Outcome::up(rtt, chosen.is_local))
+            }
         }
-        if chosen.compared == Some(Compared::Changed) {
-            let error = "responds over another route than before";
-            return Ok(Outcome::unknown(FailReason::PathChanged, error));
-        }
-
-        if best.is_none() || chosen.compared == Some(Compared::Better) {
-            self.save_best_route(chosen.route);
-        }
-        Ok(Outcome::up(rtt, chosen.is_local))
     }
 
-    /// Chooses the route and compares it with `best`. If none is usable, tells `attempt` that the server was not
-    /// reached.
-    fn choose_route(
-        &self,
-        attempt: &Attempt,
-        best: Option<BestRoute>,
-    ) -> Result<ChosenRoute<'_>, Failure> {
+    /// Whether the service's address is one of this node's own. A loopback address counts as remote.
+    fn runs_on_this_node(&self) -> io::Result<bool> {
         let ip = self.address.ip();
-        let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
-        if is_local {
-            // There is no route to check. Use the least direct route type: if the address is a virtual IP that later
-            // moves to another host, the real route will then not look like a detour.
-            let route = Route {
+        Ok(!ip.is_loopback() && Routes::open()?.is_ours(ip)?)
+    }
+
+    /// Returns a placeholder route for a service on this node. It has the least direct route type: if the address is a
+    /// virtual IP that later moves to another host, the real route will then not look like a detour.
+    fn local_route(&self) -> ChosenRoute<'_> {
+        ChosenRoute {
+            interface: None,
+            route: Route {
                 directness: Directness::DefaultRoute,
-                from: ip,
-            };
-            return Ok(ChosenRoute {
-                interface: None,
-                route,
-                is_local,
-                compared: None,
-            });
+                from: self.address.ip(),
+            },
+            is_local: true,
+            compared: None,
         }
-        match self.find_usable_route() {
-            Ok((interface, route)) => {
-                let compared = best.map(|best| best.compare(&route));
-                Ok(ChosenRoute {
-                    interface,
-                    route,
-                    is_local,
-                    compared,
-                })
-            }
-            Err(failure) => {
-                attempt.reached(false);
-                Err(failure)
-            }
-        }
+    }
+
+    /// Chooses the route to a service on another host, and compares it with `best`.
+    fn remote_route(&self, best: Option<BestRoute>) -> Result<ChosenRoute<'_>, Failure> {
+        let (interface, route) = self.find_usable_route()?;
+        Ok(ChosenRoute {
+            interface,
+            route,
+            is_local: false,
+            compared: best.map(|best| best.compare(&route)),
+        })
     }
 
     fn save_best_route(&self, route: Route) {
@@ -206,7 +219,7 @@ impl ServiceProbe {
             directness: route.directness,
             subnet: subnet_of(route.from),
         };
-        self.memory.answered(self.key.clone(), best);
+        self.memory.answered(self.route_key.clone(), best);
     }
 
     /// Returns the interface to bind to and the route to use. If `storage_interface` no longer has a route to the
@@ -232,8 +245,12 @@ impl ServiceProbe {
         Ok((None, route))
     }
 
-    /// Connects to the service. If that takes longer than [`STALLED_AFTER`], marks `attempt` as stalled.
-    fn connect(&self, interface: Option<&str>, attempt: &Attempt) -> Result<Socket, Failure> {
+    /// Connects to the service. If that takes longer than [`STALLED_AFTER`], records a stall in `progress`.
+    fn connect(
+        &self,
+        interface: Option<&str>,
+        progress: &SharedProgress,
+    ) -> Result<Socket, Failure> {
         let mut requests = Requests::default();
         let first_request = self.start_connecting(interface, self.address.port())?;
         requests.pending.push(first_request);
@@ -242,7 +259,7 @@ impl ServiceProbe {
         // If the service has a second possible port, give the first port `NEXT_PORT_AFTER` to accept the connection.
         // After that, try both at once and use whichever connects first.
         if let Some(port) = self.other_port {
-            if let Some(socket) = requests.wait(started + NEXT_PORT_AFTER)? {
+            if let Some(socket) = requests.wait_for_connection(started + NEXT_PORT_AFTER)? {
                 return Ok(socket);
             }
             let second_request = self.start_connecting(interface, port)?;
@@ -252,12 +269,12 @@ impl ServiceProbe {
             started = started.max(clock::now() - NEXT_PORT_AFTER);
         }
 
-        if let Some(socket) = requests.wait(started + STALLED_AFTER)? {
+        if let Some(socket) = requests.wait_for_connection(started + STALLED_AFTER)? {
             return Ok(socket);
         }
         if !requests.pending.is_empty() {
-            attempt.stalled();
-            if let Some(socket) = requests.wait(started + self.timeout)? {
+            progress.record_stall();
+            if let Some(socket) = requests.wait_for_connection(started + self.timeout)? {
                 return Ok(socket);
             }
         }
@@ -294,39 +311,53 @@ impl ServiceProbe {
         let Some(protocol) = self.protocol else {
             return Ok(clock::now() - started);
         };
-        // The token identifies the request in the reply. It has only 31 random bits, because iSCSI uses it as the task
-        // tag and reserves the tag with all 32 bits set.
+        // The token identifies the request in the reply. It has only 31 of the 64 random bits, because iSCSI uses it as
+        // the task tag and reserves the tag with all 32 bits set.
         let token = u32::try_from(random() >> 33).unwrap_or_default();
         socket.write_all(&protocol.request(token))?;
+
         let deadline = clock::now() + self.timeout;
         let mut received = Vec::new();
-        let mut chunk = [0; 1024];
-        let logout = loop {
+        loop {
             match protocol.reply(token, &received) {
-                Reply::Valid { logout } => break logout,
-                Reply::Invalid => {
-                    let error = "invalid reply for this protocol";
-                    return Err(Failure::Remote(GatewayStatus::Unreachable, error));
+                Reply::Incomplete => receive_more(socket, &mut received, deadline)?,
+                Reply::Invalid => return Err(INVALID_REPLY),
+                Reply::Valid { logout } => {
+                    let replied_at = clock::now();
+                    if let Some(request) = logout {
+                        log_out(socket, &request, replied_at + LOGOUT_TIMEOUT);
+                    }
+                    return Ok(replied_at - started);
                 }
-                Reply::Incomplete => {}
             }
-            if !is_readable(socket, deadline)? {
-                return Err(NO_REPLY);
-            }
-            match socket.read(&mut chunk)? {
-                0 => return Err(CLOSED),
-                count => received.extend(chunk.iter().take(count)),
-            }
-        };
-        let now = clock::now();
-        // Log out, because iSCSI targets write a log message for each session that ends without a logout.
-        if let Some(logout) = logout
-            && socket.write_all(&logout).is_ok()
-        {
-            let _ = is_readable(socket, now + LOGOUT_TIMEOUT);
-            let _ = socket.read(&mut chunk);
         }
-        Ok(now - started)
+    }
+}
+
+/// Waits for the next bytes from the server, and appends them to `received`.
+fn receive_more(
+    mut socket: &Socket,
+    received: &mut Vec<u8>,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    if !wait_until_readable(socket, deadline)? {
+        return Err(NO_REPLY);
+    }
+    let mut chunk = [0; CHUNK_BYTES];
+    let count = socket.read(&mut chunk)?;
+    if count == 0 {
+        return Err(CLOSED);
+    }
+    received.extend(chunk.iter().take(count));
+    Ok(())
+}
+
+/// Ends an iSCSI session, because targets write a log message for each session that ends without a logout. Errors are
+/// ignored, since the probe has already succeeded.
+fn log_out(mut socket: &Socket, request: &[u8], deadline: Instant) {
+    if socket.write_all(request).is_ok() {
+        let _ = wait_until_readable(socket, deadline);
+        let _ = socket.read(&mut [0; CHUNK_BYTES]);
     }
 }
 

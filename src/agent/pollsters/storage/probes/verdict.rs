@@ -18,6 +18,7 @@ use crate::pollsters::storage::judge::{self, GatewayVerdict};
 /// The result of one probe attempt. A failure counts as a loss only if the target has answered before.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Outcome {
+    /// `Ok` if the target is known to be up or lost, and otherwise the reason why its state is unknown.
     pub(super) verdict: PingVerdict,
     /// The error message, which is more specific than the status or reason.
     pub(super) error: Option<String>,
@@ -73,8 +74,9 @@ impl Outcome {
 /// A configured service or path after a round.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ProbeReport {
-    /// The probe's canonical name.
+    /// The probe's name, such as `nfs://10.0.0.5:2049` or `path:/mnt/data/probe`.
     pub(crate) name: String,
+    /// The latest result, in the same form as that of a pinged gateway.
     pub(crate) result: GatewayVerdict,
     /// The error message, which is more specific than the status or reason.
     pub(crate) error: Option<String>,
@@ -119,7 +121,7 @@ impl ProbeReport {
     }
 }
 
-/// A conclusive `storage_connectivity`.
+/// The verdict on the node's storage, which is published as `storage_connectivity`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Storage {
     Reachable,
@@ -127,54 +129,47 @@ pub(crate) enum Storage {
     Lost(BTreeSet<String>),
 }
 
-/// Returns the storage verdict of a round. `pings` is the verdict of the gateway pings alone.
+/// Returns the storage verdict of a round. `pings` is the verdict of the gateway pings alone: whether enough gateways
+/// answered, or the reason why that is unknown.
 pub(crate) fn combine(
     pings: Result<bool, FailReason>,
     probes: &[ProbeReport],
     quorum: Quorum,
 ) -> Result<Storage, FailReason> {
     let probes: Vec<&ProbeReport> = probes.iter().filter(|probe| probe.is_relevant()).collect();
-    let mut backends: BTreeMap<&str, Vec<&ProbeReport>> = BTreeMap::new();
-    for &probe in &probes {
-        let members = backends.entry(backend(&probe.name)).or_default();
-        members.push(probe);
-    }
     let pings_failed = pings == Ok(false);
 
     // One lost backend makes storage lost, whatever else responds.
-    backends.retain(|_, members| is_backend_lost(members, quorum));
-    if !backends.is_empty() {
-        let mut lost: BTreeSet<String> = backends
-            .values()
-            .flatten()
-            .filter(|probe| probe.is_lost())
-            .flat_map(|probe| probe.storage.clone())
-            .collect();
-        // The whole network is unreachable, so also report all storage that has no probe of its own as lost.
-        if pings_failed && !probes.iter().any(|probe| probe.is_reached) {
+    if let Some(mut lost) = storage_of_lost_backends(&probes, quorum) {
+        let is_whole_network_down = pings_failed && !probes.iter().any(|probe| probe.is_reached);
+        if is_whole_network_down {
+            // Storage that has no probe of its own is then lost too.
             lost.insert(ANY_STORAGE.to_owned());
         }
         return Ok(Storage::Lost(lost));
     }
 
-    // Failed pings are overridden only by a recent reply from another machine.
+    // Failed pings are overridden only by a recent reply from another machine, which points to an ICMP filter.
     let has_recent_reply = probes.iter().any(|probe| probe.is_up() && probe.is_reached);
     if pings_failed && !has_recent_reply {
         return Ok(Storage::Lost(BTreeSet::new()));
     }
 
-    // Give no verdict while the first probe is pending, so that a restart or reload during an outage does not
-    // report a recovery.
-    if probes
+    // Give no verdict until each known target has been probed once, so that a restart or reload during an outage does
+    // not report a recovery.
+    let awaits_first_result = probes
         .iter()
-        .any(|probe| probe.is_pending && probe.result.has_answered)
-    {
+        .any(|probe| probe.is_pending && probe.result.has_answered);
+    if awaits_first_result {
         return Err(FailReason::NoQuorum);
     }
 
+    let is_any_probe_up = probes.iter().any(|probe| probe.is_up());
     match pings {
+        // The pings succeeded, or a recent reply has overridden their failure.
         Ok(_) => Ok(Storage::Reachable),
-        Err(_) if probes.iter().any(|probe| probe.is_up()) => Ok(Storage::Reachable),
+        Err(_) if is_any_probe_up => Ok(Storage::Reachable),
+        // No gateway is configured for pings, so only the probes can explain the missing verdict.
         Err(FailReason::NotConfigured) if !probes.is_empty() => {
             Err(judge::why_no_verdict(&results_of(&probes)))
         }
@@ -182,30 +177,51 @@ pub(crate) fn combine(
     }
 }
 
-/// Returns whether too few servers of a storage backend respond for its quorum. A server on this node, such as a Ceph
-/// monitor on a converged host, counts towards the quorum but cannot satisfy it alone.
-///
-/// If some servers are in use, only those count, so that an unused server can neither cause nor hide a loss. If all are
-/// unused, they may belong to several clusters, for which a common quorum makes no sense. One reply is then enough.
+/// Returns the `lost_storage` entries of the failed probes in all lost backends, or `None` if no backend is lost.
+fn storage_of_lost_backends(probes: &[&ProbeReport], quorum: Quorum) -> Option<BTreeSet<String>> {
+    let mut backends: BTreeMap<&str, Vec<&ProbeReport>> = BTreeMap::new();
+    for &probe in probes {
+        let members = backends.entry(backend(&probe.name)).or_default();
+        members.push(probe);
+    }
+    backends.retain(|_, members| is_backend_lost(members, quorum));
+    if backends.is_empty() {
+        return None;
+    }
+    let lost_probes = backends.values().flatten().filter(|probe| probe.is_lost());
+    Some(
+        lost_probes
+            .flat_map(|probe| probe.storage.clone())
+            .collect(),
+    )
+}
+
+/// Returns whether too few servers of a storage backend respond.
 fn is_backend_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
     let used: Vec<&ProbeReport> = members
         .iter()
         .copied()
         .filter(|probe| !probe.is_unused)
         .collect();
-    let (members, quorum) = if used.is_empty() {
+    let (counted, quorum) = if used.is_empty() {
+        // Unused servers may belong to several clusters, for which a common quorum makes no sense. One reply is enough.
         (members, Quorum::Any)
     } else {
+        // An unused server must neither cause nor hide a loss.
         (used.as_slice(), quorum)
     };
-    let remote: Vec<&ProbeReport> = members
+
+    // A server on this node, such as a Ceph monitor on a converged host, counts towards the quorum. But it still
+    // answers when the network is down, so storage is also lost if all remote servers are.
+    let remote: Vec<&ProbeReport> = counted
         .iter()
         .copied()
         .filter(|probe| !probe.is_local)
         .collect();
-    misses_quorum(members, quorum.among(members.len())) || misses_quorum(&remote, Quorum::Any)
+    misses_quorum(counted, quorum.among(counted.len())) || misses_quorum(&remote, Quorum::Any)
 }
 
+/// Whether so many targets are lost that the quorum cannot be met. False if that is still unknown.
 fn misses_quorum(probes: &[&ProbeReport], quorum: Quorum) -> bool {
     judge::storage(&results_of(probes), quorum) == Some(false)
 }
