@@ -63,7 +63,7 @@ impl GuestProblems {
     fn on_host(state: &State, name: &str) -> GuestProblems {
         let crashes_here = state.new_crashes().filter(|crash| crash.host == name);
         GuestProblems {
-            duplicates: state.duplicates.on(name),
+            duplicates: state.duplicates.on_host(name),
             new_crashes: crashes_here.cloned().collect(),
         }
     }
@@ -140,7 +140,7 @@ pub(super) fn run(
     if host_exists && is_memory_needed {
         state.host_memories.insert(name.to_owned(), memory);
     } else if host_exists && case.record.has_work() {
-        state.unfinished.push(name.to_owned());
+        state.hosts_with_work.push(name.to_owned());
     }
 
     // Store what has changed, and have the report commit it.
@@ -328,7 +328,7 @@ fn has_unfinished_work(turn: &Turn<'_>) -> bool {
     let record = &turn.case.record;
     let has_stored_work = record.has_work() || record.is_abandoned;
     // The agent has just missed a heartbeat, or has yet to list its guests after a reboot.
-    let awaits_agent = turn.case.host.is_late() || memory.observed.booted_at().is_some();
+    let awaits_agent = turn.case.host.is_late() || memory.observed.new_boot_seen_at().is_some();
     let is_checking_for_command = memory.explain_checks.are_running()
         || memory.drill_checks.are_running()
         || memory.drain_checks.are_running();

@@ -13,8 +13,12 @@
 //!  stop
 //! ```
 //!
-//! Each incident has a ledger, and each host has one of its own for guests that have crashed. The second half of this
-//! file chooses what the next survey must read, which follows from the ledgers.
+//! `running` and `start` both mean that the guest should run; with `start`, it is down and the decider has to start it.
+//! `off` and `stop` both mean that it should not; with `stop`, the decider has to stop it after its evacuation. To
+//! *fence* a host is to power it off, or to cut it off from its storage.
+//!
+//! Each incident has a ledger, and each host has one of its own for guests that have crashed. [`poll_survey`] chooses
+//! what the next survey must read, which follows from the ledgers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -124,23 +128,32 @@ fn update_goal(
         .entry(server.id.clone())
         .or_insert(Entry::new(first_goal, now));
 
-    // After that, only its owner changes whether it should run. An instance that is in use normally shows that its
-    // owner has started it. But Nova's evacuation starts a guest too, so once the decider has requested one, only a
-    // start that is in progress counts.
+    // After that, only its owner changes whether it should run.
     let is_here = host_instances.is_here(server);
     let instance = incident.instances.get(&server.id);
     let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
-    let is_started_by_owner = if was_move_requested {
-        is_here && server.is_starting()
-    } else {
-        is_here && (server.is_starting() || host_instances.is_in_use(server))
-    };
+    let is_started_by_owner =
+        is_here && has_owner_started(server, host_instances, was_move_requested);
     match entry.goal {
         Goal::Off | Goal::Stop if is_started_by_owner => entry.set(goal_if_wanted, now),
+        // The evacuation is still under way, and may start this guest although it should be off.
         Goal::Off if was_move_requested && is_here => entry.note_evacuation(server, now),
         Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
         _ => {}
     }
+}
+
+/// Whether the owner has started an instance that was off.
+fn has_owner_started(
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    was_move_requested: bool,
+) -> bool {
+    if server.is_starting() {
+        return true;
+    }
+    // Nova's evacuation starts a guest too. So a guest in use proves nothing once the decider has requested one.
+    !was_move_requested && host_instances.is_in_use(server)
 }
 
 /// Whether Nova has the instance on another host and the guest runs there, so that fencing this host would not take it
@@ -161,27 +174,25 @@ fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'
 }
 
 /// Gives the goal `start` to the guests that a reboot of the host has stopped.
-///
-/// A fence and the power-on after it look like a reboot too, but by then the incident has dealt with many of the
-/// guests. For example, one that was evacuated must not be started again. So after a fence, a guest keeps its goal if
-/// it has moved. If the boot that ended is the one in which the host failed, the goals `done`, `off` and `stop` are
-/// kept too.
 pub(crate) fn record_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTime) {
     let is_fenced = incident.fenced_at.is_some();
-    // The incident set its goals after the boot in which the host failed, so they overrule what ran in that boot. If a
-    // later boot has ended, the list of guests that it has stopped is the newer information.
-    let ended_boot_is_failed_one =
+    // Goals that the incident set after the failure are newer than the list of what ran before it. If the host has
+    // booted again since, that list is the newer information.
+    let are_goals_newer_than_list =
         incident.phase != Phase::Releasing && reboot.ended_boot == incident.boot_id;
     for id in reboot.stopped {
-        let has_newer_goal = ended_boot_is_failed_one
-            && matches!(
+        // A fence and the power-on after it look like a reboot too, but by then the incident has dealt with many of the
+        // guests. For example, one that was evacuated must not be started again.
+        if is_fenced {
+            let needs_no_start = matches!(
                 incident.goal(&id),
                 Some(Goal::Done | Goal::Off | Goal::Stop)
             );
-        let keeps_its_goal = is_fenced && (has_newer_goal || incident.has_moved(&id));
-        if !keeps_its_goal {
-            incident.ledger.insert(id, Entry::new(Goal::Start, now));
+            if incident.has_moved(&id) || (needs_no_start && are_goals_newer_than_list) {
+                continue;
+            }
         }
+        incident.ledger.insert(id, Entry::new(Goal::Start, now));
     }
 }
 
@@ -242,7 +253,7 @@ impl Entry {
 /// one that should run, Nova's action history is read too (`ids_for_history`).
 pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
     let mut ids_to_look_up: BTreeSet<&String> =
-        open_entries(turn, incident).map(|(id, _)| id).collect();
+        unfinished_entries(turn, incident).map(|(id, _)| id).collect();
     let mut ids_for_history = BTreeSet::new();
     if let Some(incident) = incident {
         let unsettled = incident
@@ -250,14 +261,14 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
             .iter()
             .filter(|(_, instance)| !instance.is_settled());
         ids_to_look_up.extend(unsettled.map(|(id, _)| id));
-        // The guests that already run on their new hosts are read only as part of the review.
+        // The guests that already run on their new hosts take turns, so remove them all and add this survey's batch.
         ids_to_look_up.retain(|id| {
             !incident
                 .instances
                 .get(*id)
                 .is_some_and(Instance::runs_on_new_host)
         });
-        ids_to_look_up.extend(instances_to_review(turn, incident));
+        ids_to_look_up.extend(next_review_batch(turn, incident));
         ids_for_history.extend(evacuations_needing_history(turn, incident));
     }
 
@@ -265,7 +276,7 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
         ids_to_look_up.extend(untracked_instances(turn, incident, host_instances));
         // A stopped instance may have been stopped by its owner, or by Nova when it found the guest down. Only the
         // action history shows which. The guest is not started until that is known, so ask at once.
-        for (id, entry) in open_entries(turn, incident) {
+        for (id, entry) in unfinished_entries(turn, incident) {
             if let Some(server) = host_instances.server(id)
                 && server.is_stopped_or_stopping()
             {
@@ -283,7 +294,7 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
 }
 
 /// The entries of the incident's ledger and of the host's own whose guest should run, or has to be stopped.
-fn open_entries<'a>(
+fn unfinished_entries<'a>(
     turn: &'a Turn<'_>,
     incident: Option<&'a Incident>,
 ) -> impl Iterator<Item = (&'a String, &'a Entry)> {
@@ -318,7 +329,7 @@ fn untracked_instances<'a>(
 }
 
 /// The evacuated guests that run, and are checked in this survey. While others move, only a few are checked at a time.
-fn instances_to_review<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
+fn next_review_batch<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
     let mut ids = incident
         .instances
         .iter()
@@ -348,23 +359,26 @@ fn evacuations_needing_history<'a>(turn: &Turn<'_>, incident: &'a Incident) -> V
     } else {
         HISTORY_AFTER
     };
-    let has_left_accepted_status = |id: &str| {
+    let has_target_begun = |id: &str| {
         turn.host_instances()
             .and_then(|host_instances| host_instances.last_migration_of(id))
             .is_some_and(|migration| !migration.is_unclaimed())
     };
-    incident
-        .instances
-        .iter()
-        .filter(|(id, instance)| match instance.state {
-            State::Moving if has_left_accepted_status(id) => false,
-            State::Requested | State::Moving => turn.timer.age(instance.since) >= history_after,
+    let mut ids = Vec::new();
+    for (id, instance) in &incident.instances {
+        let is_overdue = turn.timer.age(instance.since) >= history_after;
+        let needs_history = match instance.state {
+            State::Requested => is_overdue,
+            State::Moving => is_overdue && !has_target_begun(id),
             State::Planned => instance.was_reset,
             State::Failed => true,
             _ => false,
-        })
-        .map(|(id, _)| id)
-        .collect()
+        };
+        if needs_history {
+            ids.push(id);
+        }
+    }
+    ids
 }
 
 impl Instance {

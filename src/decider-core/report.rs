@@ -1,4 +1,8 @@
 //! Defines the report of a step: journal entries, changed records and answers to commands.
+//!
+//! A *step* is one run of the decider's pure decision function. A *verdict* says whether a host is healthy or how it
+//! has failed. A *gate* is a condition that must hold before a host is *fenced*, that is, powered off or cut off from
+//! its storage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +22,16 @@ use ha_model::UtcTime;
 /// the lease, before any action of the step runs. If the commit fails, the new state must be discarded.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
+    /// The new journal entries.
     pub events: Vec<Event>,
+    /// The records that have changed.
     pub writes: Vec<Write>,
+    /// The answers to operators' commands.
     pub answers: Vec<Answer>,
     /// The verdicts of all compute hosts that are not healthy or have an incident.
     pub verdicts: Vec<(String, Verdict)>,
-    /// The hosts whose evidence the next step relies on: those in `verdicts`, and their witnesses. The daemon may defer
-    /// those that have no incident and only lack readings.
+    /// The hosts whose evidence the next step relies on: those in `verdicts`, and the hosts that confirm their storage
+    /// loss. The daemon may defer reading those that have no incident and only lack readings.
     pub relied_on: BTreeSet<String>,
     /// Whether the next step should follow sooner than usual, because a failover is about to advance.
     pub is_time_critical: bool,

@@ -54,6 +54,9 @@ const DEVICE_SEARCH_HOSTS_MAX: usize = 1000;
 /// Maximum number of hosts that one step assesses. Hosts with an incident or a command are exempt from this limit.
 const TURNS_MAX: usize = 1000;
 
+/// The hosts that get a turn in this step, each with the operators' commands that concern it.
+type Agenda<'a> = BTreeMap<String, Vec<&'a Command>>;
+
 /// The result of a step.
 #[derive(Debug, Clone)]
 pub struct Decision {
@@ -76,9 +79,9 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     };
     state.started_at.get_or_insert(now);
     let fleet_before = state.stored.fleet.clone();
-    let last_old_request = state.requests.last_id();
+    let last_request_before_step = state.requests.last_id();
 
-    let to_process = HostsToProcess::find(facts, state.read_at);
+    let to_process = HostsToProcess::find(facts, state.boot_ids_checked_at);
     let rebooted = apply_evidence_and_replies(
         policy,
         &mut state,
@@ -105,7 +108,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     }
     report.answers = merge_responses(output.responses);
     Decision {
-        actions: state.requests.sent_after(last_old_request),
+        actions: state.requests.sent_after(last_request_before_step),
         state,
         report,
     }
@@ -123,7 +126,7 @@ fn apply_evidence_and_replies(
     record_auto_mode_starts(policy, state, &to_process.hosts, timer.now);
     state
         .services
-        .follow_agents(&facts.hosts, &to_process.hosts);
+        .update_agents(&facts.hosts, &to_process.hosts);
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
         record_reply(policy, state, facts, request, finished, report);
     }
@@ -136,7 +139,7 @@ fn apply_evidence_and_replies(
     boot_changes.store_boot_ids(&mut state.stored, report);
     // While boot IDs remain to be stored, the next step must see the same hosts again.
     if !boot_changes.may_be_incomplete() {
-        state.read_at = Some(facts.decider.read_at);
+        state.boot_ids_checked_at = Some(facts.decider.read_at);
     }
     boot_changes.rebooted
 }
@@ -152,7 +155,8 @@ fn run_turns(
     output: &mut Output,
 ) {
     let mut agenda = build_agenda(policy, state, facts, &to_process.hosts, timer.now, output);
-    state.unfinished.clear();
+    // These hosts are on the agenda now.
+    state.hosts_with_work.clear();
     limit_agenda_to_one_batch(state, &mut agenda, &mut output.report);
     let rebooted_count = rebooted.len();
     for name in rebooted {
@@ -185,8 +189,8 @@ fn read_fleet(
 ) {
     list_services(state, facts, timer, listing_interval);
     list_crashes(policy, state, facts, timer);
-    if let Some(search) = state.duplicates.due(timer) {
-        state.requests.send_once(search, timer.now);
+    if let Some(search) = state.duplicates.due_search(timer) {
+        state.requests.send_for_fleet_unless_pending(search, timer.now);
     }
     check_devices(state, facts, timer);
     ceph_witness::poll_sessions(state, facts, timer);
@@ -224,25 +228,26 @@ fn record_reply(
 ) {
     journal_unsuccessful(state, &request, &finished, report);
     let at = finished.at;
-    // `narrow` extracts the kind of outcome that the action should have. Any other kind counts as a failure.
+    // `try_map` extracts the kind of outcome that the action should have. Any other kind counts as a failure.
     match request.action {
         Action::ListServices => {
-            let listing = finished.narrow(Outcome::try_as_services_ref);
+            let listing = finished.try_map(Outcome::try_as_services_ref);
             state
                 .services
                 .record(listing, &facts.hosts, policy.nova_report_interval);
         }
         Action::ListCrashes => {
-            let crashes = finished.narrow(Outcome::try_as_crashes_ref).result;
-            state.crashes = Some((at, crashes.cloned().unwrap_or_default()));
+            let crashes = finished.try_map(Outcome::try_as_crashes_ref).result;
+            state.crashes = crashes.cloned().unwrap_or_default();
+            state.crashes_listed_at = Some(at);
         }
         Action::ListDuplicates { known } => {
-            let duplicates = finished.narrow(Outcome::try_as_duplicates_ref).result;
+            let duplicates = finished.try_map(Outcome::try_as_duplicates_ref).result;
             let is_full_search = known.is_none();
             state.duplicates.record(duplicates.ok(), is_full_search, at);
         }
         Action::ListSessions { cluster, .. } => {
-            let sessions = finished.narrow(Outcome::try_as_sessions_ref);
+            let sessions = finished.try_map(Outcome::try_as_sessions_ref);
             ceph_witness::record_sessions(state, facts, &cluster, &sessions);
         }
         Action::CheckDevices => record_device_check(state, facts, &request, finished, report),
@@ -267,7 +272,7 @@ fn journal_unsuccessful(
     report: &mut Report,
 ) {
     let (kind, message) = match &finished.result {
-        Err(failure) if request.action.is_effect() && !has_taken_effect(state, request) => {
+        Err(failure) if request.action.is_effect() && !has_disabled_despite_failure(state, request) => {
             let name = request.action.name();
             (
                 EventKind::ActionFailed,
@@ -286,14 +291,14 @@ fn journal_unsuccessful(
 fn record_in_host_memory(state: &mut State, request: Request, finished: Finished<&Outcome>) {
     let last_request_id = state.requests.last_id();
     if let Some(memory) = state.host_memories.get_mut(&request.host) {
-        let finished = finished.narrow(|outcome| Some(outcome.clone()));
+        let finished = finished.try_map(|outcome| Some(outcome.clone()));
         memory.record(request.action, finished, last_request_id);
     }
 }
 
 /// Whether a failed `Disable` request has taken effect anyway. Nova disables a dead host's service immediately, but the
 /// request then times out while Nova waits for that host.
-fn has_taken_effect(state: &State, request: &Request) -> bool {
+fn has_disabled_despite_failure(state: &State, request: &Request) -> bool {
     if let Action::Disable { service, .. } = &request.action
         && let Some(incident) = request.incident
         && let Some(listed) = state.services.of(&request.host)
@@ -316,7 +321,7 @@ fn event_for_request(request: &Request, at: UtcTime, kind: EventKind, message: S
     }
 }
 
-/// The hosts that need attention in this step, with the commands for each.
+/// Lists the hosts that need attention in this step. Answers the commands that are refused or concern no host.
 fn build_agenda<'a>(
     policy: &Policy,
     state: &State,
@@ -324,19 +329,21 @@ fn build_agenda<'a>(
     to_process: &[(&String, &Host)],
     now: UtcTime,
     output: &mut Output,
-) -> BTreeMap<String, Vec<&'a Command>> {
+) -> Agenda<'a> {
     let names: BTreeSet<&String> = to_process
         .iter()
         .filter(|(name, host)| shows_trouble(policy, host) || is_abandoned(state, name))
         .map(|(name, _)| *name)
+        // The hosts that earlier steps were already watching.
         .chain(state.host_memories.keys())
         .chain(state.stored.incidents.keys())
+        .chain(&state.hosts_with_work)
+        // The hosts whose Nova service is down, or that have a crashed or duplicated guest.
         .chain(&state.services.evacuable)
-        .chain(&state.unfinished)
         .chain(state.new_crashes().map(|crash| &crash.host))
         .chain(state.duplicates.hosts())
         .collect();
-    let mut agenda: BTreeMap<String, Vec<&Command>> = names
+    let mut agenda: Agenda<'a> = names
         .into_iter()
         .map(|name| (name.clone(), Vec::new()))
         .collect();
@@ -388,20 +395,21 @@ fn is_abandoned(state: &State, name: &str) -> bool {
 /// deferred keeps its previous verdict.
 fn limit_agenda_to_one_batch(
     state: &mut State,
-    agenda: &mut BTreeMap<String, Vec<&Command>>,
+    agenda: &mut Agenda<'_>,
     report: &mut Report,
 ) {
     let batch_count = agenda.len().div_ceil(TURNS_MAX);
     if batch_count < 2 {
         return;
     }
-    state.rotation = (state.rotation + 1) % batch_count;
+    state.current_batch = (state.current_batch + 1) % batch_count;
+    // These maps are sorted by host name like the agenda, so `seek` walks them side by side with it.
     let mut incidents = state.stored.incidents.iter().peekable();
     let mut host_memories = state.host_memories.iter().peekable();
     let mut kept = Vec::new();
     for (index, (name, commands)) in std::mem::take(agenda).into_iter().enumerate() {
         let is_urgent = !commands.is_empty() || seek(&mut incidents, &name).is_some();
-        let is_in_current_batch = index / TURNS_MAX == state.rotation;
+        let is_in_current_batch = index / TURNS_MAX == state.current_batch;
         if is_urgent || is_in_current_batch {
             kept.push((name, commands));
         } else if let Some(memory) = seek(&mut host_memories, &name)
@@ -416,24 +424,28 @@ fn limit_agenda_to_one_batch(
 /// Requests Nova's service list every `interval`, and sooner after a failure or after the decider has changed a
 /// service.
 fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Duration) {
-    let is_due = match &state.services.attempt {
+    let is_due = match &state.services.last_attempt {
         None => true,
-        Some((at, Some(_error))) => timer.age(*at) >= interval.min(LISTING_RETRY),
-        Some((at, None)) => timer.age(*at) >= interval || !state.services.shows_own_changes(),
+        Some(attempt) if attempt.error.is_some() => {
+            timer.age(attempt.ended_at) >= interval.min(LISTING_RETRY)
+        }
+        Some(attempt) => {
+            timer.age(attempt.ended_at) >= interval || !state.services.shows_own_changes()
+        }
     };
     if facts.decider.has_nova && is_due {
-        state.requests.send_once(Action::ListServices, timer.now);
+        state.requests.send_for_fleet_unless_pending(Action::ListServices, timer.now);
     }
 }
 
 /// Requests the list of crashed guests when it is due. Drops that list if crash restarts are disabled, or the decider
 /// has no Nova credentials.
 fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer) {
-    let listed_at = state.crashes.as_ref().map(|(at, _)| *at);
     if policy.crash_restarts_per_hour == 0 || !facts.decider.has_nova {
-        state.crashes = None;
-    } else if timer.is_due(listed_at, CRASH_LISTING_INTERVAL) {
-        state.requests.send_once(Action::ListCrashes, timer.now);
+        state.crashes.clear();
+        state.crashes_listed_at = None;
+    } else if timer.is_due(state.crashes_listed_at, CRASH_LISTING_INTERVAL) {
+        state.requests.send_for_fleet_unless_pending(Action::ListCrashes, timer.now);
     }
 }
 
@@ -446,11 +458,21 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         .map(|request| request.host.clone())
         .collect();
     let free_slots = DEVICE_CHECKS_MAX.saturating_sub(being_checked.len());
-    if free_slots == 0 || !timer.is_due(state.devices_idle_at, DEVICE_SEARCH_INTERVAL) {
+    if free_slots == 0 || !timer.is_due(state.device_search_paused_at, DEVICE_SEARCH_INTERVAL) {
         return;
     }
 
-    for name in search_due_hosts(state, facts, &being_checked, free_slots, timer) {
+    let search = search_due_hosts(state, facts, &being_checked, free_slots, timer);
+    state.device_search_paused_at = None;
+    match search.next {
+        NextSearch::SameBatch => {}
+        NextSearch::From(name) => name.clone_into(&mut state.device_search_resumes_from),
+        NextSearch::FromStartAfterPause => {
+            state.device_search_resumes_from.clear();
+            state.device_search_paused_at = Some(timer.now);
+        }
+    }
+    for name in search.due_hosts {
         state.devices_to_check.remove(name);
         state
             .requests
@@ -466,22 +488,37 @@ fn note_ordered_checks(state: &mut State, facts: &Facts) {
                 .iter()
                 .filter(|name| facts.devices.contains_key(*name));
             state.devices_to_check.extend(with_devices.cloned());
-            state.devices_idle_at = None;
+            state.device_search_paused_at = None;
         }
     }
 }
 
-/// Searches one batch of hosts, and returns up to `free_slots` whose device check is due. Notes in the state where the
-/// next search begins.
+/// The result of searching one batch of hosts for due device checks.
+struct DeviceSearch<'a> {
+    due_hosts: Vec<&'a String>,
+    next: NextSearch<'a>,
+}
+
+/// Where the next search for due device checks begins.
+enum NextSearch<'a> {
+    /// Every slot was filled, so this batch may have more due hosts.
+    SameBatch,
+    /// The next batch begins at this host.
+    From(&'a str),
+    /// All hosts have been searched.
+    FromStartAfterPause,
+}
+
+/// Searches one batch of hosts for up to `free_slots` whose device check is due.
 fn search_due_hosts<'a>(
-    state: &mut State,
+    state: &State,
     facts: &'a Facts,
     being_checked: &[String],
     free_slots: usize,
     timer: Timer,
-) -> Vec<&'a String> {
+) -> DeviceSearch<'a> {
     // All three maps are sorted by host name, so they are walked side by side: `seek` advances an iterator to a name.
-    let from = state.devices_searched_from.as_str();
+    let from = state.device_search_resumes_from.as_str();
     let rest = (Bound::Included(from), Bound::Unbounded);
     let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
     let mut records = state.stored.hosts.range::<str, _>(rest).peekable();
@@ -509,19 +546,14 @@ fn search_due_hosts<'a>(
         }
     }
 
-    // A search that has filled every slot may have left due hosts behind, so the next one covers the same batch.
-    state.devices_idle_at = None;
-    if due_hosts.len() < free_slots {
-        match unsearched.next() {
-            Some((name, _)) => state.devices_searched_from.clone_from(name),
-            // All hosts have been searched, so pause, and then start again from the first.
-            None => {
-                state.devices_searched_from.clear();
-                state.devices_idle_at = Some(timer.now);
-            }
-        }
-    }
-    due_hosts
+    let next = if due_hosts.len() == free_slots {
+        NextSearch::SameBatch
+    } else if let Some((name, _)) = unsearched.next() {
+        NextSearch::From(name.as_str())
+    } else {
+        NextSearch::FromStartAfterPause
+    };
+    DeviceSearch { due_hosts, next }
 }
 
 /// Stores the result of a check of a host's fence devices in its record, and journals each change. If the whole request
@@ -542,7 +574,7 @@ fn record_device_check(
     let Some(devices) = facts.devices.get(name) else {
         return;
     };
-    let finished = finished.narrow(|outcome| outcome.try_as_devices_ref().cloned());
+    let finished = finished.try_map(|outcome| outcome.try_as_devices_ref().cloned());
     let checks = finished.result.unwrap_or_else(|failure| {
         let failed = |level: &String| LevelCheck {
             level: level.clone(),
@@ -571,13 +603,9 @@ fn record_device_check(
 fn merge_responses(responses: Vec<(u64, Response)>) -> Vec<Answer> {
     let mut merged: BTreeMap<u64, Response> = BTreeMap::new();
     for (id, response) in responses {
-        // The command counts as done if it succeeded on any host.
-        let response = match (merged.remove(&id), response) {
-            (Some(Response::Done(first)), Response::Done(next) | Response::Refused(next))
-            | (Some(Response::Refused(first)), Response::Done(next)) => {
-                Response::Done(format!("{first}\n{next}"))
-            }
-            (_, response) => response,
+        let response = match merged.remove(&id) {
+            Some(earlier) => join_responses(earlier, response),
+            None => response,
         };
         merged.insert(id, response);
     }
@@ -585,4 +613,15 @@ fn merge_responses(responses: Vec<(u64, Response)>) -> Vec<Answer> {
         .into_iter()
         .map(|(id, response)| Answer { id, response })
         .collect()
+}
+
+/// A command counts as done if it succeeded on any host. If all hosts refuse it, only the last refusal is reported.
+fn join_responses(earlier: Response, later: Response) -> Response {
+    match (earlier, later) {
+        (Response::Done(first), Response::Done(next) | Response::Refused(next))
+        | (Response::Refused(first), Response::Done(next)) => {
+            Response::Done(format!("{first}\n{next}"))
+        }
+        (_, later) => later,
+    }
 }

@@ -53,11 +53,13 @@ const URGENT_READS_MAX: usize = 32;
 /// Maximum age of a Nova response on which an effect may be based.
 const NOVA_AGE_MAX: Duration = seconds(10);
 
-/// The interval between permission tests while all permissions are granted. Otherwise `DENIED_INTERVAL` applies. A test
-/// result is valid for twice `GRANTED_INTERVAL`.
-const GRANTED_INTERVAL: Duration = seconds(30);
+/// The interval between permission tests while all permissions are granted.
+const RIGHTS_GRANTED_INTERVAL: Duration = seconds(30);
 /// The interval between permission tests while some permission is not granted.
-const DENIED_INTERVAL: Duration = seconds(10);
+const RIGHTS_DENIED_INTERVAL: Duration = seconds(10);
+
+/// How long the result of a permission test is valid.
+const RIGHTS_AGE_MAX: Duration = RIGHTS_GRANTED_INTERVAL.saturating_mul(2);
 
 /// The polling interval of urgent reads, whose results an effect is waiting for.
 const URGENT_INTERVAL: Duration = seconds(2);
@@ -162,7 +164,8 @@ impl<'a> Outbox<'a> {
     }
 }
 
-impl<'a> Turn<'a> {
+// Journal entries, needs and waits.
+impl Turn<'_> {
     /// Adds an entry to the journal.
     pub(super) fn journal(&mut self, kind: EventKind, message: impl Into<String>) {
         self.outbox.events.push((kind, message.into()));
@@ -228,20 +231,10 @@ impl<'a> Turn<'a> {
             self.journal(EventKind::Wait, format!("waiting: {reason}"));
         }
     }
+}
 
-    /// Adds an instance to the read that [`Turn::send_connection_queries`] sends.
-    pub(super) fn query_connections(&mut self, query: ConnectionQuery) {
-        self.outbox.connection_queries.push(query);
-    }
-
-    /// Sends one read for the instances that this step has asked for.
-    pub(super) fn send_connection_queries(&mut self) {
-        let queries = std::mem::take(&mut self.outbox.connection_queries);
-        if !queries.is_empty() {
-            self.send_read(Action::ReadConnections { queries }, Pace::URGENT);
-        }
-    }
-
+// The incident's phases.
+impl Turn<'_> {
     /// Copies what the checks before a fence need from the incident into `case`. Call it after the incident has
     /// changed.
     pub(super) fn copy_incident_to_case(&mut self, incident: Option<&Incident>) {
@@ -289,7 +282,10 @@ impl<'a> Turn<'a> {
             message,
         });
     }
+}
 
+// Effects.
+impl Turn<'_> {
     /// Whether effects are allowed. An effect is an action that changes something, such as a power-off, as opposed to a
     /// read.
     pub(super) fn may_act(&self) -> bool {
@@ -321,8 +317,9 @@ impl<'a> Turn<'a> {
         true
     }
 
-    /// Whether a fence would repeat an earlier fence on which evacuations rely. The hourly limit must not block such a
-    /// repeat. Only Nova's answers count here, because the limit guards against a forged database.
+    /// Whether the host was fenced before and its guests have been evacuated. If it has come back on, the hourly limit
+    /// must not prevent another fence. This is judged from Nova's answers and not from the stored incident, because the
+    /// limit guards against a forged database.
     fn would_repeat_fence(&self) -> bool {
         self.memory.observed.is_evacuated() && self.services.is_forced_down(&self.case.name)
     }
@@ -370,7 +367,10 @@ impl<'a> Turn<'a> {
             Attempt::Pending => None,
         }
     }
+}
 
+// What all reads have in common.
+impl Turn<'_> {
     /// Sends a read, unless this host already has one of the same kind pending or the concurrency limit is reached.
     pub(super) fn send_read(&mut self, action: Action, pace: Pace) {
         if self.has_slot_for_read(&action, pace) {
@@ -412,8 +412,15 @@ impl<'a> Turn<'a> {
             return true;
         };
         let is_urgent = matches!(pace, Pace::Urgent(_));
-        let predates_phase = last.id <= self.memory.reads.last_outdated_request();
-        self.timer.age(last.at) >= pace.interval() || (is_urgent && predates_phase)
+        if is_urgent && self.is_outdated_by_phase(last) {
+            return true;
+        }
+        self.timer.age(last.at) >= pace.interval()
+    }
+
+    /// Whether the incident has changed its phase since the read was sent, so that the result must not be acted on.
+    fn is_outdated_by_phase<T>(&self, read: &Finished<T>) -> bool {
+        read.id <= self.memory.reads.last_outdated_request()
     }
 
     /// The result of a read that a change of phase has not outdated, and that was answered within `age_max`.
@@ -423,13 +430,15 @@ impl<'a> Turn<'a> {
         age_max: Duration,
     ) -> Option<&'r T> {
         let read = read?;
-        if read.id <= self.memory.reads.last_outdated_request() || self.timer.age(read.at) > age_max
-        {
+        if self.is_outdated_by_phase(read) || self.timer.age(read.at) > age_max {
             return None;
         }
         read.result.as_ref().ok()
     }
+}
 
+// The individual reads.
+impl<'a> Turn<'a> {
     /// Reads the power state of a fence level, if a reading is due at `pace`. The other `poll_` methods work alike:
     /// they only send a read, whose result arrives in a later step.
     pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
@@ -455,7 +464,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn poll_blocklist(&mut self, cluster: &str, pace: Pace) {
-        if self.is_due(self.memory.reads.blocked(), pace) {
+        if self.is_due(self.memory.reads.blocklist(), pace) {
             let cluster = cluster.to_owned();
             self.send_read(Action::ReadBlocklist { cluster }, pace);
         }
@@ -463,15 +472,15 @@ impl<'a> Turn<'a> {
 
     /// Returns the blocklisted addresses, if the reading is recent enough to act on.
     pub(super) fn fresh_blocklist(&self) -> Option<&BTreeSet<IpAddr>> {
-        self.fresh_result(self.memory.reads.blocked(), POWER_AGE_MAX)
+        self.fresh_result(self.memory.reads.blocklist(), POWER_AGE_MAX)
     }
 
     pub(super) fn poll_survey(&mut self, pace: Pace) {
         self.poll_survey_of(pace, Vec::new(), Vec::new());
     }
 
-    /// Requests a survey that also includes `instances` and the host's duplicates, and the instance actions of
-    /// `traced`.
+    /// Requests a survey that also looks up `instances` and the host's duplicated guests by ID, and reads Nova's action
+    /// history of the instances in `traced`.
     pub(super) fn poll_survey_of(
         &mut self,
         pace: Pace,
@@ -492,6 +501,19 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Adds an instance to the read that [`Turn::send_connection_queries`] sends.
+    pub(super) fn query_connections(&mut self, query: ConnectionQuery) {
+        self.outbox.connection_queries.push(query);
+    }
+
+    /// Sends one read for the instances that this step has asked for.
+    pub(super) fn send_connection_queries(&mut self) {
+        let queries = std::mem::take(&mut self.outbox.connection_queries);
+        if !queries.is_empty() {
+            self.send_read(Action::ReadConnections { queries }, Pace::URGENT);
+        }
+    }
+
     pub(super) fn poll_guests(&mut self) {
         if self.is_due(self.memory.reads.guests(), Pace::URGENT) {
             self.send_read(Action::ListGuests, Pace::URGENT);
@@ -501,8 +523,9 @@ impl<'a> Turn<'a> {
     /// The host's guests, if they were read recently and no earlier than `since`.
     pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
         let read = self.memory.reads.guests()?;
-        let age_max = self.timer.age(since).min(NOVA_AGE_MAX);
-        if self.timer.age(read.sent_at) > age_max {
+        let read_age = self.timer.age(read.sent_at);
+        let was_sent_earlier = read_age > self.timer.age(since);
+        if was_sent_earlier || read_age > NOVA_AGE_MAX {
             return None;
         }
         read.result.as_ref().ok()
@@ -524,16 +547,17 @@ impl<'a> Turn<'a> {
 
     /// Periodically retests the permissions that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
-        let preflight = self.memory.reads.preflight();
-        let mut rights = preflight
-            .iter()
-            .flat_map(|preflight| preflight.rights.values());
-        let interval = if self.case.impact.is_some_and(|impact| impact.is_unchecked) {
+        let has_untested_right = self.case.impact.is_some_and(|impact| impact.is_unchecked);
+        let are_all_granted = self.memory.reads.preflight().is_none_or(|last_test| {
+            let mut results = last_test.rights.values();
+            results.all(|access| *access == Access::Granted)
+        });
+        let interval = if has_untested_right {
             URGENT_INTERVAL
-        } else if rights.all(|access| *access == Access::Granted) {
-            GRANTED_INTERVAL
+        } else if are_all_granted {
+            RIGHTS_GRANTED_INTERVAL
         } else {
-            DENIED_INTERVAL
+            RIGHTS_DENIED_INTERVAL
         };
         if self.is_due(self.memory.reads.rights(), Pace::Routine(interval)) {
             self.check_rights();
@@ -561,20 +585,20 @@ impl<'a> Turn<'a> {
             .unwrap_or_default()
     }
 
-    /// Repeats the permission test during the fence if it is `DENIED_INTERVAL` old, since an OpenStack service may have
+    /// Repeats the permission test during the fence unless it is very recent, since an OpenStack service may have
     /// failed in the grace period. The fence does not wait for the result.
     pub(super) fn refresh_rights(&mut self) {
         if let Some(test) = self.memory.reads.rights()
-            && self.timer.age(test.at) >= DENIED_INTERVAL
+            && self.timer.age(test.at) >= RIGHTS_DENIED_INTERVAL
         {
             self.check_rights();
         }
     }
 
-    /// Whether the last permission test has ended within twice `GRANTED_INTERVAL`, whatever its result.
+    /// Whether the last permission test has ended within `RIGHTS_AGE_MAX`, whatever its result.
     pub(super) fn are_rights_recent(&self) -> bool {
         let last_test = self.memory.reads.rights();
-        last_test.is_some_and(|test| self.timer.age(test.at) <= 2 * GRANTED_INTERVAL)
+        last_test.is_some_and(|test| self.timer.age(test.at) <= RIGHTS_AGE_MAX)
     }
 
     /// Asks for Nova's service list at least as often as `pace`. The step sends one listing for all hosts.
@@ -606,7 +630,7 @@ impl<'a> Turn<'a> {
     pub(super) fn is_fence_recent(&self) -> bool {
         self.memory
             .observed
-            .confirmed_at()
+            .fence_confirmed_at()
             .is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
     }
 }

@@ -15,7 +15,7 @@ use super::mounts::{self, InstancesPaths};
 use super::reasons::{Finding, Protection, Reason, worst};
 use crate::guests::guard::blocker;
 use crate::memory::storage_loss::LostDisks;
-use crate::memory::targets::{Fit, Target, Targets};
+use crate::memory::targets::{GuestStorage, Target, Targets};
 use crate::survey::disks;
 use crate::survey::disks::unfenced_instance;
 use crate::survey::host_instances::{Exclusion, Fences, HostInstances};
@@ -244,13 +244,13 @@ fn target_storage_finding(
         let message = "its agent is too old to report which storage another host would need";
         return Some(Reason::TargetsUnverified.because(message));
     }
-    let first_target_with = |fit| host_instances.candidates().with_fit(fit, guest).next();
-    if let Some(target) = first_target_with(Fit::Lacks) {
+    let first_target_with = |storage| host_instances.candidates().where_storage_is(storage, guest).next();
+    if let Some(target) = first_target_with(GuestStorage::Missing) {
         let stores = guest.shared_store_list();
         let message = format!("{} does not have its storage, {stores}", target.host);
         return Some(Reason::TargetsDiffer.because(message));
     }
-    if let Some(target) = first_target_with(Fit::Unknown) {
+    if let Some(target) = first_target_with(GuestStorage::Unknown) {
         let host = &target.host;
         let stores = guest.shared_store_list();
         let message = format!(

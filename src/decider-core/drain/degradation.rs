@@ -36,7 +36,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, incident_id: u64) -> Option<Incident> {
     let paths: BTreeSet<String> = turn
         .memory
         .faulty_paths
-        .lasting(case.policy.drain_after, timer)
+        .lost_and_faulty_for(case.policy.drain_after, timer)
         .filter(|address| is_fault_local_to_host(turn, address))
         .cloned()
         .collect();

@@ -109,6 +109,7 @@ fn wait_for_next_round(turn: &mut Turn<'_>, incident: &Incident) {
     } else {
         ROUND_PAUSE
     };
+    turn.memory.round.on_all_levels_failed(turn.timer.now);
     turn.memory.round.restart_after_pause(pause, turn.timer);
 }
 

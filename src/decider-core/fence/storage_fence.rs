@@ -327,7 +327,7 @@ fn read_back(
 
 /// Returns None if the latest reading of Ceph's blocklist has all of the host's addresses.
 fn reason_not_to_confirm(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<String> {
-    match turn.memory.reads.blocked().map(|read| &read.result) {
+    match turn.memory.reads.blocklist().map(|read| &read.result) {
         None => Some("the blocklist cannot be read".to_owned()),
         Some(Err(failure)) => Some(failure.message.clone()),
         Some(Ok(blocked)) => {
@@ -424,7 +424,7 @@ fn needs_power_off(turn: &Turn<'_>, incident: &Incident) -> bool {
     let is_unreadable = turn
         .memory
         .reads
-        .blocked()
+        .blocklist()
         .is_some_and(|read| read.result.is_err());
     is_unreadable && incident.any_instance(|instance| instance.is_planned_without_hold())
 }

@@ -300,7 +300,7 @@ fn find_delay(
     if !is_fence_recently_confirmed {
         return Some("the fence has not been confirmed again");
     }
-    if !turn.are_rights_recent() || !host_instances.is_checked(server) {
+    if !turn.are_rights_recent() || !host_instances.are_rights_tested(server) {
         return Some("the decider's rights have not been tested");
     }
 
@@ -438,7 +438,7 @@ impl Instance {
         self.progressed_at = None;
         self.is_repeat = self.has_lost_request();
         // Only a migration record with a higher ID than this can result from the new request.
-        self.migration_floor = host_instances.last_evacuation_of(id);
+        self.migration_floor = host_instances.last_evacuation_id_of(id);
         // Nova records the progress in the instance's oldest `accepted` migration, which need not be the new one.
         self.reused_migration = host_instances
             .evacuations_of(id)

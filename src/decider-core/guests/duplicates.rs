@@ -15,7 +15,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use crate::ledger;
-use crate::memory::duplicates::{Sighting, Standing};
+use crate::memory::duplicates::{Sighting, CopyStatus};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds};
@@ -69,7 +69,7 @@ fn poll_survey_for_duplicates(turn: &mut Turn<'_>, incident: Option<&Incident>) 
     };
     let has_unassessed = sightings
         .values()
-        .any(|sighting| sighting.standing.is_none() && !sighting.is_journalled);
+        .any(|sighting| sighting.status.is_none() && !sighting.is_journalled);
     let interval = if has_unassessed {
         Duration::ZERO
     } else {
@@ -82,7 +82,7 @@ fn poll_survey_for_duplicates(turn: &mut Turn<'_>, incident: Option<&Incident>) 
 fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     let timer = turn.timer;
     let Some(host_instances) = survey_since_sighting(turn, id, sighting) else {
-        let is_unassessed = sighting.standing.is_none();
+        let is_unassessed = sighting.status.is_none();
         if is_unassessed && timer.age(sighting.since) >= NOVA_WAIT {
             journal_duplicate(turn, sighting, id, "Nova has not shown which copy is right");
         }
@@ -94,37 +94,37 @@ fn assess_duplicate(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     };
     let Some(copies) = Copies::find(server, host_instances) else {
         // The survey does not show two running copies, so an earlier assessment no longer holds.
-        sighting.standing = None;
+        sighting.status = None;
         return;
     };
-    let standing = copies.standing(turn, host_instances);
-    let since = standing_since(sighting, &standing, timer.now);
+    let status = copies.status(turn, host_instances);
+    let since = status_since(sighting, &status, timer.now);
     let is_confirmed = copies.were_both_listed_after(since, host_instances);
     // During and just after a migration, both hosts report the guest. If that could be the explanation, nobody is
     // notified until the duplicate is confirmed.
     let is_reportable = is_confirmed || !copies.may_be_migrating();
-    match &standing {
-        Standing::Misplaced(home) if is_reportable => {
+    match &status {
+        CopyStatus::Misplaced(home) if is_reportable => {
             let detail = format!("Nova has it on {home}");
             journal_duplicate(turn, sighting, &server.label(), &detail);
             if is_confirmed || copies.has_started_since_evacuation() {
                 turn.case.misplaced += 1;
             }
         }
-        Standing::InDoubt(why) if is_reportable => {
+        CopyStatus::InDoubt(why) if is_reportable => {
             let detail = format!("this host is not fenced for it, since {why}");
             journal_duplicate(turn, sighting, &server.label(), &detail);
         }
-        Standing::AtHome | Standing::Misplaced(_) | Standing::InDoubt(_) => {}
+        CopyStatus::Expected | CopyStatus::Misplaced(_) | CopyStatus::InDoubt(_) => {}
     }
-    sighting.standing = Some((standing, since));
+    sighting.status = Some((status, since));
 }
 
-/// Returns since when Nova's records have given this `standing`. That is now if they gave another before, or if the
+/// Returns since when Nova's records have given this `status`. That is now if they gave another before, or if the
 /// clock was set back.
-fn standing_since(sighting: &Sighting, standing: &Standing, now: UtcTime) -> UtcTime {
-    match &sighting.standing {
-        Some((earlier, since)) if earlier == standing && *since <= now => *since,
+fn status_since(sighting: &Sighting, status: &CopyStatus, now: UtcTime) -> UtcTime {
+    match &sighting.status {
+        Some((earlier, since)) if earlier == status && *since <= now => *since,
         _ => now,
     }
 }
@@ -190,27 +190,27 @@ impl<'a> Copies<'a> {
     }
 
     /// Decides from Nova's records whether the copy on the turn's host is the right one, is misplaced, or is in doubt.
-    fn standing(&self, turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Standing {
+    fn status(&self, turn: &Turn<'_>, host_instances: HostInstances<'_>) -> CopyStatus {
         if host_instances.is_here(self.server) {
-            return Standing::AtHome;
+            return CopyStatus::Expected;
         }
         if let Some(why) = self.reason_for_false_duplicate(turn) {
-            return Standing::InDoubt(why);
+            return CopyStatus::InDoubt(why);
         }
         // Unless its latest migration has taken the instance away from this host, this copy may be the right one.
         if let Some(migration) = self.migration {
             let has_left =
                 migration.has_succeeded() && host_instances.is_host(migration.source.as_deref());
             if !has_left {
-                return Standing::InDoubt(format!(
+                return CopyStatus::InDoubt(format!(
                     "migration {} is {}",
                     migration.id, migration.status
                 ));
             }
         }
         match &self.server.host {
-            Some(home) => Standing::Misplaced(home.clone()),
-            None => Standing::InDoubt("Nova has it on no host".to_owned()),
+            Some(home) => CopyStatus::Misplaced(home.clone()),
+            None => CopyStatus::InDoubt("Nova has it on no host".to_owned()),
         }
     }
 

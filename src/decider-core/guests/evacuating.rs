@@ -99,7 +99,7 @@ fn replan_returned_instances(incident: &mut Incident, host_instances: HostInstan
             incident.ledger.remove(&server.id);
             incident.add_instance(
                 server,
-                host_instances.last_evacuation(),
+                host_instances.last_evacuation_id(),
                 incident.phase_since,
             );
         }
@@ -230,7 +230,7 @@ fn plan_instances(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: 
     // Migration records with an ID up to the `migration_floor` are ignored, since they are from before the fence.
     let incident_floor = *incident
         .migration_floor
-        .get_or_insert(host_instances.last_evacuation());
+        .get_or_insert(host_instances.last_evacuation_id());
     for server in host_instances.residents() {
         let instance_floor = match host_instances.unresolved_evacuation(server) {
             // Lower the floor to just below that evacuation, so that it is followed however old it is.
@@ -276,10 +276,9 @@ fn update_instances(
     incident: &mut Incident,
     host_instances: HostInstances<'_>,
 ) {
-    let has_new_target = turn
-        .memory
-        .evacuation
-        .update_target_count(turn.case.nova.targets);
+    let target_count = turn.case.nova.targets;
+    let has_new_target = turn.memory.evacuation.has_gained_target(target_count);
+    turn.memory.evacuation.set_target_count(target_count);
     let staying: BTreeSet<&String> = host_instances
         .residents()
         .filter(|server| stays_on_host(turn, incident, server, host_instances))
@@ -388,12 +387,13 @@ fn track_completion(
             .own_guests()
             .all(|guest| is_tracked_or_read_by_id(&guest.instance));
     if !is_settled {
-        turn.memory.evacuation.discard_settled_survey();
+        turn.memory.evacuation.forget_empty_survey();
         return false;
     }
     // A listing can be incomplete, so a later one has to agree with the first that showed nothing.
     let latest = turn.memory.reads.last_survey().map(|survey| survey.id);
-    turn.memory.evacuation.note_settled(latest)
+    turn.memory.evacuation.on_empty_survey(latest);
+    !turn.memory.evacuation.is_first_empty_survey(latest)
 }
 
 /// Describes the result of the evacuation for the journal.

@@ -30,7 +30,7 @@ use ha_model::UtcTime;
 use super::placement::Room;
 use super::{connections, placement};
 use crate::data::records::RETRIES_MAX;
-use crate::memory::targets::Fit;
+use crate::memory::targets::GuestStorage;
 use crate::survey::disks;
 use crate::survey::disks::{Comparison, NovaClusters};
 use crate::survey::host_instances::{Exclusion, HostInstances};
@@ -260,7 +260,7 @@ impl Instance {
             && candidates.some_lack_storage(guest)
         {
             // Each attempt names one of the hosts that have the guest's storage.
-            let hosts_with_storage = candidates.with_fit(Fit::Has, guest).count();
+            let hosts_with_storage = candidates.where_storage_is(GuestStorage::Present, guest).count();
             failed_attempts < hosts_with_storage
         } else {
             // The storage does not limit the choice here. If the request named a target, it did so to avoid some host.
@@ -277,7 +277,7 @@ impl Instance {
         if self.state == State::Unanswered {
             self.unanswered_target.clone_from(&self.target);
         }
-        let last_migration_id = host_instances.last_evacuation_of(id);
+        let last_migration_id = host_instances.last_evacuation_id_of(id);
         self.given_up = last_migration_id;
         self.migration_floor = last_migration_id;
         self.awaits_retry = false;

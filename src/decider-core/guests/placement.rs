@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ha_model::{HostNames, Resolved, UtcTime};
 
-use crate::memory::targets::{Fit, Target};
+use crate::memory::targets::{GuestStorage, Target};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Action, Host, Incident, Instance, Resources, Server, Storage, seconds};
@@ -68,7 +68,7 @@ fn time_unfit(
 /// Whether a host that reports a loss of storage has really lost one of the instance's disks.
 fn has_lost_disk_of(host: &Host, id: &str, host_instances: HostInstances<'_>) -> bool {
     // If only pings fail, while a probe of the storage still succeeds for example, they may merely be filtered.
-    let is_loss_in_doubt = host.ping_veto().is_some() || host.may_have_filtered_pings();
+    let is_loss_in_doubt = host.probe_contradicting_pings().is_some() || host.may_have_filtered_pings();
     if is_loss_in_doubt {
         return false;
     }
@@ -321,7 +321,7 @@ fn choose_target(
     };
     let best = if only_some_have_storage {
         candidates
-            .with_fit(Fit::Has, guest)
+            .where_storage_is(GuestStorage::Present, guest)
             .min_by_key(|target| drawbacks(target))?
     } else {
         candidates.all().min_by_key(|target| drawbacks(target))?

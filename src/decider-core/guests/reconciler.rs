@@ -110,7 +110,7 @@ pub(super) fn reconcile(
 ) -> Progress {
     let timer = turn.timer;
     let instance = incident.and_then(|incident| incident.instances.get(&server.id));
-    let guest = host_instances.current_guest_at_home(server);
+    let guest = host_instances.current_guest_on_nova_host(server);
 
     // A crash or I/O errors soon after its recovery give the guest the goal `start` again.
     let is_under_review = instance.is_some_and(|instance| instance.is_under_review(timer));
@@ -412,7 +412,7 @@ impl Instance {
             return None;
         }
         let host = server.host.as_deref()?;
-        let guest = host_instances.current_guest_at_home(server);
+        let guest = host_instances.current_guest_on_nova_host(server);
 
         if let Some(guest) = guest {
             self.update_running_at(entry, guest);

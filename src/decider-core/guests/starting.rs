@@ -108,7 +108,7 @@ impl<'a> DownGuest<'a> {
         host_instances: HostInstances<'a>,
         entry: &Entry,
     ) -> Self {
-        let report = host_instances.current_guest_at_home(server);
+        let report = host_instances.current_guest_on_nova_host(server);
         let died_at = match (report, entry.started_at) {
             (Some(report), Some(started_at)) if report.since > started_at => Some(report.since),
             _ => None,

@@ -31,11 +31,11 @@ const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let verdict = turn.finding.verdict;
     let observed = &mut turn.memory.observed;
-    let verdict_since = observed.follow_verdict(verdict, turn.timer.now);
+    let verdict_since = observed.update_verdict(verdict, turn.timer.now);
     // Nova accepts evacuations from a host whose service is down. See `watch_untroubled_host` for why that is noted.
     let is_service_down = turn.services.is_evacuable(&turn.case.name);
     let is_down_or_excused = is_service_down || turn.case.host.excuse.is_some();
-    observed.follow_service(is_down_or_excused, turn.timer);
+    observed.update_service_down(is_down_or_excused, turn.timer);
 
     // A host whose incident an operator has abandoned gets no new one until it has been back in service.
     let is_in_service =

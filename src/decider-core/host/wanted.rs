@@ -185,7 +185,7 @@ fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         return false;
     };
     // `is_open` also covers a service that Nova has disabled itself, and will enable when libvirt recovers.
-    if !service.is_open() {
+    if !service.is_enabled_or_auto_disabled() {
         return true;
     }
     turn.poll_services(Pace::URGENT);
@@ -208,7 +208,7 @@ fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
     // have been restored from a backup after its host returned to service.
-    let has_confirmed_fence = turn.memory.observed.confirmed_at().is_some();
+    let has_confirmed_fence = turn.memory.observed.fence_confirmed_at().is_some();
     let dead_service = turn
         .service()
         .filter(|service| has_confirmed_fence || !service.is_up);
@@ -237,7 +237,7 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 /// Notifies an operator if the service is still not forced down after `FORCE_DOWN_TIMEOUT`.
 fn report_overdue_force_down(turn: &mut Turn<'_>, incident: &Incident) {
     let is_overdue = turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT;
-    let has_asked_nova = turn.services.attempt.is_some();
+    let has_asked_nova = turn.services.last_attempt.is_some();
     if is_overdue && has_asked_nova && turn.may_act() {
         let message = match turn.service() {
             Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",

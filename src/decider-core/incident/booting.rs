@@ -174,7 +174,7 @@ fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
     let timer = turn.timer;
     let possible_boot_starts = [
         turn.case.host.silent_since(),
-        turn.memory.observed.powered_at(),
+        turn.memory.observed.power_returned_at(),
         turn.memory.attempts.switched_on_at(),
     ];
     let mut shortest = timer.observed_for(incident.phase_since);

@@ -71,7 +71,7 @@ pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) 
         // Evacuations with a higher ID than the first survey's last one belong to this incident.
         incident
             .migration_floor
-            .get_or_insert(host_instances.last_evacuation());
+            .get_or_insert(host_instances.last_evacuation_id());
         ledger::update_goals(turn, incident, host_instances);
         let lost_disks = turn.case.host.lost_disks();
         turn.case.impact = Some(host_instances.impact(&lost_disks, Some(incident)));

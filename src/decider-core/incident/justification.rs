@@ -150,7 +150,7 @@ fn decide_repeated_fence(turn: &mut Turn<'_>, incident: &mut Incident) -> Decisi
     // The host would execute a queued request as soon as its nova-compute starts, so there is no time to wait for Nova.
     // Nova is needed only to rule out an outdated incident from a backup, which a leader that saw the fence cannot
     // have.
-    let has_leader_seen_fence = turn.memory.observed.confirmed_at().is_some();
+    let has_leader_seen_fence = turn.memory.observed.fence_confirmed_at().is_some();
     if incident.has_queued_request() && has_leader_seen_fence {
         return Decision::Proceed;
     }

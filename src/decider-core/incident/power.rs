@@ -98,7 +98,7 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
     let can_leave = |instance: &Instance| {
         instance.is_planned_without_hold() || instance.is_planned_with_hold(Some(Hold::Withheld))
     };
-    let has_power_returned = turn.memory.observed.powered_at().is_some();
+    let has_power_returned = turn.memory.observed.power_returned_at().is_some();
     let are_instances_listed = !incident.instances.is_empty();
     has_power_returned && are_instances_listed && !incident.any_instance(can_leave)
 }
@@ -445,7 +445,7 @@ fn may_have_left_a_copy(
     if migration.status != "failed" {
         return false;
     }
-    let is_superseded = migration.id < host_instances.last_evacuation_of(id);
+    let is_superseded = migration.id < host_instances.last_evacuation_id_of(id);
     if is_superseded {
         return false;
     }

@@ -89,7 +89,7 @@ pub(crate) fn assess_sessions(
     }
     let history = state.sessions.get(&level.cluster);
     let is_connected = history
-        .is_some_and(|history| history.shows(&level.addresses_to_block(&case.host, &case.record)));
+        .is_some_and(|history| history.has_session_at(&level.addresses_to_block(&case.host, &case.record)));
     if is_connected {
         case.record.note_session(&case.host);
     }

@@ -74,7 +74,7 @@ impl Context<'_> {
         let power = power_reading(&host, &devices, &record, &memory);
         memory
             .observed
-            .follow_power(&host, power.as_ref(), timer.now);
+            .update_power(&host, power.as_ref(), timer.now);
         let unreachable_since = long_grace_start(&host, &memory, &peers, incident);
         let unreachable_for = memory.unreachable.advance(unreachable_since, timer);
         let crash = crash_in_bmc_log(&host, &devices, &record, &memory.reads, timer);
@@ -87,9 +87,9 @@ impl Context<'_> {
             peers,
             nova: self.nova_view(state, name, &host, &memory),
             power: power.and_then(Result::ok),
-            powered_at: memory.observed.powered_at(),
+            powered_at: memory.observed.power_returned_at(),
             crash,
-            answered_at: memory.observed.answered_at(),
+            answered_at: memory.observed.ping_answered_at(),
             unreachable_for,
             impact,
             kdump: kdump_wait(&memory.reads, &devices, incident),
@@ -105,7 +105,7 @@ impl Context<'_> {
             incident: None,
         };
         // Mark a storage loss as doubtful if the host's pings may only be filtered.
-        memory.doubt.update_and_mark(&mut case.host, timer);
+        memory.filtered_pings.update_and_mark(&mut case.host, timer);
         case.ceph_clients = ceph_witness::assess_sessions(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()
             && !case.host.responds()
@@ -147,7 +147,7 @@ impl Context<'_> {
         } else {
             memory.faulty_paths.clear();
         }
-        if let Some(began) = memory.observed.follow_outage(host, incident) {
+        if let Some(began) = memory.observed.update_outage(host, incident) {
             state.stored.fleet.outages.add_return(name, began, now);
         }
         memory
@@ -164,7 +164,7 @@ impl Context<'_> {
             // A companion is another host whose outage began at about the same time.
             let is_companion_down = self.census.has_companion(name, began);
             let has_companion_returned = has_companion(&outages.ended, name, began);
-            let had_companion_earlier = memory.observed.shared_outage() == Some(began);
+            let had_companion_earlier = memory.observed.shared_outage_start() == Some(began);
             peers.has_companion =
                 is_companion_down || has_companion_returned || had_companion_earlier;
             peers.returned_at = outages.last_return_from(began);
@@ -214,8 +214,7 @@ impl Context<'_> {
     /// first, so only incidents that the previous leader left open qualify.
     pub(crate) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
         let timer = self.timer;
-        let last_inherited_id = state.inherited;
-        let was_opened_by_predecessor = incident.id <= last_inherited_id;
+        let was_opened_by_predecessor = incident.id <= state.last_inherited_incident;
         let may_have_requests_in_flight = self
             .decider
             .lease
@@ -277,8 +276,8 @@ fn long_grace_start(
     }
     let events = [
         memory.observed.down_since(),
-        memory.observed.answered_at(),
-        memory.observed.powered_at(),
+        memory.observed.ping_answered_at(),
+        memory.observed.power_returned_at(),
         incident.and_then(|incident| incident.found_off_at),
         peers.returned_at,
     ];

@@ -75,13 +75,12 @@ fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
     Some((Verdict::NotEvaluated, reason))
 }
 
-/// Returns when the host lost its storage, if it still sends heartbeats and [`reason_to_doubt_loss`] finds no reason to
-/// doubt the loss.
+/// Returns when the host lost its storage, if it still sends heartbeats and the loss is confirmed.
 fn confirmed_loss_since(case: &Case) -> Option<UtcTime> {
     let Storage::Lost { since, rounds, .. } = case.host.storage else {
         return None;
     };
-    let is_confirmed = case.host.is_alive() && reason_to_doubt_loss(case, rounds).is_none();
+    let is_confirmed = case.host.is_alive() && why_loss_is_unconfirmed(case, rounds).is_none();
     is_confirmed.then_some(since)
 }
 
@@ -89,17 +88,20 @@ fn confirmed_loss_since(case: &Case) -> Option<UtcTime> {
 ///
 /// There may be too few of them, a storage service may respond although pings are lost, or the loss may be too recent
 /// for other hosts to have noticed it too.
-fn reason_to_doubt_loss(case: &Case, rounds: u32) -> Option<String> {
+fn why_loss_is_unconfirmed(case: &Case, rounds: u32) -> Option<String> {
     if rounds < LOST_ROUNDS {
         return Some(format!("storage lost in {rounds} of {LOST_ROUNDS} polls"));
     }
-    if let Some(service) = case.host.ping_veto() {
+    if let Some(service) = case.host.probe_contradicting_pings() {
         return Some(format!("pings are lost, but {} responds", service.address));
     }
-    let lost_for = case.timer().age(case.failure_began_at()?);
+    // `lost_storage` is empty if only pings have failed.
     let has_lost_service_or_path = !case.host.lost_storage.is_empty();
-    if has_lost_service_or_path && lost_for < NOTICE_PERIOD {
-        let lost_seconds = lost_for.as_secs();
+    if has_lost_service_or_path
+        && let Some(lost_at) = case.failure_began_at()
+        && case.timer().age(lost_at) < NOTICE_PERIOD
+    {
+        let lost_seconds = case.timer().age(lost_at).as_secs();
         let required_seconds = NOTICE_PERIOD.as_secs();
         return Some(format!(
             "storage lost for {lost_seconds} s; other hosts have {required_seconds} s to notice it too"
@@ -112,9 +114,11 @@ fn reason_to_doubt_loss(case: &Case, rounds: u32) -> Option<String> {
 fn describe_loss(case: &Case, since: UtcTime) -> String {
     let seconds = between(since, case.at).as_secs();
     let mut details = Vec::new();
-    if !case.host.lost_storage.is_empty() {
+    let has_lost_service_or_path = !case.host.lost_storage.is_empty();
+    if has_lost_service_or_path && let Some(lost_backend) = &case.peers.lost_backend {
+        // The host may have lost several storage systems. Only the one that the witnesses were chosen for is listed.
         for gateway in case.host.lost_gateways() {
-            if case.peers.lost_backend.as_deref() == Some(backend(&gateway.address)) {
+            if backend(&gateway.address) == lost_backend.as_str() {
                 details.push(gateway.address.clone());
             }
         }
@@ -135,7 +139,7 @@ fn describe_loss(case: &Case, since: UtcTime) -> String {
 fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
     let since = confirmed_loss_since(case)?;
     let witnesses = &case.peers.witnesses;
-    if witnesses.len() < case.peers.witnesses_required.max(1) {
+    if witnesses.is_empty() || witnesses.len() < case.peers.witnesses_required {
         return None;
     }
     let names: Vec<&str> = witnesses
@@ -152,7 +156,8 @@ fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
 
 /// Matches a host that has lost storage, but has too few witnesses for the previous row.
 fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
-    let loss = describe_loss(case, confirmed_loss_since(case)?);
+    let since = confirmed_loss_since(case)?;
+    let loss = describe_loss(case, since);
     let witness_count = case.peers.witnesses.len();
     let required = case.peers.witnesses_required;
     let evidence = format!("{loss}; {witness_count} of {required} required witnesses reach it");
@@ -167,7 +172,8 @@ fn healthy_or_suspect(case: &Case) -> Option<(Verdict, String)> {
     match case.host.storage {
         Storage::Reachable { .. } => Some((Verdict::Healthy, "storage reachable".to_owned())),
         Storage::Lost { rounds, .. } => {
-            Some((Verdict::Suspect, reason_to_doubt_loss(case, rounds)?))
+            // A confirmed loss has matched one of the two previous rows.
+            why_loss_is_unconfirmed(case, rounds).map(|why| (Verdict::Suspect, why))
         }
         Storage::Unknown => None,
     }
@@ -192,15 +198,19 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
 /// Matches a host that is unreachable and whose Nova service has stopped reporting, or whose BMC has recorded
 /// its crash.
 ///
-/// If only one of two required observers confirms this, the operator gate requires approval. Without Nova credentials,
-/// the row matches on the probes alone, so that `observe` mode records the failure. The self-check gate is closed in
-/// that case.
+/// One observer is enough for this verdict. If only one of two required observers confirms it, a later check asks an
+/// operator to approve the fence.
 fn dead(case: &Case) -> Option<(Verdict, String)> {
-    let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
-    let is_service_stale_or_unchecked =
-        !case.decider.has_nova || case.is_service_stale(case.stale_period());
-    let is_dead =
-        is_unreachable && (is_service_stale_or_unchecked || case.proven_crash().is_some());
+    let is_reported_unreachable = !case.unreachable_since().is_empty();
+    if !is_reported_unreachable || case.host.answers_pings() {
+        return None;
+    }
+    // Without Nova credentials the pings alone decide, so that `observe` mode can record the failure. The decider's
+    // self-check then prevents a fence.
+    let cannot_ask_nova = !case.decider.has_nova;
+    let is_dead = cannot_ask_nova
+        || case.is_service_stale(case.stale_period())
+        || case.proven_crash().is_some();
     is_dead.then(|| (Verdict::FailedDead, describe_silence(case)))
 }
 
@@ -220,7 +230,7 @@ fn is_service_alive(case: &Case) -> bool {
     let Some(report) = case.nova.report() else {
         return false;
     };
-    // The report was missing from the listing `report.after`, so it was made after that listing was requested.
+    // The report's exact time is unknown. `report.after` is the last poll of Nova's services that did not show it.
     let reported_no_earlier_than = report.after.sent_at;
     let has_reported_since_failure = case
         .failure_began_at()
@@ -265,11 +275,13 @@ fn describe_probes(case: &Case) -> String {
 fn describe_service(case: &Case) -> Option<String> {
     let no_report_for = case.time_without_nova_report()?;
     let seconds = no_report_for.as_secs();
-    let is_silent_for_stale_period = no_report_for >= case.stale_period();
+    // `is_service_stale` blames the host only while other hosts' services keep reporting.
+    let are_others_silent_too =
+        no_report_for >= case.stale_period() && !case.is_service_stale(case.stale_period());
     let silence = format!("no report to Nova for {seconds} s");
     if is_service_alive(case) {
         Some(format!("its Nova service reported about {seconds} s ago"))
-    } else if is_silent_for_stale_period && !case.is_service_stale(case.stale_period()) {
+    } else if are_others_silent_too {
         Some(format!("{silence}, but none from other hosts either"))
     } else if no_report_for > case.policy.nova_report_interval {
         Some(silence)

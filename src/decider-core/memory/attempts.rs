@@ -11,10 +11,15 @@ use crate::Action;
 /// The attempts at effects on one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Attempts {
-    /// The latest attempt at each effect.
-    latest: BTreeMap<Action, Attempt>,
-    /// How often each of those effects has been attempted in the current phase.
-    counts: BTreeMap<Action, u32>,
+    by_action: BTreeMap<Action, AttemptHistory>,
+}
+
+/// The attempts at one effect.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct AttemptHistory {
+    latest: Attempt,
+    /// The number of attempts in the incident's current phase. One that is kept from an earlier phase counts too.
+    count: u32,
 }
 
 /// An effect that was sent.
@@ -29,42 +34,43 @@ pub(crate) enum Attempt {
 }
 
 impl Attempts {
+    /// Returns the latest attempt at an effect.
     pub(crate) fn get(&self, action: &Action) -> Option<&Attempt> {
-        self.latest.get(action)
+        self.by_action.get(action).map(|history| &history.latest)
     }
 
     pub(crate) fn actions(&self) -> impl Iterator<Item = &Action> {
-        self.latest.keys()
+        self.by_action.keys()
     }
 
     /// How often an effect has been attempted since it was last forgotten.
     pub(crate) fn count(&self, action: &Action) -> u32 {
-        if self.latest.contains_key(action) {
-            self.counts.get(action).copied().unwrap_or(1)
-        } else {
-            0
-        }
+        self.by_action
+            .get(action)
+            .map_or(0, |history| history.count)
     }
 
     /// When a fence device last accepted `on` in the current phase.
     pub(crate) fn switched_on_at(&self) -> Option<UtcTime> {
-        let mut latest: Option<UtcTime> = None;
-        for (action, attempt) in &self.latest {
+        let mut switched_on_at: Option<UtcTime> = None;
+        for (action, history) in &self.by_action {
             if matches!(action, Action::PowerOn { .. })
-                && let Attempt::Ended { finished, .. } = attempt
+                && let Attempt::Ended { finished, .. } = &history.latest
                 && finished.result.is_ok()
             {
-                latest = latest.max(Some(finished.at));
+                switched_on_at = switched_on_at.max(Some(finished.at));
             }
         }
-        latest
+        switched_on_at
     }
 
     /// Records that an effect is being sent.
     pub(crate) fn begin(&mut self, action: &Action) {
-        let count = self.count(action) + 1;
-        self.counts.insert(action.clone(), count);
-        self.latest.insert(action.clone(), Attempt::Pending);
+        let history = AttemptHistory {
+            latest: Attempt::Pending,
+            count: self.count(action) + 1,
+        };
+        self.by_action.insert(action.clone(), history);
     }
 
     /// Stores the result of an effect, unless it has been forgotten.
@@ -74,8 +80,8 @@ impl Attempts {
         finished: Finished<()>,
         last_request_id: u64,
     ) {
-        if let Some(attempt) = self.latest.get_mut(action) {
-            *attempt = Attempt::Ended {
+        if let Some(history) = self.by_action.get_mut(action) {
+            history.latest = Attempt::Ended {
                 finished,
                 last_request_id,
             };
@@ -84,15 +90,18 @@ impl Attempts {
 
     /// Makes the effect count as never attempted.
     pub(crate) fn forget(&mut self, action: &Action) {
-        self.latest.remove(action);
+        self.by_action.remove(action);
     }
 
-    /// Forgets the attempts that have ended, and resets all counts, so that the new phase starts afresh.
+    /// Forgets the attempts that have ended, so that the incident's new phase starts afresh.
     pub(crate) fn on_phase_change(&mut self) {
         // The result of a request to move an instance is kept, because it decides whether that request may be repeated.
-        self.latest.retain(|action, attempt| {
-            *attempt == Attempt::Pending || action.moved_instance().is_some()
+        self.by_action.retain(|action, history| {
+            history.latest == Attempt::Pending || action.moved_instance().is_some()
         });
-        self.counts.clear();
+        // Of each effect that is kept, only the latest attempt still counts.
+        for history in self.by_action.values_mut() {
+            history.count = 1;
+        }
     }
 }

@@ -1,4 +1,7 @@
 //! Remembers the guests that several hosts report as running, and schedules the search for them.
+//!
+//! Such a *duplicate* is dangerous, because both copies write to the same disks. [`DuplicateSearch`] finds them for the
+//! whole fleet, and a [`Sighting`] tracks one of them on one host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +18,7 @@ const FULL_SEARCH_INTERVAL: Duration = seconds(60);
 /// The result of the latest successful search.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct DuplicateSearch {
+    /// For each duplicated instance, the hosts that run it.
     found: Duplicates,
     /// When the latest search ended, even if it failed.
     ended_at: Option<UtcTime>,
@@ -23,23 +27,28 @@ pub(crate) struct DuplicateSearch {
 }
 
 impl DuplicateSearch {
-    /// Returns the next search if one is due. A search with `known` may be limited to those duplicates and the guests
-    /// that have just started. One without it covers the whole fleet.
-    pub(crate) fn due(&self, timer: Timer) -> Option<Action> {
+    /// Returns the next search if one is due.
+    pub(crate) fn due_search(&self, timer: Timer) -> Option<Action> {
         if !timer.is_due(self.ended_at, SEARCH_INTERVAL) {
             return None;
         }
-        // A gap in the evidence makes a full search due at once.
-        let has_recent_full_search = self.full_search_at.is_some_and(|searched_at| {
-            let is_after_last_gap = searched_at >= timer.continuous_since;
-            is_after_last_gap && timer.age(searched_at) < FULL_SEARCH_INTERVAL
-        });
-        let known = if has_recent_full_search {
-            Some(self.found.keys().cloned().collect())
-        } else {
-            None
+        if self.is_full_search_due(timer) {
+            return Some(Action::ListDuplicates { known: None });
+        }
+        // A partial search covers only the known duplicates and the guests that have just started.
+        let known_ids = self.found.keys().cloned().collect();
+        Some(Action::ListDuplicates {
+            known: Some(known_ids),
+        })
+    }
+
+    fn is_full_search_due(&self, timer: Timer) -> bool {
+        let Some(searched_at) = self.full_search_at else {
+            return true;
         };
-        Some(Action::ListDuplicates { known })
+        // A duplicate may have begun unnoticed while the decider had no readings, as during a database outage.
+        let has_had_gap_since = searched_at < timer.continuous_since;
+        has_had_gap_since || timer.age(searched_at) >= FULL_SEARCH_INTERVAL
     }
 
     /// Stores the end of a search. `found` is None if it has failed.
@@ -53,12 +62,13 @@ impl DuplicateSearch {
         }
     }
 
+    /// The hosts that run any duplicate.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &String> {
         self.found.values().flatten()
     }
 
     /// The duplicates that one host runs.
-    pub(crate) fn on(&self, host: &str) -> Duplicates {
+    pub(crate) fn on_host(&self, host: &str) -> Duplicates {
         let on_host = self.found.iter().filter(|(_, hosts)| hosts.contains(host));
         on_host
             .map(|(id, hosts)| (id.clone(), hosts.clone()))
@@ -77,17 +87,18 @@ pub(crate) struct Sighting {
     /// All hosts that run it.
     pub(crate) hosts: BTreeSet<String>,
     /// What Nova's records say of this host's copy, and since when.
-    pub(crate) standing: Option<(Standing, UtcTime)>,
+    pub(crate) status: Option<(CopyStatus, UtcTime)>,
+    /// Whether the duplicate has been written to the journal, which is done only once.
     pub(crate) is_journalled: bool,
 }
 
 /// What Nova's records say of one copy of a duplicate.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Standing {
+pub(crate) enum CopyStatus {
     /// Nova has the instance on this host.
-    AtHome,
-    /// Nova has it on that other host, and nothing suggests that Nova is wrong.
+    Expected,
+    /// Nova has it on the named other host, and nothing suggests that Nova is wrong.
     Misplaced(String),
-    /// This copy may be the right one, or not exist, for this reason.
+    /// This copy may be the right one, or may not exist. The text gives the reason.
     InDoubt(String),
 }

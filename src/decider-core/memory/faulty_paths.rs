@@ -1,4 +1,7 @@
-//! Tracks which of a host's storage paths are lost or lossy, and since when.
+//! Tracks which of a host's storage paths are down or keep failing, and since when.
+//!
+//! A *path* is a [`Gateway`]: one storage address or service that the host probes. It is *lost* while its probe fails,
+//! and stays *faulty* until it has worked for `STABLE_AFTER`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +14,9 @@ const STABLE_AFTER: Duration = seconds(60);
 
 /// The faulty paths of one host, by address.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct FaultyPaths(BTreeMap<String, Fault>);
+pub(crate) struct FaultyPaths {
+    by_address: BTreeMap<String, Fault>,
+}
 
 /// When a path was first and last seen lost.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -28,12 +33,13 @@ impl FaultyPaths {
     /// Records the paths that are lost now, and forgets those that have worked for `STABLE_AFTER`. A path that fails
     /// every few seconds therefore keeps the time of its first loss.
     pub(crate) fn update(&mut self, host: &Host, timer: Timer) {
-        self.0.retain(|address, fault| {
-            timer.age(fault.last_lost_at) < STABLE_AFTER
-                || host.path(address).is_some_and(|path| path.is_faulty(timer))
+        self.by_address.retain(|address, fault| {
+            let was_seen_lost_recently = timer.age(fault.last_lost_at) < STABLE_AFTER;
+            // The host's own report also shows a short loss that fell between two of these updates.
+            was_seen_lost_recently || host.path(address).is_some_and(|path| path.is_faulty(timer))
         });
         for path in host.lost_paths() {
-            let fault = self.0.entry(path.address.clone()).or_insert(Fault {
+            let fault = self.by_address.entry(path.address.clone()).or_insert(Fault {
                 first_lost_at: timer.now,
                 last_lost_at: timer.now,
             });
@@ -42,14 +48,15 @@ impl FaultyPaths {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_address.is_empty()
     }
 
-    /// The paths that are lost now, and have been lost or lossy for `period`.
-    pub(crate) fn lasting(&self, period: Duration, timer: Timer) -> impl Iterator<Item = &String> {
-        self.0
+    /// The paths that are lost now, and have been faulty for at least `period`.
+    pub(crate) fn lost_and_faulty_for(&self, period: Duration, timer: Timer) -> impl Iterator<Item = &String> {
+        self.by_address
             .iter()
             .filter(move |(_, fault)| {
+                // `update` has run in this step, and has set this time for each lost path.
                 let is_lost_now = fault.last_lost_at == timer.now;
                 let faulty_for = timer.observed_for(fault.first_lost_at);
                 is_lost_now && faulty_for >= period
@@ -66,6 +73,7 @@ impl Gateway {
 }
 
 impl Host {
+    /// The lost paths to shared storage. Probes of the host's local disks are left out.
     pub(crate) fn lost_paths(&self) -> impl Iterator<Item = &Gateway> {
         self.gateways
             .iter()
@@ -76,7 +84,7 @@ impl Host {
         self.gateways.iter().find(|path| path.address == address)
     }
 
-    /// Whether one of these paths is still lost or lossy.
+    /// Whether one of these paths is still faulty.
     pub(crate) fn is_degraded(&self, paths: &BTreeSet<String>, timer: Timer) -> bool {
         let mut paths = paths.iter().filter_map(|address| self.path(address));
         paths.any(|path| path.is_faulty(timer))

@@ -63,12 +63,17 @@ impl FenceRound {
         self.has_any_round_failed
     }
 
-    /// Call this in every step in which no level is left to try. The first call starts the pause. Once that has lasted
-    /// for `pause`, the failures are forgotten, so that each level is tried again.
-    pub(crate) fn restart_after_pause(&mut self, pause: Duration, timer: Timer) {
+    /// Records that no level is left to try, and starts the pause unless it is running.
+    pub(crate) fn on_all_levels_failed(&mut self, now: UtcTime) {
         self.has_any_round_failed = true;
-        let paused_since = *self.paused_since.get_or_insert(timer.now);
-        if timer.age(paused_since) >= pause {
+        self.paused_since.get_or_insert(now);
+    }
+
+    /// Begins the next round, in which each level is tried again, if the pause has lasted for `pause`.
+    pub(crate) fn restart_after_pause(&mut self, pause: Duration, timer: Timer) {
+        if let Some(paused_since) = self.paused_since
+            && timer.age(paused_since) >= pause
+        {
             self.failed_levels.clear();
             self.paused_since = None;
         }

@@ -1,4 +1,7 @@
-//! Holds the volatile state of a host that is not healthy. A new leader rebuilds it by repeating the reads.
+//! Holds the volatile state of a host that is not healthy.
+//!
+//! Nothing here is stored in the database. When another decider takes over as the *leader*, it rebuilds this state by
+//! reading Nova and the fence devices again.
 
 use ha_model::UtcTime;
 
@@ -12,7 +15,7 @@ use super::progress::{Checks, Evacuation, Release, Watchdog};
 use super::reads::Reads;
 use super::requests::Finished;
 use super::stopwatch::Stopwatch;
-use super::storage_loss::{Doubt, Losses};
+use super::storage_loss::{FilteredPings, Losses};
 use crate::{Action, Host, Outcome, Power};
 
 /// The volatile state of one host. Each part has private fields, so only its own operations change them.
@@ -24,26 +27,31 @@ pub(crate) struct HostMemory {
     duplicates: Sightings,
     /// What successive steps have shown about the host's outage, power and verdict.
     pub(crate) observed: Observations,
-    /// Measures `Case::unreachable_for`.
+    /// Measures how long the host has been unreachable.
     pub(crate) unreachable: Stopwatch,
     /// When each of the host's storage backends was lost.
     pub(crate) losses: Losses,
     /// Whether a storage loss may only be filtered pings.
-    pub(crate) doubt: Doubt,
+    pub(crate) filtered_pings: FilteredPings,
+    /// The storage paths that are down or keep failing.
     pub(crate) faulty_paths: FaultyPaths,
     /// The latest result of each kind of read, such as the power state.
     pub(crate) reads: Reads,
     /// The effects that were sent, such as a power-off, and how they ended.
     pub(crate) attempts: Attempts,
-    /// The progress of the fence through the host's levels.
+    /// Which of the host's fence devices have been tried, and what they have reported.
     pub(crate) round: FenceRound,
+    /// The progress of the evacuation of its instances.
     pub(crate) evacuation: Evacuation,
+    /// The progress of its return to service.
     pub(crate) release: Release,
+    /// The state of the check for an incident that makes no progress.
     pub(crate) watchdog: Watchdog,
     /// Whether an `explain` command waits for reads. The next two fields do the same for `drain` and `drill`.
     pub(crate) explain_checks: Checks,
     pub(crate) drain_checks: Checks,
     pub(crate) drill_checks: Checks,
+    /// What has been written to the journal already, so that it is not repeated.
     pub(crate) journalled: Journalled,
 }
 
@@ -81,7 +89,7 @@ impl HostMemory {
         self.losses.update(host, now);
     }
 
-    /// Stores the result of an action on this host.
+    /// Stores the result of an action on this host. `last_request_id` is the ID of the newest request so far.
     pub(crate) fn record(
         &mut self,
         action: Action,
@@ -89,24 +97,27 @@ impl HostMemory {
         last_request_id: u64,
     ) {
         if action.is_effect() {
+            // Of an effect, only success or failure matters.
+            let finished = finished.try_map(|_outcome| Some(()));
             self.attempts
-                .record_result(&action, finished.narrow(|_| Some(())), last_request_id);
+                .record_result(&action, finished, last_request_id);
             return;
         }
-        if matches!(action, Action::PowerStatus { .. })
-            && matches!(finished.result, Ok(Outcome::Power(Power::Off)))
-        {
+        let reports_power_off = matches!(action, Action::PowerStatus { .. })
+            && matches!(finished.result, Ok(Outcome::Power(Power::Off)));
+        if reports_power_off {
             self.observed.on_seen_fenced(finished.at);
         }
         self.reads.record(action, finished);
     }
 
-    /// Discards what applied only to the previous phase.
+    /// Discards what applied only to the incident's previous phase, such as `fencing`. The reads up to
+    /// `last_request_id` become too old to act on, unless `keeps_reads` is set.
     pub(crate) fn on_phase_change(&mut self, last_request_id: u64, keeps_reads: bool) {
         self.reads.on_phase_change(last_request_id, keeps_reads);
         self.attempts.on_phase_change();
         self.round = FenceRound::default();
-        self.evacuation.discard_settled_survey();
+        self.evacuation.forget_empty_survey();
         self.journalled.on_phase_change();
     }
 }

@@ -1,20 +1,20 @@
-//! Converts the records of earlier releases. 0.3 and 0.4 lack a ledger, 0.3 kept some facts only in a message, and 0.6
-//! counted a queued stop as harmful.
+//! Converts the stored records of earlier releases when a decider loads them.
 //!
-//! These texts are part of that release's storage format. Do not update them when the current messages change.
-//!
-//! The *ledger* is an incident's record of a goal for each guest, such as that it must be started. A *hold* is the
-//! reason why an instance's evacuation is not requested.
+//! - 0.3 and 0.4 have no *ledger*, an incident's record of a goal for each guest, such as that it must be started. It
+//!   is built from their flags.
+//! - 0.3 kept some facts only in the text of a message. They are recovered by matching that text.
+//! - 0.6 did not tell a queued stop from the harmful requests in a host's queue.
 
 use crate::{Entry, Goal, Hold, Incident, Instance, InstanceState, Phase, Queued, Stored};
 
+// These texts are part of the old storage format. Do not update them when the current messages change.
 const OFF_MESSAGES: [&str; 2] = [
     "reported power off while the host was running; checking again",
     "reports power off while the host is running",
 ];
-const WITHHELD: &str = "not released by the storage fence";
-const UNLISTED: &str = "the agent reported this guest, but Nova does not list it";
-const NOT_REMOVED: &str = "failed to remove";
+const WITHHELD_PREFIX: &str = "not released by the storage fence";
+const UNLISTED_MESSAGE: &str = "the agent reported this guest, but Nova does not list it";
+const REMOVAL_FAILED_PREFIX: &str = "failed to remove";
 
 /// Fills in the fields that an earlier release did not store, from what it did store.
 pub(crate) fn upgrade(stored: &mut Stored) {
@@ -24,88 +24,121 @@ pub(crate) fn upgrade(stored: &mut Stored) {
         }
     }
     for incident in stored.incidents.values_mut() {
-        upgrade_ledger(incident);
-        for departure in incident.departures.values_mut() {
-            if matches!(&departure.queued, Queued::Request(action) if action == "stop") {
-                departure.queued = Queued::Stop;
-            }
-        }
-        if let Some(drain) = &mut incident.drain {
-            drain.was_disabled |= drain.drained_at.is_some() || !incident.instances.is_empty();
-            drain.is_empty |= incident.phase == Phase::Drained;
-        }
-        if let Some(blocklist) = &mut incident.blocklist {
-            blocklist.has_removal_failed |= incident
-                .needs
-                .iter()
-                .any(|need| need.message.starts_with(NOT_REMOVED));
-        }
-        for instance in incident.instances.values_mut() {
-            if instance.hold.is_none() {
-                instance.hold = hold_from_detail(instance);
-            }
+        upgrade_failover_goals(incident);
+        upgrade_running_guests(incident);
+        upgrade_queued_stops(incident);
+        upgrade_drain(incident);
+        upgrade_from_messages(incident);
+    }
+}
+
+fn upgrade_queued_stops(incident: &mut Incident) {
+    for departure in incident.departures.values_mut() {
+        if matches!(&departure.queued, Queued::Request(action) if action == "stop") {
+            departure.queued = Queued::Stop;
         }
     }
 }
 
-/// Derives why an instance is held back from the message that an earlier release stored for it.
+/// Derives the flags of a drain from how far it has come.
+fn upgrade_drain(incident: &mut Incident) {
+    let Some(drain) = &mut incident.drain else {
+        return;
+    };
+    // A drain disables the host's Nova service before it moves any instance.
+    let has_begun_to_move = drain.drained_at.is_some() || !incident.instances.is_empty();
+    if has_begun_to_move {
+        drain.was_disabled = true;
+    }
+    if incident.phase == Phase::Drained {
+        drain.is_empty = true;
+    }
+}
+
+/// Recovers the facts that were stored only as the text of a message.
+fn upgrade_from_messages(incident: &mut Incident) {
+    let reports_failed_removal = incident
+        .needs
+        .iter()
+        .any(|need| need.message.starts_with(REMOVAL_FAILED_PREFIX));
+    if reports_failed_removal && let Some(blocklist) = &mut incident.blocklist {
+        blocklist.has_removal_failed = true;
+    }
+    for instance in incident.instances.values_mut() {
+        if instance.hold.is_none() {
+            instance.hold = hold_from_detail(instance);
+        }
+    }
+}
+
+/// Derives why an instance is not being evacuated from the message that an earlier release stored for it.
 fn hold_from_detail(instance: &Instance) -> Option<Hold> {
-    if instance.detail == UNLISTED {
+    if instance.detail == UNLISTED_MESSAGE {
         Some(Hold::Unlisted)
-    } else if instance.state == InstanceState::Planned && instance.detail.starts_with(WITHHELD) {
+    } else if instance.state == InstanceState::Planned && instance.detail.starts_with(WITHHELD_PREFIX) {
         Some(Hold::Withheld)
     } else {
         None
     }
 }
 
-/// Builds the ledger from the instances that were running and those that had been stopped.
-fn upgrade_ledger(incident: &mut Incident) {
-    let since = incident.phase_since;
+/// Builds the ledger of a failover whose host is already fenced from the old flags of its instances, and clears those.
+fn upgrade_failover_goals(incident: &mut Incident) {
     let is_legacy_failover =
         incident.ledger.is_empty() && incident.fenced_at.is_some() && !incident.is_drain();
-    if is_legacy_failover {
-        for (id, instance) in &mut incident.instances {
-            if let Some(goal) = take_goal(instance) {
-                let entry = Entry {
-                    io_error_at: instance.io_error_at.take(),
-                    ..Entry::new(goal, since)
-                };
-                incident.ledger.insert(id.clone(), entry);
-            }
-        }
+    if !is_legacy_failover {
+        return;
     }
-
-    // Before the fence, only a reboot has stopped the guests that were running.
-    let goal = if matches!(incident.phase, Phase::Failed | Phase::Fencing) {
-        let has_rebooted = std::mem::take(&mut incident.needs_starts);
-        if has_rebooted {
-            Goal::Start
-        } else {
-            Goal::Running
+    for (id, instance) in &mut incident.instances {
+        if let Some(goal) = goal_from_old_flags(instance) {
+            let entry = Entry {
+                io_error_at: instance.io_error_at.take(),
+                ..Entry::new(goal, incident.phase_since)
+            };
+            incident.ledger.insert(id.clone(), entry);
         }
-    } else {
-        Goal::Start
-    };
-    for id in std::mem::take(&mut incident.running) {
-        incident.ledger.entry(id).or_insert(Entry::new(goal, since));
+        instance.needs_start = false;
+        instance.is_cold = false;
     }
 }
 
-/// Derives an instance's goal from its old flags, and clears them.
-fn take_goal(instance: &mut Instance) -> Option<Goal> {
-    let needs_start = std::mem::take(&mut instance.needs_start);
+/// Returns the goal that an instance's old flags stand for; None if it is deleted, or the flags show no goal.
+fn goal_from_old_flags(instance: &Instance) -> Option<Goal> {
+    if instance.state == InstanceState::Deleted {
+        return None;
+    }
+    let is_recovered = instance.state == InstanceState::Recovered;
+    let was_evacuation_requested = instance.requested_at.is_some();
     // Release 0.4 stored `was_stopped` in this field.
-    let was_stopped = std::mem::take(&mut instance.is_cold);
-    let is_requested = instance.requested_at.is_some();
-    match instance.state {
-        InstanceState::Deleted => None,
-        InstanceState::Recovered if was_stopped => Some(Goal::Off),
-        InstanceState::Recovered => Some(Goal::Done),
-        _ if was_stopped && is_requested => Some(Goal::Stop),
-        _ if was_stopped => Some(Goal::Off),
-        _ if needs_start || is_requested || instance.destination.is_some() => Some(Goal::Start),
-        // The next survey decides, unless the instance is in `running`.
-        _ => None,
+    let was_stopped = instance.is_cold;
+    if was_stopped {
+        // An evacuation that is still under way may start the guest, which then has to be stopped again.
+        let may_get_started = was_evacuation_requested && !is_recovered;
+        Some(if may_get_started { Goal::Stop } else { Goal::Off })
+    } else if is_recovered {
+        Some(Goal::Done)
+    } else if instance.needs_start || was_evacuation_requested || instance.destination.is_some() {
+        Some(Goal::Start)
+    } else {
+        None
+    }
+}
+
+/// Moves the old list of the guests that were running into the ledger. A guest that already has a goal keeps it.
+fn upgrade_running_guests(incident: &mut Incident) {
+    // A fence stops these guests. Before the fence they still run, unless the host has rebooted.
+    let is_before_fence = matches!(incident.phase, Phase::Failed | Phase::Fencing);
+    let has_rebooted = incident.needs_starts;
+    let goal = if is_before_fence && !has_rebooted {
+        Goal::Running
+    } else {
+        Goal::Start
+    };
+    if is_before_fence {
+        incident.needs_starts = false;
+    }
+    let since = incident.phase_since;
+    for id in std::mem::take(&mut incident.running) {
+        incident.ledger.entry(id).or_insert(Entry::new(goal, since));
     }
 }

@@ -4,7 +4,7 @@
 //! heartbeats or storage until it is healthy again. It has an *excuse* if it is down on purpose. To *fence* it is to
 //! power it off, or to blocklist it in Ceph.
 //!
-//! The `follow_` methods and `observe` are called in each step with the current evidence, and the `on_` methods when
+//! The `update_` methods and `observe` are called in each step with the current evidence, and the `on_` methods when
 //! something has happened.
 
 use std::time::Duration;
@@ -17,8 +17,8 @@ use crate::{
     seconds,
 };
 
-/// How long a host is still surveyed after its service is up or its excuse has ended, since it may have been
-/// evacuated before.
+/// How long the decider keeps reading a host's instances from Nova after its service is up again or its excuse has
+/// ended. An administrator may have evacuated the host meanwhile.
 const SERVICE_DOWN_SLACK: Duration = seconds(90);
 
 /// What the leader has observed of one host.
@@ -30,17 +30,17 @@ pub(crate) struct Observations {
     down_since: Option<UtcTime>,
     /// The start of an outage that another host shared for the whole grace period. It counts as shared from then on,
     /// whatever becomes of that host.
-    shared_outage: Option<UtcTime>,
+    shared_outage_start: Option<UtcTime>,
     /// Whether the host has been unreachable or has announced a reboot since its agent last reported.
     may_have_rebooted: bool,
-    /// When the host's service was last down, or the host was excused and so not surveyed, if that was recent.
+    /// When the host's Nova service was last down, or the host last had an excuse; None after `SERVICE_DOWN_SLACK`.
     service_down_at: Option<UtcTime>,
-    /// Whether a survey has shown that the host has no instances.
-    is_empty: bool,
+    /// Whether the latest reading of Nova's instances showed none on this host.
+    has_no_instances: bool,
     /// When a new boot was first seen. It is set only until the guests to restart are known.
-    booted_at: Option<UtcTime>,
+    new_boot_seen_at: Option<UtcTime>,
     /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
-    confirmed_at: Option<UtcTime>,
+    fence_confirmed_at: Option<UtcTime>,
     /// Whether Nova last showed an evacuation from the host that its nova-compute has not cleaned up.
     is_evacuated: bool,
     /// The latest verdict and the time at which it was first reached.
@@ -48,11 +48,11 @@ pub(crate) struct Observations {
     /// Since when the verdict has been `healthy`. A `suspect` verdict in between does not reset it.
     healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
-    answered_at: Option<UtcTime>,
+    ping_answered_at: Option<UtcTime>,
     /// Whether the silent host's BMC has reported off, or has not answered.
     was_unpowered: bool,
-    /// When the host first showed power after that, in this outage or since its fence.
-    powered_at: Option<UtcTime>,
+    /// When the host first showed power after `was_unpowered` was set, in this outage or since its fence.
+    power_returned_at: Option<UtcTime>,
 }
 
 impl Observations {
@@ -64,8 +64,8 @@ impl Observations {
         self.down_since
     }
 
-    pub(crate) fn shared_outage(&self) -> Option<UtcTime> {
-        self.shared_outage
+    pub(crate) fn shared_outage_start(&self) -> Option<UtcTime> {
+        self.shared_outage_start
     }
 
     pub(crate) fn may_have_rebooted(&self) -> bool {
@@ -77,15 +77,15 @@ impl Observations {
     }
 
     pub(crate) fn has_no_instances(&self) -> bool {
-        self.is_empty
+        self.has_no_instances
     }
 
-    pub(crate) fn booted_at(&self) -> Option<UtcTime> {
-        self.booted_at
+    pub(crate) fn new_boot_seen_at(&self) -> Option<UtcTime> {
+        self.new_boot_seen_at
     }
 
-    pub(crate) fn confirmed_at(&self) -> Option<UtcTime> {
-        self.confirmed_at
+    pub(crate) fn fence_confirmed_at(&self) -> Option<UtcTime> {
+        self.fence_confirmed_at
     }
 
     pub(crate) fn is_evacuated(&self) -> bool {
@@ -96,12 +96,12 @@ impl Observations {
         self.healthy_since
     }
 
-    pub(crate) fn answered_at(&self) -> Option<UtcTime> {
-        self.answered_at
+    pub(crate) fn ping_answered_at(&self) -> Option<UtcTime> {
+        self.ping_answered_at
     }
 
-    pub(crate) fn powered_at(&self) -> Option<UtcTime> {
-        self.powered_at
+    pub(crate) fn power_returned_at(&self) -> Option<UtcTime> {
+        self.power_returned_at
     }
 
     pub(crate) fn verdict(&self) -> Option<Verdict> {
@@ -116,7 +116,7 @@ impl Observations {
     /// Records this step's evidence that the host is running.
     pub(crate) fn observe(&mut self, host: &Host, now: UtcTime) {
         if host.answers_pings() {
-            self.answered_at = Some(now);
+            self.ping_answered_at = Some(now);
         }
         if self.boot_id.is_none() {
             self.boot_id.clone_from(&host.boot_id);
@@ -138,7 +138,7 @@ impl Observations {
     ///
     /// The power has returned if the BMC first reported off or failed to answer, and now reports on or the host answers
     /// pings. Only the first such moment is kept, until the heartbeats resume.
-    pub(crate) fn follow_power(
+    pub(crate) fn update_power(
         &mut self,
         host: &Host,
         reading: Option<&Result<Power, Failure>>,
@@ -146,13 +146,13 @@ impl Observations {
     ) {
         if host.is_alive() {
             self.was_unpowered = false;
-            self.powered_at = None;
+            self.power_returned_at = None;
             return;
         }
         let shows_power = host.answers_pings() || reading == Some(&Ok(Power::On));
         if shows_power {
             if self.was_unpowered {
-                self.powered_at.get_or_insert(now);
+                self.power_returned_at.get_or_insert(now);
             }
         } else if reading.is_some() {
             // A failed reading counts like an "off", because a BMC dies with its host's power.
@@ -164,7 +164,7 @@ impl Observations {
     /// when that outage began, so that the caller can record it.
     ///
     /// A host that is down on purpose, or lacks only its agent, has no outage.
-    pub(crate) fn follow_outage(
+    pub(crate) fn update_outage(
         &mut self,
         host: &Host,
         incident: Option<&Incident>,
@@ -178,12 +178,12 @@ impl Observations {
             let was_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
             return if was_fenced { None } else { began };
         }
-        let since = match (&host.heartbeat, host.storage) {
-            (Heartbeat::Silent { since }, _) => Some(*since),
-            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => Some(since),
-            (Heartbeat::Unusable { .. }, _) => None,
-            _ => return None,
-        };
+        let failed_since = failure_start(host);
+        // Unusable readings do not begin an outage, but the host may be in one that began earlier.
+        let has_unusable_readings = matches!(host.heartbeat, Heartbeat::Unusable { .. });
+        if failed_since.is_none() && !has_unusable_readings {
+            return None;
+        }
         // A new leader has no verdict for the host yet, and has not seen the outage begin. It takes that time from the
         // incident that its predecessor stored.
         let is_first_turn = self.verdict.is_none();
@@ -194,12 +194,14 @@ impl Observations {
         {
             self.down_since.get_or_insert(incident.failed_at);
         }
-        self.down_since = self.down_since.or(since);
+        if self.down_since.is_none() {
+            self.down_since = failed_since;
+        }
         None
     }
 
     /// Records this step's verdict, and returns when it was first reached.
-    pub(crate) fn follow_verdict(&mut self, verdict: Verdict, now: UtcTime) -> UtcTime {
+    pub(crate) fn update_verdict(&mut self, verdict: Verdict, now: UtcTime) -> UtcTime {
         let since = match self.verdict {
             Some((previous, since)) if previous == verdict => since,
             _ => now,
@@ -215,52 +217,64 @@ impl Observations {
 
     /// Records when the host's Nova service was last down, or the host was last excused (in maintenance, for example).
     /// That time is forgotten after `SERVICE_DOWN_SLACK`.
-    pub(crate) fn follow_service(&mut self, is_down_or_excused: bool, timer: Timer) {
+    pub(crate) fn update_service_down(&mut self, is_down_or_excused: bool, timer: Timer) {
         if is_down_or_excused {
             self.service_down_at = Some(timer.now);
-        } else {
-            self.service_down_at
-                .take_if(|at| timer.age(*at) > SERVICE_DOWN_SLACK);
+        } else if let Some(down_at) = self.service_down_at
+            && timer.age(down_at) > SERVICE_DOWN_SLACK
+        {
+            self.service_down_at = None;
         }
     }
 
     /// Notes that another host has shared the outage for the whole grace period.
     pub(crate) fn on_outage_shared(&mut self, began: UtcTime) {
-        self.shared_outage = Some(began);
+        self.shared_outage_start = Some(began);
     }
 
     pub(crate) fn on_instances_surveyed(&mut self, instances: usize) {
-        self.is_empty = instances == 0;
+        self.has_no_instances = instances == 0;
     }
 
     pub(crate) fn on_evacuations_surveyed(&mut self, is_cleaned_up: bool) {
         self.is_evacuated = !is_cleaned_up;
     }
 
-    /// Returns when the new boot was first seen.
+    /// Records that the host has a new boot ID, and returns when that was first seen.
     pub(crate) fn on_new_boot(&mut self, now: UtcTime) -> UtcTime {
-        *self.booted_at.get_or_insert(now)
+        *self.new_boot_seen_at.get_or_insert(now)
     }
 
     pub(crate) fn forget_new_boot(&mut self) {
-        self.booted_at = None;
+        self.new_boot_seen_at = None;
     }
 
     /// Records that a fence was confirmed now, and forgets any earlier return of power. Unless the host still
     /// `shows_power`, the next sign of power counts as a new return.
     pub(crate) fn on_fence_confirmed(&mut self, now: UtcTime, shows_power: bool) {
-        self.confirmed_at = Some(now);
-        self.powered_at = None;
+        self.fence_confirmed_at = Some(now);
+        self.power_returned_at = None;
         self.was_unpowered = !shows_power;
     }
 
     /// Records a reading that shows the host off or blocklisted.
     pub(crate) fn on_seen_fenced(&mut self, at: UtcTime) {
-        self.confirmed_at = Some(at);
+        self.fence_confirmed_at = Some(at);
     }
 
     /// Makes the next sign of power count as its return, although this leader has not seen the host without it.
     pub(crate) fn assume_unpowered(&mut self) {
         self.was_unpowered = true;
+    }
+}
+
+/// Returns when the host's heartbeats stopped, or else when it lost its storage; None if neither has happened.
+fn failure_start(host: &Host) -> Option<UtcTime> {
+    if let Heartbeat::Silent { since } = host.heartbeat {
+        return Some(since);
+    }
+    match host.storage {
+        Storage::Lost { since, .. } if has_lost_storage(host) => Some(since),
+        _ => None,
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! Such hosts are *companions*. They will probably return together too, so each gets a longer grace period before it is
 //! powered off. An outage is *widespread* if most hosts of the fleet were down at once.
+//!
+//! [`Outages`] keeps two lists of the outages that have ended recently. `ended` has the start time and host of each, to
+//! find a companion that has already returned. `returns` has start and end times, to find when the last one returned.
 
 use std::time::Duration;
 
@@ -27,15 +30,22 @@ pub(crate) fn has_companion(
     host: &str,
     began: UtcTime,
 ) -> bool {
-    // The window reaches `SHARED_CAUSE_WINDOW` to both sides of `began`. Skip the outages that began before it, and
-    // stop at the first that began after it.
-    let before_window_count = outages
-        .partition_point(|(other_began, _)| between(*other_began, began) > SHARED_CAUSE_WINDOW);
-    outages
-        .iter()
-        .skip(before_window_count)
-        .take_while(|(other_began, _)| between(began, *other_began) <= SHARED_CAUSE_WINDOW)
-        .any(|(_, other_host)| other_host.as_ref() != host)
+    let first_in_window =
+        outages.partition_point(|(other_began, _)| exceeds_window(*other_began, began));
+    for (other_began, other_host) in outages.iter().skip(first_in_window) {
+        if exceeds_window(began, *other_began) {
+            break;
+        }
+        if other_host.as_ref() != host {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether `second` is more than `SHARED_CAUSE_WINDOW` after `first`. An earlier `second` never is.
+fn exceeds_window(first: UtcTime, second: UtcTime) -> bool {
+    between(first, second) > SHARED_CAUSE_WINDOW
 }
 
 impl Outages {
@@ -44,13 +54,13 @@ impl Outages {
         if between(began, now) < OUTAGE_MIN {
             return;
         }
-        let index = self.ended.partition_point(|(at, _)| *at <= began);
+        // Keep `ended` sorted by start time, and drop its oldest entries if it is full.
+        let index = self.ended.partition_point(|(start, _)| *start <= began);
         self.ended.insert(index, (began, host.to_owned()));
         let excess = self.ended.len().saturating_sub(ENDED_MAX);
         self.ended.drain(..excess);
         self.returned_at = Some(now);
-        // A stored outage that started no earlier than this one has also ended no later. It can never be the result of
-        // `last_return_from` again, so it is dropped.
+        // Drop the outages that lie entirely within this one. `last_return_from` would always prefer this one to them.
         self.returns.retain(|(start, _)| *start < began);
         self.returns.push((began, now));
     }
@@ -61,12 +71,11 @@ impl Outages {
     /// `began`. A return restarts the long grace period. Later outages do not count, since a host that fails again and
     /// again could otherwise delay a failover for ever.
     pub(crate) fn last_return_from(&self, began: UtcTime) -> Option<UtcTime> {
-        let shared = self.returns.iter().filter(|(start, end)| {
-            let started_later_by = between(began, *start);
-            let ended_after_ours_began = *end > began;
-            started_later_by <= SHARED_CAUSE_WINDOW && ended_after_ours_began
-        });
-        shared.map(|(_, end)| *end).max()
+        self.returns
+            .iter()
+            .filter(|(start, end)| !exceeds_window(began, *start) && *end > began)
+            .map(|(_, end)| *end)
+            .max()
     }
 
     /// Forgets the ended outages once no host has returned for `period`.
@@ -80,11 +89,13 @@ impl Outages {
         }
         self.returns
             .retain(|(_, end)| timer.observed_for(*end) < period);
-        // The clock may have been set back.
-        self.widespread_at = self.widespread_at.min(Some(timer.now));
+        // If the clock was set back, this time may lie in the future.
+        if self.widespread_at.is_some_and(|at| at > timer.now) {
+            self.widespread_at = Some(timer.now);
+        }
     }
 
-    /// Records that most hosts are down now. The record changes only every few seconds, since each change is committed.
+    /// Records that most hosts are down now. Each change is a database write, so the time is not updated in every step.
     pub(crate) fn note_widespread(&mut self, timer: Timer) {
         if timer.is_due(self.widespread_at, SHARED_CAUSE_WINDOW) {
             self.widespread_at = Some(timer.now);
@@ -94,9 +105,7 @@ impl Outages {
     /// Whether a host that has been down since `began` was down together with most others. That is so if most hosts
     /// were seen down at some time after `began`, or up to `SHARED_CAUSE_WINDOW` before it.
     pub(crate) fn is_widespread(&self, began: UtcTime) -> bool {
-        self.widespread_at.is_some_and(|widespread_at| {
-            let began_later_by = between(widespread_at, began);
-            began_later_by <= SHARED_CAUSE_WINDOW
-        })
+        self.widespread_at
+            .is_some_and(|widespread_at| !exceeds_window(widespread_at, began))
     }
 }

@@ -12,35 +12,43 @@ use crate::Timer;
 /// What the evacuation of one host compares with earlier steps.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Evacuation {
-    /// The survey that first showed nothing left to evacuate.
-    settled_survey: Option<u64>,
-    /// The number of target hosts in the previous step.
-    targets: Option<usize>,
+    /// The request ID of the survey that first showed nothing left to evacuate.
+    first_empty_survey: Option<u64>,
+    /// The number of hosts that could receive instances in the previous step.
+    target_count: Option<usize>,
 }
 
 impl Evacuation {
-    /// Returns whether there are more target hosts than in the previous step.
-    pub(crate) fn update_target_count(&mut self, targets: usize) -> bool {
-        let previous = self.targets.replace(targets);
-        previous.is_some_and(|previous| targets > previous)
+    /// Whether `count` is more target hosts than there were in the previous step.
+    pub(crate) fn has_gained_target(&self, count: usize) -> bool {
+        self.target_count.is_some_and(|previous| count > previous)
     }
 
-    /// Notes that the `latest` survey, given by its request ID, shows nothing left to evacuate. Returns whether an
-    /// earlier survey showed the same, so that the finding rests on two surveys.
-    pub(crate) fn note_settled(&mut self, latest: Option<u64>) -> bool {
-        self.settled_survey = self.settled_survey.or(latest);
-        self.settled_survey != latest
+    pub(crate) fn set_target_count(&mut self, count: usize) {
+        self.target_count = Some(count);
     }
 
-    pub(crate) fn discard_settled_survey(&mut self) {
-        self.settled_survey = None;
+    /// Records that the survey with this request ID shows nothing left to evacuate, unless an earlier one did.
+    pub(crate) fn on_empty_survey(&mut self, survey_id: Option<u64>) {
+        if self.first_empty_survey.is_none() {
+            self.first_empty_survey = survey_id;
+        }
+    }
+
+    /// Whether this is the first survey that showed nothing left to evacuate. One survey alone may be incomplete.
+    pub(crate) fn is_first_empty_survey(&self, survey_id: Option<u64>) -> bool {
+        self.first_empty_survey == survey_id
+    }
+
+    pub(crate) fn forget_empty_survey(&mut self) {
+        self.first_empty_survey = None;
     }
 }
 
 /// The progress of the `releasing` phase.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Release {
-    /// When the host was last in the state that `releasing` wants.
+    /// When the host was last found restored to service. The phase's timeout counts from then.
     restored_at: Option<UtcTime>,
 }
 
@@ -57,7 +65,7 @@ impl Release {
 /// What the watchdog remembers of an incident's needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watchdog {
-    /// When the incident last had a need other than the watchdog's.
+    /// When the incident last had a need other than the watchdog's. The watchdog stays quiet for a while after that.
     other_need_at: Option<UtcTime>,
 }
 
@@ -71,31 +79,35 @@ impl Watchdog {
     }
 }
 
-/// The reads that a command waits for before it is answered.
+/// Tracks whether an operator's command, such as `drill`, is waiting for reads before it can be answered.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Checks {
-    since: Option<UtcTime>,
+    /// None while no command is waiting.
+    started_at: Option<UtcTime>,
 }
 
 impl Checks {
     pub(crate) fn are_running(&self) -> bool {
-        self.since.is_some()
+        self.started_at.is_some()
     }
 
     pub(crate) fn started_at(&self) -> Option<UtcTime> {
-        self.since
+        self.started_at
     }
 
     /// Starts the checks unless they are running, and returns when they started.
     pub(crate) fn start(&mut self, at: UtcTime) -> UtcTime {
-        *self.since.get_or_insert(at)
+        *self.started_at.get_or_insert(at)
     }
 
     pub(crate) fn stop(&mut self) {
-        self.since = None;
+        self.started_at = None;
     }
 
+    /// Stops the checks if they have run for longer than `age_max`.
     pub(crate) fn expire(&mut self, age_max: Duration, timer: Timer) {
-        self.since.take_if(|since| timer.age(*since) > age_max);
+        if self.started_at.is_some_and(|at| timer.age(at) > age_max) {
+            self.stop();
+        }
     }
 }

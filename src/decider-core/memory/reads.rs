@@ -26,17 +26,20 @@ pub(crate) struct Reads {
     power: BTreeMap<String, Finished<Power>>,
     /// By level, when the current series of "off" readings began.
     off_since: BTreeMap<String, UtcTime>,
+    /// The latest entries of the BMC's event log, which may show a crash.
     bmc_log: Option<Finished<BmcLog>>,
+    /// The daemons and the blocklist of the host's Ceph cluster.
     ceph: Option<Finished<CephCluster>>,
     /// The addresses in Ceph's blocklist.
-    blocked: Option<Finished<BTreeSet<IpAddr>>>,
+    blocklist: Option<Finished<BTreeSet<IpAddr>>>,
     survey: Option<Finished<Arc<Survey>>>,
     /// The additional instances that were requested in `survey`.
     looked_up_ids: Vec<String>,
+    /// The guests that the host's agent reports, read without asking Nova.
     guests: Option<Finished<GuestList>>,
-    /// The latest search for queued requests: the departures that it covered, each with its result.
+    /// For each instance that has left the host, whether a Nova request for it may still be queued for that host.
     queued: Option<Finished<BTreeMap<String, Departure>>>,
-    /// The latest wait for kdump: whether a notice arrived.
+    /// Whether the host has announced that it is writing a kernel crash dump.
     kdump: Option<Finished<bool>>,
     /// The latest reading of each instance's ports and volumes. A failed read is stored as a reading that says so.
     connections: BTreeMap<String, Finished<Connections>>,
@@ -45,7 +48,8 @@ pub(crate) struct Reads {
     rights: Option<Finished<Arc<Preflight>>>,
     /// Reads with a request ID up to this value were sent before the incident's current phase began.
     last_request_before_phase: u64,
-    /// Reads up to this ID are too old to act on. It equals the previous field, unless a phase has kept earlier reads.
+    /// Reads up to this ID are too old to act on. It is lower than `last_request_before_phase` if the current phase may
+    /// use some reads of the previous one.
     last_outdated_request: u64,
 }
 
@@ -58,8 +62,8 @@ impl Reads {
         self.ceph.as_ref()
     }
 
-    pub(crate) fn blocked(&self) -> Option<&Finished<BTreeSet<IpAddr>>> {
-        self.blocked.as_ref()
+    pub(crate) fn blocklist(&self) -> Option<&Finished<BTreeSet<IpAddr>>> {
+        self.blocklist.as_ref()
     }
 
     pub(crate) fn guests(&self) -> Option<&Finished<GuestList>> {
@@ -121,6 +125,7 @@ impl Reads {
         &self.looked_up_ids
     }
 
+    /// The result of the latest permission test, if that test could be run.
     pub(crate) fn preflight(&self) -> Option<Arc<Preflight>> {
         self.rights.as_ref()?.result.clone().ok()
     }
@@ -130,37 +135,30 @@ impl Reads {
         match action {
             Action::Survey { instances, .. } => {
                 self.looked_up_ids = instances;
-                let survey = |outcome: Outcome| Some(Arc::new(outcome.try_as_survey()?.sorted()));
-                self.survey = Some(finished.narrow(survey));
+                self.survey = Some(finished.try_map(sorted_survey));
             }
-            Action::ListGuests => self.guests = Some(finished.narrow(Outcome::try_as_guests)),
-            Action::FindQueued { mut departures, .. } => {
-                self.queued = Some(finished.narrow(|outcome| {
-                    let mut found = outcome.try_as_queued()?;
-                    for (id, departure) in &mut departures {
-                        departure.queued = found.remove(id)?;
-                    }
-                    Some(departures)
-                }));
+            Action::ListGuests => self.guests = Some(finished.try_map(Outcome::try_as_guests)),
+            Action::FindQueued { departures, .. } => {
+                self.queued = Some(finished.try_map(|outcome| with_queued(departures, outcome)));
             }
             Action::PowerStatus { level } => {
-                self.record_power(level, finished.narrow(Outcome::try_as_power));
+                self.record_power(level, finished.try_map(Outcome::try_as_power));
             }
             Action::ReadBmcLog { .. } => {
-                self.bmc_log = Some(finished.narrow(Outcome::try_as_bmc_log));
+                self.bmc_log = Some(finished.try_map(Outcome::try_as_bmc_log));
             }
-            Action::InspectCeph { .. } => self.ceph = Some(finished.narrow(Outcome::try_as_ceph)),
+            Action::InspectCeph { .. } => self.ceph = Some(finished.try_map(Outcome::try_as_ceph)),
             Action::ReadBlocklist { .. } => {
-                self.blocked = Some(finished.narrow(Outcome::try_as_blocked));
+                self.blocklist = Some(finished.try_map(Outcome::try_as_blocked));
             }
-            Action::AwaitKdump => self.kdump = Some(finished.narrow(Outcome::try_as_kdump)),
+            Action::AwaitKdump => self.kdump = Some(finished.try_map(Outcome::try_as_kdump)),
             Action::CheckRights { .. } => {
                 self.rights =
-                    Some(finished.narrow(|outcome| outcome.try_as_preflight().map(Arc::new)));
+                    Some(finished.try_map(|outcome| outcome.try_as_preflight().map(Arc::new)));
             }
-            Action::MeasureRoom => self.room = Some(finished.narrow(Outcome::try_as_room)),
+            Action::MeasureRoom => self.room = Some(finished.try_map(Outcome::try_as_room)),
             Action::ReadConnections { queries } => {
-                self.record_connections(queries, &finished.narrow(Outcome::try_as_connections));
+                self.record_connections(queries, &finished.try_map(Outcome::try_as_connections));
             }
             _ => {}
         }
@@ -212,19 +210,21 @@ impl Reads {
     /// Discards the stored results that newer evidence contradicts. For example, a BMC's "off" no longer counts once
     /// the host has sent a heartbeat after it.
     pub(crate) fn discard_contradicted(&mut self, host: &Host, now: UtcTime) {
+        // A host that sends heartbeats has not crashed.
         if host.is_alive() {
             self.kdump = None;
             self.bmc_log = None;
         }
-        // A host that responds is not off. A host whose heartbeat is overdue is an exception: it does not count as
-        // silent yet, but may just have lost power. Its "off" readings are kept if they began no earlier than its last
-        // heartbeat or ping reply.
+        // A host that responds is not off. But one that has just missed a heartbeat still counts as responding for some
+        // seconds, although it may have lost power.
         if host.responds() && !host.is_late() {
             self.off_since.clear();
         }
-        if let Some(last_sign) = host.silent_since().max(host.late_since) {
+        // The host was on at its last heartbeat or ping reply, so a series that began before that is wrong.
+        let last_response_at = host.silent_since().max(host.late_since);
+        if let Some(last_response_at) = last_response_at {
             self.off_since
-                .retain(|_, off_since| *off_since >= last_sign);
+                .retain(|_, off_since| *off_since >= last_response_at);
         }
         // A series that begins in the future predates a clock that was set back, so its length is unknown.
         self.off_since.retain(|_, at| *at <= now);
@@ -249,7 +249,7 @@ impl Reads {
     }
 
     pub(crate) fn discard_blocklist_up_to(&mut self, last_request_id: u64) {
-        self.blocked.take_if(|read| read.id <= last_request_id);
+        self.blocklist.take_if(|read| read.id <= last_request_id);
     }
 
     pub(crate) fn discard_connections(&mut self, instance: &str) {
@@ -275,4 +275,23 @@ impl Reads {
     pub(crate) fn discard_room(&mut self) {
         self.room = None;
     }
+}
+
+/// Extracts the survey from a reply, sorted by instance; None if the reply is of another kind.
+fn sorted_survey(outcome: Outcome) -> Option<Arc<Survey>> {
+    let survey = outcome.try_as_survey()?;
+    Some(Arc::new(survey.sorted()))
+}
+
+/// Stores in each departure what the reply found queued for its instance. None if the reply is of another kind, or
+/// omits an instance.
+fn with_queued(
+    mut departures: BTreeMap<String, Departure>,
+    outcome: Outcome,
+) -> Option<BTreeMap<String, Departure>> {
+    let mut queued_by_instance = outcome.try_as_queued()?;
+    for (id, departure) in &mut departures {
+        departure.queued = queued_by_instance.remove(id)?;
+    }
+    Some(departures)
 }

@@ -60,7 +60,7 @@ impl Requests {
     }
 
     /// Like [`Self::send_for_fleet`], unless an action of the same kind is pending.
-    pub(crate) fn send_once(&mut self, action: Action, now: UtcTime) {
+    pub(crate) fn send_for_fleet_unless_pending(&mut self, action: Action, now: UtcTime) {
         if self.pending_of_kind(&action).next().is_none() {
             self.send_for_fleet(action, now);
         }
@@ -82,13 +82,15 @@ impl Requests {
         pending.filter(move |request| discriminant(&request.action) == kind)
     }
 
-    pub(crate) fn is_listing_sessions(&self, name: &str) -> bool {
-        let mut actions = self.pending.iter().map(|(request, _)| &request.action);
-        actions
-            .any(|action| matches!(action, Action::ListSessions { cluster, .. } if cluster == name))
+    /// Whether the monitor sessions of this Ceph cluster are being read.
+    pub(crate) fn is_listing_sessions(&self, cluster_name: &str) -> bool {
+        self.pending.iter().any(|(request, _)| match &request.action {
+            Action::ListSessions { cluster, .. } => cluster == cluster_name,
+            _ => false,
+        })
     }
 
-    /// Whether an effect on this host awaits its reply.
+    /// Whether a request that changes something on this host, such as a power-off, awaits its reply.
     pub(crate) fn has_pending_effect(&self, host: &str) -> bool {
         let mut pending = self.pending.iter();
         pending.any(|(request, _)| request.host == host && request.action.is_effect())
@@ -111,7 +113,8 @@ impl Requests {
             let wait_max = timeout(&request.action, policy) + REPLY_SLACK;
             results.contains_key(&request.id) || waited_for > wait_max
         });
-        let finished = ended.map(|(request, sent_at)| {
+        let mut finished_requests = Vec::new();
+        for (request, sent_at) in ended {
             let result = match results.get(&request.id) {
                 Some(result) => result.as_ref().map_err(Failure::clone),
                 None => Err(unknown_outcome("no reply")),
@@ -122,15 +125,16 @@ impl Requests {
                 at: timer.now,
                 result,
             };
-            (request, finished)
-        });
-        finished.collect()
+            finished_requests.push((request, finished));
+        }
+        finished_requests
     }
 }
 
 impl<O> Finished<O> {
-    /// Extracts the expected kind of outcome. Any other kind is a failure.
-    pub(crate) fn narrow<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
+    /// Converts a successful result with `extract`. If that returns None, the reply was not of the kind that the
+    /// request should have, and the result becomes a failure.
+    pub(crate) fn try_map<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
         let unexpected = || unknown_outcome("unexpected reply");
         let result = self.result;
         Finished {
@@ -157,6 +161,7 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         | Action::Unblocklist { .. }
         | Action::PowerOff { .. }
         | Action::PowerOn { .. } => policy.fence_timeout,
+        // Nova's listings take `CELL_WAIT` longer while the database of one of its cells hangs.
         Action::ListServices => policy.api_timeout + CELL_WAIT,
         Action::Survey { .. } => policy.api_timeout + 2 * CELL_WAIT,
         Action::MeasureRoom => 2 * policy.api_timeout,

@@ -25,8 +25,8 @@ pub(crate) struct Services {
     pub(crate) by_host: BTreeMap<String, History>,
     /// The latest listing that succeeded.
     pub(crate) listing: Option<Listing>,
-    /// When the latest attempt ended, and its error.
-    pub(crate) attempt: Option<(UtcTime, Option<String>)>,
+    /// The latest attempt to list the services, even if it failed.
+    pub(crate) last_attempt: Option<ListingAttempt>,
     /// Listings with a request ID up to this value may have been requested before the decider last changed a service,
     /// and so may not show that change.
     pub(crate) last_request_before_change: u64,
@@ -35,18 +35,26 @@ pub(crate) struct Services {
     /// The agents without a Nova service; empty before the first listing.
     pub(crate) unknown_agents: BTreeSet<String>,
     /// The total number of agents when agents and services were last matched.
-    agents: usize,
+    matched_agent_count: usize,
     /// When a listing last showed a report of any service.
-    reported_at: Option<UtcTime>,
+    last_report_seen_at: Option<UtcTime>,
     /// When service reports resumed after a period without any.
     pub(crate) resumed_at: Option<UtcTime>,
-    /// The two services that reported most recently.
-    reporters: Vec<(String, ServiceReport)>,
+    /// The reports of the two services that reported most recently, newest first. Two are enough for `other_report`,
+    /// since at most one of them is from the host in question.
+    latest_reports: Vec<(String, ServiceReport)>,
     pub(crate) targets: Targets,
     /// The agents whose services are reserved.
     reserved: Vec<String>,
     /// The agents whose services are down while some host is up, so that Nova would evacuate them. Sorted.
     pub(crate) evacuable: Vec<String>,
+}
+
+/// The end of an attempt to list the services.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ListingAttempt {
+    pub(crate) ended_at: UtcTime,
+    pub(crate) error: Option<String>,
 }
 
 /// The request ID and times of one service listing, that is, one request for Nova's list of compute services.
@@ -86,7 +94,9 @@ impl Listing {
     /// Whether the listing is recent. A slow listing stays valid for twice the time that it took, so that the next
     /// listing has time to arrive. Otherwise a hung cell, which slows every listing, would block all failovers.
     pub(crate) fn is_recent(self, timer: Timer, age_max: Duration) -> bool {
-        timer.age(self.at) <= age_max.max(2 * between(self.sent_at, self.at))
+        let time_taken = between(self.sent_at, self.at);
+        let valid_for = age_max.max(2 * time_taken);
+        timer.age(self.at) <= valid_for
     }
 }
 
@@ -105,39 +115,48 @@ impl Services {
             at,
             result,
         } = finished;
-        let error = result.as_ref().err().map(ToString::to_string);
-        let previous_attempt = self.attempt.replace((at, error));
-        let previous_attempt_at = previous_attempt.map_or(at, |(ended_at, _)| ended_at);
-        let reported_at = *self.reported_at.get_or_insert(at);
-        // How long no service is known to have reported, as of the previous attempt to list them.
-        let all_silent_for = between(reported_at, previous_attempt_at);
+        // Reports can be seen only through listings, so the silence is measured up to the previous attempt.
+        let were_all_silent = self.silence_until_last_attempt() >= 2 * report_interval;
+        self.last_attempt = Some(ListingAttempt {
+            ended_at: at,
+            error: result.as_ref().err().map(ToString::to_string),
+        });
+        // The leader's first attempt starts that measurement.
+        self.last_report_seen_at.get_or_insert(at);
         let Ok(services) = result else { return };
 
         let previous = self.listing.replace(Listing { id, sent_at, at });
         if self.shows_own_changes() {
             self.just_forced_down.clear();
         }
-        // This is the leader's first successful listing. If earlier attempts failed, it cannot tell whether the
-        // services reported meanwhile. It assumes a report at most one interval ago, so an outage of all services (two
-        // intervals without a report) is inferred only if none reports within one more interval.
+        // Before its first successful listing, the leader could not see any reports, so that time must not count as
+        // silence. It assumes that some service reported at most one interval ago.
         if previous.is_none() {
             let assumed_report_at = at.before(report_interval.as_secs_f64());
-            self.reported_at = self.reported_at.max(Some(assumed_report_at));
+            self.last_report_seen_at = self.last_report_seen_at.max(Some(assumed_report_at));
         }
-        if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
+        let has_same_hosts = self.by_host.keys().eq(services.keys());
+        if previous.is_none() || !has_same_hosts {
             self.add_and_remove_histories(services, at);
             self.match_agents(hosts);
         }
 
         let has_new_report = self.update_histories(services, hosts, previous, at);
         if has_new_report {
-            self.reported_at = Some(at);
-            // No service had reported for two intervals, so this report ends an outage of all of them.
-            if all_silent_for >= 2 * report_interval {
+            self.last_report_seen_at = Some(at);
+            if were_all_silent {
                 self.resumed_at = Some(at);
             }
         }
         self.index_reserved_and_evacuable(services, hosts);
+    }
+
+    /// How long no service had been seen to report when the latest attempt to list them ended.
+    fn silence_until_last_attempt(&self) -> Duration {
+        match (self.last_report_seen_at, &self.last_attempt) {
+            (Some(seen_at), Some(attempt)) => between(seen_at, attempt.ended_at),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Gives `by_host` the same keys as the listing.
@@ -158,11 +177,12 @@ impl Services {
         previous: Option<Listing>,
         now: UtcTime,
     ) -> bool {
-        // Two reporters are enough for `other_report`, since at most one of them is the host in question.
+        // The last two services with a new report, for `latest_reports`.
         let mut last = None;
         let mut second_last = None;
         for ((name, history), service) in self.by_host.iter_mut().zip(services.values()) {
-            if history.update(service, previous, now) {
+            let has_changed = history.update(service, previous, now);
+            if has_changed {
                 self.targets.update(name, service, hosts.get(name));
             }
             // A report is new if the previous listing was the last one without it.
@@ -174,9 +194,9 @@ impl Services {
             }
         }
         for (name, report) in second_last.into_iter().chain(last) {
-            self.reporters.retain(|(other, _)| other != name);
-            self.reporters.insert(0, (name.clone(), report));
-            self.reporters.truncate(2);
+            self.latest_reports.retain(|(other, _)| other != name);
+            self.latest_reports.insert(0, (name.clone(), report));
+            self.latest_reports.truncate(2);
         }
         last.is_some()
     }
@@ -201,7 +221,7 @@ impl Services {
     }
 
     /// Tracks added and removed agents, and updates the evacuation targets from the healthy hosts in `changed`.
-    pub(crate) fn follow_agents(
+    pub(crate) fn update_agents(
         &mut self,
         hosts: &BTreeMap<String, Host>,
         changed: &[(&String, &Host)],
@@ -209,7 +229,8 @@ impl Services {
         if self.listing.is_none() {
             return;
         }
-        if self.agents != hosts.len() {
+        let was_agent_added_or_removed = self.matched_agent_count != hosts.len();
+        if was_agent_added_or_removed {
             self.match_agents(hosts);
             return;
         }
@@ -225,6 +246,7 @@ impl Services {
 
     /// Rebuilds the list of agents without a Nova service, and the evacuation targets.
     fn match_agents(&mut self, hosts: &BTreeMap<String, Host>) {
+        // Both maps are sorted by name, so `seek` walks them side by side.
         let mut services = self.by_host.iter().peekable();
         let unknown = hosts
             .keys()
@@ -235,7 +257,7 @@ impl Services {
             .iter()
             .map(|(name, history)| (name, &history.service));
         self.targets = Targets::new(services, hosts);
-        self.agents = hosts.len();
+        self.matched_agent_count = hosts.len();
     }
 
     /// Returns the Nova service of the agent with this name.
@@ -260,7 +282,7 @@ impl Services {
 
     /// The latest report of any other host's service.
     pub(crate) fn other_report(&self, host: &str) -> Option<ServiceReport> {
-        let other = self.reporters.iter().find(|(name, _)| name != host);
+        let other = self.latest_reports.iter().find(|(name, _)| name != host);
         other.map(|(_, report)| *report)
     }
 
@@ -300,17 +322,21 @@ impl History {
                 seen_at: now,
             });
         }
-        if service.is_open() {
+        self.update_disabled_time(service, now);
+        if has_changed {
+            self.service = service.clone();
+        }
+        has_changed
+    }
+
+    fn update_disabled_time(&mut self, service: &Service, now: UtcTime) {
+        if service.is_enabled_or_auto_disabled() {
             self.disabled_no_later = None;
         } else if self.disabled_no_later.is_none() {
             // Nova does not say when a service was disabled. Disabling it sets `updated_at`, though, so it was disabled
             // no later than that, and no later than now.
             self.disabled_no_later = Some(service.updated_at.map_or(now, |at| at.min(now)));
         }
-        if has_changed {
-            self.service = service.clone();
-        }
-        has_changed
     }
 }
 
@@ -329,7 +355,7 @@ pub(crate) fn disabled_reason(incident: u64) -> String {
 
 impl Service {
     /// Whether the service is enabled, or will enable itself when libvirt recovers.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_enabled_or_auto_disabled(&self) -> bool {
         let reason = self.disabled_reason.as_deref();
         self.is_enabled || reason.is_some_and(|reason| reason.starts_with(NOVA_OWN_REASON))
     }

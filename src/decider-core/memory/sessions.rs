@@ -20,20 +20,22 @@ const ABSENCE_MIN: Duration = seconds(60);
 /// Maximum age of the latest reading, and the longest gap in a series.
 const READING_AGE_MAX: Duration = seconds(45);
 
+/// The current series of readings of one cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct SessionHistory {
     /// When the latest attempt to read the sessions ended, even if it failed.
     pub(crate) attempted_at: Option<UtcTime>,
     /// The monitors that were in quorum during `series`.
     quorum: BTreeSet<String>,
-    /// The readings since the last doubtful one, oldest first. At most one is `ABSENCE_MIN` older than the latest.
+    /// The readings, oldest first. Only as many are kept as it takes to span `ABSENCE_MIN`.
     series: VecDeque<Reading>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Reading {
     sent_at: UtcTime,
-    at: UtcTime,
+    answered_at: UtcTime,
+    /// The addresses that have a session.
     clients: BTreeSet<IpAddr>,
 }
 
@@ -59,17 +61,19 @@ impl SessionHistory {
         }
         self.series.push_back(Reading {
             sent_at: finished.sent_at,
-            at: finished.at,
+            answered_at: finished.at,
             clients: sessions.clients.clone(),
         });
         // Drop the oldest reading as long as the others still span `ABSENCE_MIN`.
-        while self.is_long_enough_from(1, timer) {
+        while let Some(second_oldest) = self.series.get(1)
+            && self.time_spanned_from(second_oldest, timer) >= ABSENCE_MIN
+        {
             self.series.pop_front();
         }
     }
 
     /// Whether a reading of the series has a session at one of these addresses.
-    pub(crate) fn shows(&self, addresses: &BTreeSet<IpAddr>) -> bool {
+    pub(crate) fn has_session_at(&self, addresses: &BTreeSet<IpAddr>) -> bool {
         self.series
             .iter()
             .any(|reading| !reading.clients.is_disjoint(addresses))
@@ -78,7 +82,10 @@ impl SessionHistory {
     /// Whether the readings are recent enough, and span enough time, to conclude that a client which they do not show
     /// has no session.
     pub(crate) fn is_conclusive(&self, timer: Timer) -> bool {
-        self.is_current(timer) && self.is_long_enough_from(0, timer)
+        let Some(oldest) = self.series.front() else {
+            return false;
+        };
+        self.is_current(timer) && self.time_spanned_from(oldest, timer) >= ABSENCE_MIN
     }
 
     /// Whether the latest reading was requested within `READING_AGE_MAX`.
@@ -88,17 +95,14 @@ impl SessionHistory {
             .is_some_and(|latest| timer.age(latest.sent_at) <= READING_AGE_MAX)
     }
 
-    /// Whether the readings from `index` on span `ABSENCE_MIN`, without a gap in the evidence.
-    fn is_long_enough_from(&self, index: usize, timer: Timer) -> bool {
-        let Some(first) = self.series.get(index) else {
-            return false;
+    /// Returns the time from the answer to `first` until the request for the latest reading. Only that much is certain
+    /// to lie between the two. If the decider's own evidence had a gap meanwhile, only the time after the gap counts.
+    fn time_spanned_from(&self, first: &Reading, timer: Timer) -> Duration {
+        let Some(latest) = self.series.back() else {
+            return Duration::ZERO;
         };
-        self.series.back().is_some_and(|last| {
-            // Only the time from the first answer to the last request is certain to lie between the readings.
-            let since_first_answer = timer.observed_for(first.at);
-            let since_last_request = timer.age(last.sent_at);
-            let span = since_first_answer.saturating_sub(since_last_request);
-            span >= ABSENCE_MIN
-        })
+        let since_first_answer = timer.observed_for(first.answered_at);
+        let since_latest_request = timer.age(latest.sent_at);
+        since_first_answer.saturating_sub(since_latest_request)
     }
 }

@@ -1,4 +1,6 @@
-//! Defines the state that one step hands to the next.
+//! Defines the state that one step of the decider hands to the next.
+//!
+//! Of several deciders, only the *leader* takes steps. A new leader starts from the records in the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,30 +19,35 @@ use crate::{Crash, Stored};
 pub struct State {
     pub(crate) stored: Stored,
     /// Incidents up to this ID were opened by an earlier leader.
-    pub(crate) inherited: u64,
+    pub(crate) last_inherited_incident: u64,
     /// The time of the first step.
     pub(crate) started_at: Option<UtcTime>,
     /// Hosts whose evidence was read before this time have already been checked for a new boot ID.
-    pub(crate) read_at: Option<UtcTime>,
+    pub(crate) boot_ids_checked_at: Option<UtcTime>,
+    /// The requests that await a reply.
     pub(crate) requests: Requests,
+    /// What Nova's service list has shown so far.
     pub(crate) services: Services,
+    /// What is remembered about each host that needs attention.
     pub(crate) host_memories: BTreeMap<String, Box<HostMemory>>,
-    /// The hosts that were fenced or abandoned. With this index, the census does not have to scan all host records.
+    /// The hosts that were fenced, or whose incident was abandoned. This index saves a scan of all host records.
     pub(crate) fenced_or_abandoned: BTreeSet<String>,
-    /// The hosts on which an earlier leader or a closed incident has left work. The next step takes them.
-    pub(crate) unfinished: Vec<String>,
+    /// The hosts on which an earlier leader or a closed incident has left work. The next step processes them.
+    pub(crate) hosts_with_work: Vec<String>,
     /// The index of the host batch that the last step assessed. Hosts are assessed in batches during a mass outage.
-    pub(crate) rotation: usize,
+    pub(crate) current_batch: usize,
 
-    /// When crashed guests were last listed, and the result.
-    pub(crate) crashes: Option<(UtcTime, Vec<Crash>)>,
+    /// The latest list of crashed guests; empty if that listing failed.
+    pub(crate) crashes: Vec<Crash>,
+    pub(crate) crashes_listed_at: Option<UtcTime>,
+    /// The search for guests that run on two hosts.
     pub(crate) duplicates: DuplicateSearch,
     /// The sessions of each Ceph cluster on which an unfenced host is down.
     pub(crate) sessions: BTreeMap<String, SessionHistory>,
-    /// The last time that a search for due device checks found none.
-    pub(crate) devices_idle_at: Option<UtcTime>,
+    /// When the search for due checks of fence devices reached the last host; None while a search is under way.
+    pub(crate) device_search_paused_at: Option<UtcTime>,
     /// The host at which the search for due device checks resumes; empty to start from the first.
-    pub(crate) devices_searched_from: String,
+    pub(crate) device_search_resumes_from: String,
     /// The hosts whose device check a command has made due.
     pub(crate) devices_to_check: BTreeSet<String>,
 }
@@ -55,16 +62,16 @@ impl State {
             .filter(|(_, record)| record.is_fenced_or_abandoned())
             .map(|(name, _)| name.clone())
             .collect();
-        let unfinished = stored
+        let hosts_with_work = stored
             .hosts
             .iter()
             .filter(|(_, record)| record.has_work())
             .map(|(name, _)| name.clone())
             .collect();
         State {
-            unfinished,
+            hosts_with_work,
             fenced_or_abandoned,
-            inherited: stored.fleet.last_incident,
+            last_inherited_incident: stored.fleet.last_incident,
             stored,
             ..State::default()
         }
@@ -77,8 +84,7 @@ impl State {
 
     /// Returns the listed crashes that have not been handled yet.
     pub(crate) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
-        let crashes = self.crashes.iter().flat_map(|(_, crashes)| crashes);
-        crashes.filter(|crash| {
+        self.crashes.iter().filter(|crash| {
             let record = self.stored.hosts.get(&crash.host);
             !record.is_some_and(|record| record.has_handled(crash))
         })
@@ -86,7 +92,7 @@ impl State {
 
     /// Why the latest attempt to list Nova's services failed.
     pub fn nova_error(&self) -> Option<&str> {
-        let (_, error) = self.services.attempt.as_ref()?;
-        error.as_deref()
+        let attempt = self.services.last_attempt.as_ref()?;
+        attempt.error.as_deref()
     }
 }

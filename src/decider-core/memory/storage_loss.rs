@@ -1,11 +1,12 @@
 //! Determines which of a host's storage backends are lost, since when, and which disks depend on them.
 //!
-//! The agent applies `storage_quorum`, so a failed service counts only if `lost_storage` names its backend.
-//!
 //! A `Gateway` is one thing that the agent probes: an address that it pings, a storage service, or a path in the file
 //! system. A *backend* is the storage system to which gateways belong. `Host::lost_storage` lists the kinds of disk
 //! that the agent considers lost, such as `rbd:`, and is empty if only pings have failed. An *observer* is another host
 //! that pings this one.
+//!
+//! A failed probe is not always a loss, because the agent may tolerate some failures (its option `storage_quorum`). So
+//! a failed service counts only if `lost_storage` names its backend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,38 +29,53 @@ const OBSERVER_LAG: Duration = seconds(20);
 /// changes, so a new outage would inherit the elapsed grace period of an older outage. The age of a probe's status is
 /// also unsuitable, because it restarts when a timeout changes to an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Losses(BTreeMap<String, UtcTime>);
+pub(crate) struct Losses {
+    by_backend: BTreeMap<String, UtcTime>,
+}
 
 impl Losses {
     /// Updates the time of loss of each backend from the host's latest reading. Reachable storage clears all of them,
     /// and a missing reading changes nothing.
     pub(crate) fn update(&mut self, host: &Host, now: UtcTime) {
-        let lost_at = match host.storage {
-            Storage::Lost { since, .. } => since,
-            Storage::Reachable { .. } => return self.0.clear(),
-            Storage::Unknown => return,
-        };
+        match host.storage {
+            Storage::Lost { since, .. } => self.record_lost_backends(host, since, now),
+            Storage::Reachable { .. } => self.by_backend.clear(),
+            Storage::Unknown => {}
+        }
+    }
+
+    /// Records the backends that the host lacks now. It has lacked some storage since `lost_at`.
+    fn record_lost_backends(&mut self, host: &Host, lost_at: UtcTime, now: UtcTime) {
         let backends: BTreeSet<_> = host
             .lost_gateways()
             .map(|gateway| backend(&gateway.address))
             .collect();
-        // The reading says since when some storage has been lost, but not which. That time is used for a backend only
-        // if it is the first and only one lost. Any other backend counts as lost from now.
-        let is_first_and_only_loss = self.0.is_empty() && backends.len() == 1;
-        if !backends.is_empty() {
-            self.0.retain(|name, _| backends.contains(name.as_str()));
+        if backends.is_empty() {
+            // The reading does not show which backend is lost, so keep what is known.
+            return;
         }
+        // `lost_at` is known to be a backend's time of loss only if that backend is the first and only one lost. Any
+        // other counts as lost from now.
+        let is_first_and_only_loss = self.by_backend.is_empty() && backends.len() == 1;
+        let new_loss_since = if is_first_and_only_loss { lost_at } else { now };
+        self.by_backend
+            .retain(|name, _| backends.contains(name.as_str()));
         for name in backends {
-            let initial_since = if is_first_and_only_loss { lost_at } else { now };
-            let since = self.0.entry(name.to_owned()).or_insert(initial_since);
-            // Keep the time from lying in the future, which happens if the clock was set back, and from lying before
-            // the loss that the reading reports.
-            *since = lost_at.max(now.min(*since));
+            let since = self
+                .by_backend
+                .entry(name.to_owned())
+                .or_insert(new_loss_since);
+            // If the clock was set back, the stored time may lie in the future.
+            *since = now.min(*since);
+            // No backend can have been lost before the host lacked any storage.
+            *since = lost_at.max(*since);
         }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, UtcTime)> {
-        self.0.iter().map(|(name, since)| (name.as_str(), *since))
+        self.by_backend
+            .iter()
+            .map(|(name, since)| (name.as_str(), *since))
     }
 }
 
@@ -92,7 +108,7 @@ impl Host {
 
     /// If only pings indicate a storage loss, returns a service or path probe that still succeeds and so contradicts
     /// them.
-    pub(crate) fn ping_veto(&self) -> Option<&Gateway> {
+    pub(crate) fn probe_contradicting_pings(&self) -> Option<&Gateway> {
         if !self.lost_storage.is_empty() {
             return None;
         }
@@ -125,16 +141,22 @@ impl Host {
     /// Whether the agent's `lost_storage` includes the backend that a probe of this kind tests.
     fn is_backend_lost(&self, kind: ProbeKind) -> bool {
         let mut entries = self.lost_storage.iter();
-        match kind.disk_prefix() {
-            // An entry without the final colon comes from a path.
-            Some(prefix) => entries.any(|entry| entry.starts_with(prefix) && entry.ends_with(':')),
-            // A failed path probe can also produce the entry `*`.
-            None if kind == ProbeKind::Tcp => {
-                entries.any(|entry| entry == ANY_STORAGE)
-                    && !(self.has_lost_path() && self.has_response(kind))
-            }
-            None => !self.lost_storage.is_empty(),
+        if let Some(prefix) = kind.disk_prefix() {
+            // A failed service adds an entry such as `rbd:` or `nfs:10.0.0.5:`. One without the final colon comes from
+            // a failed path.
+            return entries.any(|entry| entry.starts_with(prefix) && entry.ends_with(':'));
         }
+        if kind != ProbeKind::Tcp {
+            return !self.lost_storage.is_empty();
+        }
+        // A TCP probe does not identify its storage, so its loss adds the wildcard entry.
+        if !entries.any(|entry| entry == ANY_STORAGE) {
+            return false;
+        }
+        // A failed path can add that entry too. It is blamed on the path if some TCP probe still succeeds.
+        let is_entry_from_path =
+            self.has_lost_path() && self.reaches_shared_storage_by(ProbeKind::Tcp);
+        !is_entry_from_path
     }
 
     fn has_lost_path(&self) -> bool {
@@ -144,7 +166,7 @@ impl Host {
     }
 
     /// Whether some probe of this kind reaches shared storage.
-    fn has_response(&self, kind: ProbeKind) -> bool {
+    fn reaches_shared_storage_by(&self, kind: ProbeKind) -> bool {
         self.gateways
             .iter()
             .any(|gateway| gateway.is_shared_and_up() && gateway.kind() == kind)
@@ -169,22 +191,26 @@ impl Host {
         if self.has_lost_path() {
             patterns.push(UNKNOWN_DISK);
         }
-        let is_ping_lost = self
-            .gateways
-            .iter()
-            .any(|gateway| gateway.is_lost && is_ping(&gateway.address));
-        if is_ping_lost
-            || self
-                .lost_gateways()
-                .any(|gateway| gateway.kind() == ProbeKind::Tcp)
-        {
+        if self.has_lost_ping_or_tcp() {
             for service in [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi] {
-                if !self.has_response(service) {
+                if !self.reaches_shared_storage_by(service) {
                     patterns.extend(service.disk_prefix());
                 }
             }
         }
         LostDisks(patterns)
+    }
+
+    /// Whether a probe has failed that tests only the network, and so could stand for any storage service.
+    fn has_lost_ping_or_tcp(&self) -> bool {
+        let has_lost_ping = self
+            .gateways
+            .iter()
+            .any(|gateway| gateway.is_lost && is_ping(&gateway.address));
+        has_lost_ping
+            || self
+                .lost_gateways()
+                .any(|gateway| gateway.kind() == ProbeKind::Tcp)
     }
 }
 
@@ -208,16 +234,16 @@ impl LostDisks<'_> {
 /// Remembers that a host's storage loss may only be filtered pings, so that the doubt does not end with the first step
 /// that lacks the evidence for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Doubt {
+pub(crate) struct FilteredPings {
     /// When there was last a reason to believe that the pings are only filtered.
-    filtered_at: Option<UtcTime>,
+    suspected_at: Option<UtcTime>,
 }
 
-impl Doubt {
-    /// Marks the host's storage loss as doubtful until all observers have stopped contradicting it. An observer
-    /// contradicts the loss by reaching the host on the storage network. One that falls silent does not end the doubt.
+impl FilteredPings {
+    /// Sets `is_doubtful` in the host's storage loss until all observers have stopped contradicting the loss. An
+    /// observer contradicts it by reaching the host on the storage network.
     pub(crate) fn update_and_mark(&mut self, host: &mut Host, timer: Timer) {
-        let is_contradicted = host.may_have_filtered_pings();
+        let may_be_filtered = host.may_have_filtered_pings();
         let Storage::Lost {
             since, is_doubtful, ..
         } = &mut host.storage
@@ -225,27 +251,29 @@ impl Doubt {
             return;
         };
         // A doubt applies only to this loss, and only while nothing but pings is lost.
-        let is_doubt_older_than_loss = self.filtered_at.is_some_and(|at| at < *since);
+        let is_doubt_older_than_loss = self.suspected_at.is_some_and(|at| at < *since);
         if is_doubt_older_than_loss || !host.lost_storage.is_empty() {
-            self.filtered_at = None;
+            self.suspected_at = None;
         }
 
         // Right after a real loss, an observer may still report that it reaches the host, because its report lags
         // behind. A contradiction is therefore remembered only once the loss is `OBSERVER_LAG` old.
-        let is_still_contradicted = is_contradicted && timer.age(*since) >= OBSERVER_LAG;
+        let is_suspicion_renewed = may_be_filtered && timer.age(*since) >= OBSERVER_LAG;
         let has_silent_observer = host
             .probes
             .iter()
             .any(|probe| probe.result == ProbeResult::Unknown);
-        if is_still_contradicted || (has_silent_observer && self.filtered_at.is_some()) {
-            self.filtered_at = Some(timer.now);
+        // An observer that has fallen silent may still reach the host, so it keeps an existing doubt alive.
+        let is_kept_by_silence = has_silent_observer && self.suspected_at.is_some();
+        if is_suspicion_renewed || is_kept_by_silence {
+            self.suspected_at = Some(timer.now);
         }
 
         // The doubt ends once nothing has renewed it for `OBSERVER_LAG`.
-        self.filtered_at = self
-            .filtered_at
-            .filter(|at| timer.is_within(*at, OBSERVER_LAG));
-        *is_doubtful |= self.filtered_at.is_some();
+        match self.suspected_at {
+            Some(at) if timer.is_within(at, OBSERVER_LAG) => *is_doubtful = true,
+            _ => self.suspected_at = None,
+        }
     }
 }
 
@@ -253,5 +281,5 @@ impl Doubt {
 /// that.
 pub(crate) fn has_lost_storage(host: &Host) -> bool {
     matches!(host.storage, Storage::Lost { rounds, .. } if rounds >= LOST_ROUNDS)
-        && host.ping_veto().is_none()
+        && host.probe_contradicting_pings().is_none()
 }

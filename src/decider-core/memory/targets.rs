@@ -12,7 +12,9 @@ use crate::{Guest, Host, Hosting, Service, seek};
 /// The hosts that are up and enabled, grouped by cell and storage. The group with the key None holds the hosts that
 /// have no agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Targets(BTreeMap<Option<Hosting>, Group>);
+pub(crate) struct Targets {
+    groups: BTreeMap<Option<Hosting>, Group>,
+}
 
 /// Targets in order of their agents' names.
 type Group = Vec<Target>;
@@ -36,9 +38,9 @@ pub(crate) struct Candidates<'a> {
 
 /// Whether a host has a guest's storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fit {
-    Has,
-    Lacks,
+pub(crate) enum GuestStorage {
+    Present,
+    Missing,
     Unknown,
 }
 
@@ -51,37 +53,44 @@ impl Targets {
         let mut hosts = hosts.iter().peekable();
         let mut groups: BTreeMap<Option<&Hosting>, Group> = BTreeMap::new();
         for (name, service) in services {
-            if let Some((hosting, target)) = Target::of(name, service, seek(&mut hosts, name)) {
+            // Both lists are sorted by name, so `seek` walks them side by side.
+            let hosting = hosting_of(seek(&mut hosts, name));
+            if let Some(target) = Target::from_service(name, service, hosting) {
                 groups.entry(hosting).or_default().push(target);
             }
         }
-        let groups = groups.into_iter();
-        Targets(groups.map(|(key, group)| (key.cloned(), group)).collect())
+        // The keys were borrowed until now, so that each is cloned once per group instead of once per host.
+        let groups = groups
+            .into_iter()
+            .map(|(hosting, group)| (hosting.cloned(), group))
+            .collect();
+        Targets { groups }
     }
 
     /// Applies a change of one service or its host.
     pub(crate) fn update(&mut self, name: &str, service: &Service, host: Option<&Host>) {
-        let Some((hosting, target)) = Target::of(name, service, host) else {
+        let hosting = hosting_of(host);
+        let Some(target) = Target::from_service(name, service, hosting) else {
             self.remove(name);
             return;
         };
         let hosting = hosting.cloned();
-        let stored = self
-            .0
-            .get(&hosting)
-            .and_then(|group| group.get(position_in(group, name)?));
-        if stored == Some(&target) {
+        if let Some(group) = self.groups.get(&hosting)
+            && let Some(index) = position_in(group, name)
+            && group.get(index) == Some(&target)
+        {
+            // Nothing has changed.
             return;
         }
         self.remove(name);
-        let group = self.0.entry(hosting).or_default();
+        let group = self.groups.entry(hosting).or_default();
         let index = group.partition_point(|member| member.agent.as_str() < name);
         group.insert(index, target);
     }
 
     /// Removes a target from whichever group has it, and drops that group if it is then empty.
     fn remove(&mut self, name: &str) {
-        self.0.retain(|_, group| {
+        self.groups.retain(|_, group| {
             if let Some(index) = position_in(group, name) {
                 group.remove(index);
             }
@@ -105,18 +114,23 @@ impl Targets {
 
     /// The fsid of the Ceph cluster on which a target keeps Nova's disks.
     pub(crate) fn ceph_fsid(&self, nova_host: &str) -> Option<&str> {
-        let (hosting, _) = self.0.iter().find(|(_, group)| {
-            let mut targets = group.iter();
-            targets.any(|target| target.host.eq_ignore_ascii_case(nova_host))
-        })?;
-        hosting.as_ref()?.ceph_fsid.as_deref()
+        for (hosting, group) in &self.groups {
+            let has_host = group
+                .iter()
+                .any(|target| target.host.eq_ignore_ascii_case(nova_host));
+            if has_host {
+                return hosting.as_ref()?.ceph_fsid.as_deref();
+            }
+        }
+        None
     }
 
+    /// The groups that are, or may be, in the same Nova cell as `hosting`.
     fn in_cell<'a>(
         &'a self,
         hosting: Option<&'a Hosting>,
     ) -> impl Iterator<Item = (&'a Option<Hosting>, &'a Group)> {
-        self.0
+        self.groups
             .iter()
             .filter(move |(other, _)| match (hosting, other) {
                 (Some(hosting), Some(other)) => hosting.cell == other.cell,
@@ -132,27 +146,25 @@ fn position_in(group: &[Target], agent: &str) -> Option<usize> {
         .ok()
 }
 
+/// Returns a compute host's cell and storage; None if no agent reports the host as a compute host.
+fn hosting_of(host: Option<&Host>) -> Option<&Hosting> {
+    host.filter(|host| host.is_compute)
+        .map(|host| &host.hosting)
+}
+
 impl Target {
-    /// Returns the target and the key of its group, if the service can receive instances.
-    fn of<'a>(
-        name: &str,
-        service: &Service,
-        host: Option<&'a Host>,
-    ) -> Option<(Option<&'a Hosting>, Target)> {
-        let hosting = host
-            .filter(|host| host.is_compute)
-            .map(|host| &host.hosting);
+    /// Returns None if the service cannot receive instances.
+    fn from_service(name: &str, service: &Service, hosting: Option<&Hosting>) -> Option<Target> {
         // Ironic's services look like those of hypervisors, but have no agent.
         let may_be_ironic = service.may_be_ironic && hosting.is_none();
         if !service.is_target() || may_be_ironic {
             return None;
         }
-        let target = Target {
+        Some(Target {
             agent: name.to_owned(),
             host: service.host.clone(),
             zone: service.zone.clone(),
-        };
-        Some((hosting, target))
+        })
     }
 }
 
@@ -161,9 +173,13 @@ impl<'a> Candidates<'a> {
         self.with_hosting(|_| true)
     }
 
-    /// Returns the candidates whose storage has the given `fit` for the guest.
-    pub(crate) fn with_fit(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
-        self.with_hosting(move |hosting| self.fit(hosting, guest) == fit)
+    /// Returns the candidates on which the guest's storage is present, missing or unknown, as `wanted` selects.
+    pub(crate) fn where_storage_is(
+        self,
+        wanted: GuestStorage,
+        guest: &'a Guest,
+    ) -> impl Iterator<Item = &'a Target> {
+        self.with_hosting(move |hosting| self.storage_on(hosting, guest) == wanted)
     }
 
     fn with_hosting(
@@ -179,39 +195,43 @@ impl<'a> Candidates<'a> {
     /// Whether some candidate lacks the guest's storage. Unless the request names a target, the scheduler might choose
     /// that host, which would rebuild a disk from the image.
     pub(crate) fn some_lack_storage(self, guest: &'a Guest) -> bool {
-        self.with_fit(Fit::Lacks, guest).next().is_some()
+        self.where_storage_is(GuestStorage::Missing, guest).next().is_some()
     }
 
-    fn fit(self, target: Option<&Hosting>, guest: &Guest) -> Fit {
+    /// Whether a target with this hosting has all the shared storage that the guest uses.
+    fn storage_on(self, target: Option<&Hosting>, guest: &Guest) -> GuestStorage {
         let mut stores = guest.shared_stores().peekable();
-        if stores.peek().is_none() {
-            return Fit::Has;
+        let needs_no_shared_storage = stores.peek().is_none();
+        if needs_no_shared_storage {
+            return GuestStorage::Present;
         }
         let Some(target) = target.filter(|hosting| !hosting.nova_storage.is_empty()) else {
-            return Fit::Unknown;
+            return GuestStorage::Unknown;
         };
+        // Two Ceph clusters may have pools of the same name, so the cluster is compared too.
         let is_same_cluster = target
             .ceph_fsid
             .as_deref()
-            .is_none_or(|fsid| self.may_be_on(fsid, guest));
+            .is_none_or(|fsid| !self.is_on_other_cluster(fsid, guest));
         if is_same_cluster && stores.all(|store| target.nova_storage.contains(store)) {
-            Fit::Has
+            GuestStorage::Present
         } else {
-            Fit::Lacks
+            GuestStorage::Missing
         }
     }
 
-    /// Whether Nova's disks of the guest may be on the Ceph cluster with this fsid.
-    fn may_be_on(self, fsid: &str, guest: &Guest) -> bool {
+    /// Whether the guest's disks are known to be on another Ceph cluster than the one with this ID.
+    fn is_on_other_cluster(self, target_fsid: &str, guest: &Guest) -> bool {
+        let is_other = |fsid: Option<&str>| fsid.is_some_and(|fsid| fsid != target_fsid);
         let source_fsid = self
             .hosting
             .and_then(|hosting| hosting.ceph_fsid.as_deref());
-        // The source's Nova may have been pointed at another cluster since the guest started.
-        let is_only_on_others = !guest.rbd_fsids.is_empty()
-            && guest
-                .ceph_clusters()
-                .all(|cluster| cluster.fsid.is_some_and(|other_fsid| other_fsid != fsid));
-        source_fsid.is_none_or(|other_fsid| other_fsid == fsid) && !is_only_on_others
+        if is_other(source_fsid) {
+            return true;
+        }
+        // The source's Nova may have been pointed at the target's cluster since the guest started, so the guest's own
+        // clusters are checked too.
+        !guest.rbd_fsids.is_empty() && guest.ceph_clusters().all(|cluster| is_other(cluster.fsid))
     }
 }
 

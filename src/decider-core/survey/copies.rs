@@ -18,11 +18,11 @@ use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, between, seconds
 pub(crate) const CLOCK_SKEW_MAX: Duration = seconds(30);
 /// The margin that replaces `CLOCK_SKEW_MAX` for a migration that has left its instance in error. Such a migration is
 /// likely to have left a copy, so the timestamps alone clear its destination only if they are a day apart.
-const SUSPECT_FOR: Duration = seconds(24 * 3600);
+const LIKELY_COPY_MARGIN: Duration = seconds(24 * 3600);
 
 impl Fences<'_> {
     /// Whether a fence has terminated the guest since its host last reported it.
-    fn have_ended(self, guest: &Guest) -> bool {
+    fn have_stopped(self, guest: &Guest) -> bool {
         if let Some(incident) = self.incidents.get(&guest.host)
             && let Some(fence) = &incident.fence
         {
@@ -51,17 +51,19 @@ impl<'a> HostInstances<'a> {
 
     /// Whether the guest of a stale report can no longer write to its disks.
     fn is_ruled_out(self, guest: &Guest) -> bool {
-        self.fences.have_ended(guest)
+        self.fences.have_stopped(guest)
             || self.was_handed_over(guest)
-            || self.is_blocked_arrival(guest)
+            || self.is_blocklisted_leftover(guest)
     }
 
     /// Whether the guest is what a failed migration has left on a host that is now cut off from its disks.
-    fn is_blocked_arrival(self, guest: &Guest) -> bool {
-        self.resident(&guest.instance).is_some()
-            && self
-                .last_migration_of(&guest.instance)
-                .is_some_and(Migration::has_failed)
+    fn is_blocklisted_leftover(self, guest: &Guest) -> bool {
+        let is_still_on_this_host = self.resident(&guest.instance).is_some();
+        let has_migration_failed = self
+            .last_migration_of(&guest.instance)
+            .is_some_and(Migration::has_failed);
+        is_still_on_this_host
+            && has_migration_failed
             && self.is_blocklisted_for(&guest.host, &guest.instance)
     }
 
@@ -74,14 +76,16 @@ impl<'a> HostInstances<'a> {
         let migrations = self.migrations_of(&guest.instance).filter(|migration| {
             is_its_host(&migration.source) || is_its_host(&migration.destination)
         });
-        migrations
-            .max_by_key(|migration| migration.id)
-            .is_some_and(|migration| {
-                let has_succeeded = matches!(migration.status.as_str(), "completed" | "confirmed");
-                let led_to_another_host = !is_its_host(&migration.destination);
-                let began_after_reported_state = migration.created_at > Some(guest.since);
-                has_succeeded && led_to_another_host && began_after_reported_state
-            })
+        let Some(latest) = migrations.max_by_key(|migration| migration.id) else {
+            return false;
+        };
+        // Not `has_succeeded`: after `done` the old guest still exists, and after `reverted` it is back on its source.
+        let is_old_guest_gone = matches!(latest.status.as_str(), "completed" | "confirmed");
+        let led_to_another_host = !is_its_host(&latest.destination);
+        let began_after_reported_state = latest
+            .created_at
+            .is_some_and(|created_at| created_at > guest.since);
+        is_old_guest_gone && led_to_another_host && began_after_reported_state
     }
 
     /// Whether it is certain that a migration's destination runs no unreported copy of the guest. Reported copies are
@@ -94,20 +98,25 @@ impl<'a> HostInstances<'a> {
         let Some(destination) = &migration.destination else {
             return true;
         };
-        let has_listed_since_its_end = self
-            .destination_listed_at(migration)
-            .is_some_and(|listed_at| listed_at > ended_by)
-            || self.has_listed_after(migration, self.list_margin(migration, destination));
+        if let Some(listed_at) = self.destination_listed_at(migration)
+            && listed_at > ended_by
+        {
+            return true;
+        }
+        // An earlier list is enough if Nova's own timestamp shows that the migration had failed well before it.
+        let margin = self.required_list_margin(migration, destination);
+        if self.has_destination_listed_after_failure(migration, margin) {
+            return true;
+        }
+        if self.is_fenced_off(destination) {
+            return true;
+        }
         // After a failed migration, a blocklist that covers the instance's disks is as good as a power-off.
-        has_listed_since_its_end
-            || self.is_fenced_off(destination)
-            || (migration.has_failed() && self.is_blocklisted_for(destination, &migration.instance))
+        migration.has_failed() && self.is_blocklisted_for(destination, &migration.instance)
     }
 
     /// Returns how long after a failed migration its destination must have listed its guests for that list to count.
-    /// The margin is `SUSPECT_FOR` if the migration has left the instance in error and the destination is not known to
-    /// be off. Otherwise it only covers the difference between the clocks.
-    fn list_margin(self, migration: &Migration, destination: &str) -> Duration {
+    fn required_list_margin(self, migration: &Migration, destination: &str) -> Duration {
         let is_in_error = self
             .server(&migration.instance)
             .is_some_and(|server| server.vm_state == "error");
@@ -120,30 +129,31 @@ impl<'a> HostInstances<'a> {
                 incident.phase == Phase::Failed && incident.verdict == Verdict::FailedPoweredOff
             });
         if has_left_it_in_error && !bmc_reports_off {
-            SUSPECT_FOR
+            LIKELY_COPY_MARGIN
         } else {
             CLOCK_SKEW_MAX
         }
     }
 
     /// Whether the destination of a failed migration has listed its guests late enough to show whether the guest runs
-    /// there. The list must be newer than the migration by `CLOCK_SKEW_MAX` if it is also newer than the guest's last
-    /// activity on this host, and by `SUSPECT_FOR` otherwise.
-    pub(super) fn has_listed_since_its_stop(self, migration: &Migration) -> bool {
+    /// there. The long margin applies unless the list is also newer than the guest's last activity on this host.
+    pub(super) fn has_destination_listed_since_stop(self, migration: &Migration) -> bool {
         let stopped_at = self
             .own_guest(&migration.instance)
             .map(|guest| guest.ran_until.unwrap_or(guest.since));
-        let is_list_newer_than_stop = self.destination_listed_at(migration) > stopped_at;
+        let is_list_newer_than_stop = self
+            .destination_listed_at(migration)
+            .is_some_and(|listed_at| stopped_at.is_none_or(|stopped_at| listed_at > stopped_at));
         let margin = if is_list_newer_than_stop {
             CLOCK_SKEW_MAX
         } else {
-            SUSPECT_FOR
+            LIKELY_COPY_MARGIN
         };
-        self.has_listed_after(migration, margin)
+        self.has_destination_listed_after_failure(migration, margin)
     }
 
     /// Whether the migration has failed, and its destination has listed its guests over `margin` later.
-    fn has_listed_after(self, migration: &Migration, margin: Duration) -> bool {
+    fn has_destination_listed_after_failure(self, migration: &Migration, margin: Duration) -> bool {
         if migration.has_failed()
             && let Some(ended_at) = migration.updated_at
             && let Some(listed_at) = self.destination_listed_at(migration)
@@ -191,23 +201,25 @@ impl<'a> HostInstances<'a> {
     pub(crate) fn has_no_copy(self, id: &'a str, ended_by: UtcTime) -> bool {
         let mut failed_or_open = self
             .evacuations_of(id)
-            .filter(|migration| migration.status == "failed" || migration.is_open());
+            .filter(|migration| migration.has_failed_on_target() || migration.is_open());
         self.copies(id).next().is_none()
             && failed_or_open.all(|migration| self.is_destination_clear(migration, ended_by))
     }
 
-    /// Whether an open migration can no longer start a guest on its destination. `since` is a time by which all guests
-    /// on the source host had stopped.
+    /// Whether an open migration can no longer start a guest on its destination. `source_down_by` is a time by which
+    /// all guests on the source host had stopped.
     pub(crate) fn is_cut_short(
         self,
         migration: &Migration,
         server: &Server,
-        since: UtcTime,
+        source_down_by: UtcTime,
     ) -> bool {
-        if !migration.is_live() && !self.is_early_resize(migration, server) {
+        let depends_on_source = migration.is_live() || self.is_early_resize(migration, server);
+        if !depends_on_source {
             return false;
         }
-        server.task_state.is_none() || self.is_destination_clear(migration, since)
+        let has_nova_ended_task = server.task_state.is_none();
+        has_nova_ended_task || self.is_destination_clear(migration, source_down_by)
     }
 
     /// Whether this is a resize or cold migration from the host that an evacuation can safely overtake.
@@ -227,20 +239,30 @@ impl<'a> HostInstances<'a> {
     }
 
     /// Returns the migrations since the last successful one that may have left a guest on another host, each with that
-    /// host. Evacuations with an ID up to `given_up` are ignored.
+    /// host. Evacuations with an ID up to `last_abandoned_id` are ignored.
     pub(crate) fn possible_stray_moves(
         self,
         server: &Server,
-        given_up: u64,
+        last_abandoned_id: u64,
+    ) -> impl Iterator<Item = (&'a Migration, &'a String)> {
+        self.unsuccessful_moves_elsewhere(server)
+            .filter(move |(migration, _)| {
+                let is_failed_evacuation =
+                    migration.is_evacuation() && migration.has_failed_on_target();
+                let is_abandoned = migration.id <= last_abandoned_id;
+                migration.is_live() || (is_failed_evacuation && !is_abandoned)
+            })
+    }
+
+    /// Returns the migrations since the last successful one whose destination is not the instance's present host, each
+    /// with that destination.
+    pub(super) fn unsuccessful_moves_elsewhere(
+        self,
+        server: &Server,
     ) -> impl Iterator<Item = (&'a Migration, &'a String)> {
         let last_success = self.last_success_of(&server.id);
         self.migrations_of(&server.id)
-            .filter(move |migration| {
-                let is_failed_evacuation = migration.is_evacuation()
-                    && migration.status == "failed"
-                    && migration.id > given_up;
-                Some(migration.id) > last_success && (migration.is_live() || is_failed_evacuation)
-            })
+            .filter(move |migration| migration.is_after(last_success))
             .filter_map(|migration| Some((migration, migration.destination.as_ref()?)))
             .filter(|(_, destination)| Some(*destination) != server.host.as_ref())
     }

@@ -3,12 +3,16 @@
 //!
 //! Nova reattaches Cinder volumes regardless of their transport. Any other disk is preserved only if the new host finds
 //! it in the same place. Otherwise Nova silently rebuilds the disk from the image.
+//!
+//! A `Server` is Nova's record of an instance, and a `Guest` is the report of its host's agent. The report has two
+//! lists of storage locations, such as `rbd:vms`. `disks` covers all disks. `nova_storage` leaves out volumes and swap,
+//! but an agent of an earlier release does not report it.
 
 use super::obstacle::Obstacle;
 use crate::data::ceph_identity::DiskCluster;
 use crate::data::cloud::is_shared_store;
 use crate::{Blocklist, CephIdentity, Guest, Policy, Server};
-use ha_model::storage_probe::{LOCAL_DISK, is_shared};
+use ha_model::storage_probe::{self, LOCAL_DISK};
 
 /// Returns an obstacle if one of the instance's disks is not known to be on shared storage.
 pub(crate) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacle> {
@@ -18,30 +22,32 @@ pub(crate) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacl
     let Some(disks) = &guest.disks else {
         return Some(Obstacle::UnreportedDisks);
     };
-    let unshared = if let Some(stores) = &guest.nova_storage
-        && guest.devices.volumes <= server.volumes.len()
-    {
-        // Nova accounts for every disk that looks like a volume, so only its own disks matter.
+    let are_all_volumes_known_to_nova = guest.devices.volumes <= server.volumes.len();
+    let unshared = if are_all_volumes_known_to_nova && let Some(stores) = &guest.nova_storage {
+        // Nova reattaches the volumes, so only its own disks matter.
         stores.iter().find(|store| !is_shared_store(store))
     } else if server.volumes.is_empty() {
-        // The report does not show which disks are volumes. If the instance has no volume, a disk on a LUN must be in a
-        // file system or LVM volume that is local to this host.
+        // Without a volume, every disk is one of Nova's own.
         disks.iter().find(|disk| !is_shared_store(disk))
     } else {
-        disks.iter().find(|disk| !is_shared(disk))
+        // Any disk may be a volume, so the test is whether other hosts can attach it. That accepts iSCSI too, which
+        // for one of Nova's own disks would mean a file system or LVM volume that is local to this host.
+        disks.iter().find(|disk| !storage_probe::is_shared(disk))
     };
     unshared.cloned().map(Obstacle::Disk)
 }
 
 /// The result of comparing a guest's disks before and after an evacuation.
 pub(crate) enum Comparison {
+    /// Nothing shows that a disk was lost.
     Kept,
     /// The new host has not reported the disks.
     Pending,
+    /// Nova has rebuilt a disk from the image. The text describes the evidence.
     Replaced(String),
 }
 
-/// The fsids of the clusters on which Nova keeps disks, according to the two hosts of an evacuation.
+/// The fsids (unique IDs) of the Ceph clusters on which Nova keeps disks, according to the two hosts of an evacuation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NovaClusters<'a> {
     pub(crate) source: Option<&'a str>,
@@ -60,72 +66,115 @@ pub(crate) fn compare(
     policy: &Policy,
 ) -> Comparison {
     let Some(old) = old else {
+        // Without a report from the old host, there is nothing to compare with.
         return Comparison::Kept;
     };
-    // Both reports must be compared by the same field. `nova_storage` is preferred, but an agent of an earlier release
-    // reports only `disks`.
-    let can_compare_nova_storage =
-        old.nova_storage.is_some() && new.is_none_or(|new| new.nova_storage.is_some());
-    let locations_of = |guest: &Guest| {
-        if can_compare_nova_storage {
-            guest.nova_storage.clone()
-        } else {
-            guest.disks.clone()
+    let locations = Locations::of(old, new);
+    let must_survive: Vec<&String> = locations
+        .before
+        .iter()
+        .filter(|location| is_shared_store(location) || is_protected_local_disk(location, policy))
+        .collect();
+    if must_survive.is_empty() {
+        return Comparison::Kept;
+    }
+    let (Some(new), Some(after)) = (new, locations.after) else {
+        return Comparison::Pending;
+    };
+
+    for &location in &must_survive {
+        // A local disk always stays behind on the old host. One at the same path on the new host is a different disk.
+        if is_protected_local_disk(location, policy) || !after.contains(location) {
+            let after = after.join(", ");
+            return Comparison::Replaced(format!(
+                "it had a disk on {location}, and now has {after}"
+            ));
         }
-    };
-    let is_unexpected_local_disk =
-        |place: &str| place.starts_with(LOCAL_DISK) && !policy.evacuate_local_disks;
-    let mut before = locations_of(old).unwrap_or_default();
-    before.retain(|place| is_shared_store(place) || is_unexpected_local_disk(place));
-    if before.is_empty() {
-        return Comparison::Kept;
     }
-    let Some(new) = new else {
-        return Comparison::Pending;
-    };
-    let Some(after) = locations_of(new) else {
-        return Comparison::Pending;
-    };
-    // A local disk always stays behind on the old host. One at the same path on the new host is a different disk.
-    let is_lost = |place: &&String| is_unexpected_local_disk(place) || !after.contains(place);
-    if let Some(place) = before.iter().find(is_lost) {
-        let after = after.join(", ");
-        return Comparison::Replaced(format!("it had a disk on {place}, and now has {after}"));
-    }
-    // Cinder's volumes are attached again whatever their cluster, so only Nova's own images can be replaced.
-    let has_nova_image = before.iter().any(|place| place.starts_with("rbd:"));
+
+    // The locations match, but pools of two Ceph clusters often have the same name. Cinder's volumes are attached again
+    // whatever their cluster, so this matters only for Nova's own images.
+    let has_nova_image = must_survive
+        .iter()
+        .any(|location| location.starts_with("rbd:"));
     if has_nova_image && let Some(lost) = lost_cluster(old, new, clusters) {
-        return Comparison::Replaced(match lost.fsid {
-            Some(fsid) => format!("it had a disk on the Ceph cluster {fsid}, and now has none"),
-            None => format!(
-                "it had a disk on the Ceph cluster at {}, and now has none, unless that cluster's monitors were replaced",
-                lost.monitors
-            ),
-        });
+        return Comparison::Replaced(describe_lost_cluster(lost));
     }
     Comparison::Kept
 }
 
-/// Returns a Ceph cluster that only the old guest uses. Pools of two clusters often have the same name.
+/// A guest's storage locations before and after an evacuation, taken from the same list of both reports.
+struct Locations<'a> {
+    before: &'a [String],
+    /// None until the new host has reported them.
+    after: Option<&'a [String]>,
+}
+
+impl<'a> Locations<'a> {
+    /// Uses `nova_storage`, unless one of the two agents is too old to report it.
+    fn of(old: &'a Guest, new: Option<&'a Guest>) -> Locations<'a> {
+        let new_lacks_nova_storage = new.is_some_and(|new| new.nova_storage.is_none());
+        match old.nova_storage.as_deref() {
+            Some(before) if !new_lacks_nova_storage => Locations {
+                before,
+                after: new.and_then(|new| new.nova_storage.as_deref()),
+            },
+            _ => Locations {
+                before: old.disks.as_deref().unwrap_or_default(),
+                after: new.and_then(|new| new.disks.as_deref()),
+            },
+        }
+    }
+}
+
+/// Whether the disk is local to its host, and the policy does not accept the loss of such disks.
+fn is_protected_local_disk(location: &str, policy: &Policy) -> bool {
+    location.starts_with(LOCAL_DISK) && !policy.evacuate_local_disks
+}
+
+/// Returns a Ceph cluster that the old guest used and the new one does not. A cluster whose monitors were not reported
+/// cannot be compared, and so never counts as lost.
 fn lost_cluster<'a>(
     old: &'a Guest,
     new: &Guest,
     nova: NovaClusters<'_>,
 ) -> Option<DiskCluster<'a>> {
-    let current: Vec<DiskCluster<'_>> = new.ceph_clusters().collect();
-    if current.is_empty() || !current.iter().all(|cluster| cluster.is_known()) {
+    let new_clusters: Vec<DiskCluster<'_>> = new.ceph_clusters().collect();
+    let are_new_clusters_known =
+        !new_clusters.is_empty() && new_clusters.iter().all(|cluster| cluster.is_known());
+    if !are_new_clusters_known {
         return None;
     }
-    let is_in_use = |fsid: &str| {
-        nova.target == Some(fsid) || current.iter().any(|cluster| cluster.fsid == Some(fsid))
+    old.ceph_clusters()
+        .filter(|old_cluster| old_cluster.is_known())
+        .find(|old_cluster| !is_still_used(*old_cluster, &new_clusters, nova))
+}
+
+/// Whether the new guest, or Nova on its new host, uses this cluster of the old guest.
+fn is_still_used(
+    old_cluster: DiskCluster<'_>,
+    new_clusters: &[DiskCluster<'_>],
+    nova: NovaClusters<'_>,
+) -> bool {
+    if new_clusters.iter().any(|new| new.is_same(old_cluster)) {
+        return true;
+    }
+    // The cluster's monitors may have been replaced, so compare its ID too. If the old agent did not know that ID, the
+    // disk is taken to be on the cluster that Nova on the old host uses.
+    let Some(fsid) = old_cluster.fsid.or(nova.source) else {
+        return false;
     };
-    old.ceph_clusters().find(|before| {
-        // An agent that has never seen these monitors in a file still knows where its Nova keeps disks.
-        let fsid = before.fsid.or(nova.source);
-        let is_kept =
-            fsid.is_some_and(is_in_use) || current.iter().any(|cluster| cluster.is_same(*before));
-        before.is_known() && !is_kept
-    })
+    nova.target == Some(fsid) || new_clusters.iter().any(|new| new.fsid == Some(fsid))
+}
+
+fn describe_lost_cluster(lost: DiskCluster<'_>) -> String {
+    match lost.fsid {
+        Some(fsid) => format!("it had a disk on the Ceph cluster {fsid}, and now has none"),
+        None => format!(
+            "it had a disk on the Ceph cluster at {}, and now has none, unless that cluster's monitors were replaced",
+            lost.monitors
+        ),
+    }
 }
 
 /// Returns why the instance may still write to a disk after its host is blocklisted on this cluster; None if it cannot.
@@ -163,18 +212,26 @@ pub(crate) fn unfenced_disk(guest: Option<&Guest>, cluster: CephIdentity<'_>) ->
     if guest.rbd_monitors.is_empty() && !disks.is_empty() {
         return Some("the agent has not reported which Ceph cluster has its disks".to_owned());
     }
-    let other_cluster = guest.ceph_clusters().find(|disks| !cluster.holds(*disks))?;
-    if let Some(fsid) = other_cluster.fsid
-        && cluster.fsid.is_some()
-    {
-        return Some(format!(
-            "it has a disk on another Ceph cluster (fsid: {fsid})"
-        ));
+    for disk_cluster in guest.ceph_clusters() {
+        if !cluster.holds(disk_cluster) {
+            return Some(describe_other_cluster(disk_cluster, cluster));
+        }
     }
-    Some(format!(
+    // Every disk is on the cluster that blocks the host.
+    None
+}
+
+/// Describes why `other` is not the `blocking` cluster. That is certain only if both fsids are known.
+fn describe_other_cluster(other: DiskCluster<'_>, blocking: CephIdentity<'_>) -> String {
+    if let Some(fsid) = other.fsid
+        && blocking.fsid.is_some()
+    {
+        return format!("it has a disk on another Ceph cluster (fsid: {fsid})");
+    }
+    format!(
         "it has a disk on another Ceph cluster, or started before the monitors were replaced (monitors: {})",
-        other_cluster.monitors
-    ))
+        other.monitors
+    )
 }
 
 impl Blocklist {

@@ -16,7 +16,7 @@ use super::selection::{OptOut, parse_boolean};
 use super::{disks, sampling};
 use crate::memory::services::Services;
 use crate::memory::storage_loss::LostDisks;
-use crate::memory::targets::{Candidates, Fit, Targets};
+use crate::memory::targets::{Candidates, GuestStorage, Targets};
 use crate::{
     Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight, Prospect,
     Right, Samples, Server, Stored, Survey,
@@ -199,7 +199,7 @@ impl<'a> HostInstances<'a> {
     }
 
     /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
-    pub(crate) fn is_checked(self, server: &Server) -> bool {
+    pub(crate) fn are_rights_tested(self, server: &Server) -> bool {
         let Some(preflight) = self.preflight else {
             return false;
         };
@@ -270,7 +270,7 @@ impl<'a> HostInstances<'a> {
     fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
         let candidates = self.candidates();
         if candidates.some_lack_storage(guest)
-            && candidates.with_fit(Fit::Has, guest).next().is_none()
+            && candidates.where_storage_is(GuestStorage::Present, guest).next().is_none()
         {
             Some(Obstacle::NoStorage(guest.shared_store_list()))
         } else {
@@ -292,9 +292,9 @@ impl<'a> HostInstances<'a> {
             incoming: self.incoming_migrations().count(),
             ..FenceImpact::default()
         };
-        let rescued = self.count_instances(&mut impact, incident);
+        let to_recover = self.count_instances(&mut impact, incident);
         self.count_duplicates(&mut impact);
-        self.count_affected_guests(&mut impact, lost, rescued);
+        self.count_affected_guests(&mut impact, lost, to_recover);
         impact
     }
 
@@ -304,21 +304,18 @@ impl<'a> HostInstances<'a> {
         impact: &mut FenceImpact,
         incident: Option<&Incident>,
     ) -> BTreeMap<&'a String, &'a Server> {
-        let mut rescued = BTreeMap::new();
+        let mut to_recover = BTreeMap::new();
         for server in self.residents() {
-            let should_run = match incident.and_then(|incident| incident.ledger.get(&server.id)) {
-                Some(entry) => entry.should_run() && !entry.is_stop_unexplained(server),
-                None => self.is_in_use(server),
-            };
+            let should_run = self.should_run(server, incident);
             if should_run {
                 impact.wanted += 1;
             }
             match self.exclusion(server) {
                 None => {
                     impact.recoverable += 1;
-                    impact.is_unchecked |= !self.is_checked(server);
+                    impact.is_unchecked |= !self.are_rights_tested(server);
                     if should_run {
-                        rescued.insert(&server.id, server);
+                        to_recover.insert(&server.id, server);
                     } else {
                         impact.stopped += 1;
                     }
@@ -327,7 +324,16 @@ impl<'a> HostInstances<'a> {
                 Some(_) => {}
             }
         }
-        rescued
+        to_recover
+    }
+
+    /// Whether the instance should run, by the incident's record of that or else by Nova's state. A stopped instance
+    /// does not count while it is unknown whether its owner has stopped it.
+    fn should_run(self, server: &Server, incident: Option<&Incident>) -> bool {
+        match incident.and_then(|incident| incident.ledger.get(&server.id)) {
+            Some(entry) => entry.should_run() && !entry.is_stop_unexplained(server),
+            None => self.is_in_use(server),
+        }
     }
 
     /// Counts the guests that may still run here although Nova has evacuated them, and those of them that another host
@@ -341,12 +347,13 @@ impl<'a> HostInstances<'a> {
         }
     }
 
-    /// Counts the agent's guests by whether they need the lost storage. `rescued` is the result of `count_instances`.
+    /// Counts the agent's guests by whether they need the lost storage. `to_recover` holds the recoverable instances
+    /// that should run.
     fn count_affected_guests(
         self,
         impact: &mut FenceImpact,
         lost: &LostDisks<'_>,
-        mut rescued: BTreeMap<&String, &Server>,
+        mut to_recover: BTreeMap<&String, &Server>,
     ) {
         let mut never_stop = Vec::new();
         for guest in self.own_guests() {
@@ -358,7 +365,7 @@ impl<'a> HostInstances<'a> {
                 continue;
             }
             // The guest does not need the lost storage, so an evacuation would not help it.
-            if rescued.remove(&guest.instance).is_some() {
+            if to_recover.remove(&guest.instance).is_some() {
                 impact.independent += 1;
             }
             if guest.state == GuestState::Running {
@@ -370,16 +377,17 @@ impl<'a> HostInstances<'a> {
                 }
             }
         }
-        // A guest marked `ha_never_stop` holds up the fence, and so the recovery of all others. One tenant must not be
-        // able to do that to another. The mark therefore counts only if its project is trusted, or owns every instance
-        // that the fence would rescue.
-        never_stop.retain(|marked| {
-            self.policy.trusted_projects.contains(&marked.project)
-                || rescued
-                    .values()
-                    .all(|server| server.project == marked.project)
-        });
+        never_stop.retain(|marked| self.may_hold_up_fence(marked, &to_recover));
         impact.never_stop = never_stop.len();
+    }
+
+    /// Whether an instance's `ha_never_stop` mark is honoured. The mark holds up the fence, and so the recovery of the
+    /// instances in `to_recover`. One tenant must not be able to do that to another.
+    fn may_hold_up_fence(self, marked: &Server, to_recover: &BTreeMap<&String, &Server>) -> bool {
+        let delays_only_own_project = to_recover
+            .values()
+            .all(|server| server.project == marked.project);
+        delays_only_own_project || self.policy.trusted_projects.contains(&marked.project)
     }
 
     /// Lists the host's instances, each with the reason why it would not be evacuated, if there is one.
@@ -395,27 +403,37 @@ impl<'a> HostInstances<'a> {
     }
 }
 
+/// An instance's position in the evacuation order; lower goes first. The fields are compared from top to bottom.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    /// The priority that counts against other projects: the instance's own if its project is trusted, and otherwise 0.
+    priority: Reverse<i64>,
+    /// 1 for a project's first instance with that priority, 2 for its second, and so on. This interleaves the projects.
+    round: usize,
+}
+
 /// Returns each instance's position in the evacuation order. Projects are served round-robin, and `ha_priority` orders
 /// the instances within a project. The priorities of a trusted project also apply across projects.
 pub(crate) fn ranks<'a>(
     servers: impl Iterator<Item = &'a Server>,
     policy: &Policy,
-) -> BTreeMap<&'a str, (Reverse<i64>, usize)> {
-    let mut servers: Vec<_> = servers
+) -> BTreeMap<&'a str, Rank> {
+    let mut highest_priority_first: Vec<_> = servers
         .map(|server| (Reverse(server.priority()), &server.id, &server.project))
         .collect();
-    servers.sort();
+    highest_priority_first.sort();
 
-    // A project's first instance is in round 1, its second in round 2, and so on. Sorting by round interleaves them.
-    let mut rounds = BTreeMap::new();
-    let ranks = servers.into_iter().map(|(priority, id, project)| {
+    let mut last_rounds = BTreeMap::new();
+    let mut ranks = BTreeMap::new();
+    for (own_priority, id, project) in highest_priority_first {
         let is_trusted = policy.trusted_projects.contains(project);
-        let priority = if is_trusted { priority } else { Reverse(0) };
-        let round = rounds.entry((project, priority)).or_insert(0);
-        *round += 1;
-        (id.as_str(), (priority, *round))
-    });
-    ranks.collect()
+        let priority = if is_trusted { own_priority } else { Reverse(0) };
+        let last_round = last_rounds.entry((project, priority)).or_insert(0);
+        *last_round += 1;
+        let round = *last_round;
+        ranks.insert(id.as_str(), Rank { priority, round });
+    }
+    ranks
 }
 
 impl Guest {

@@ -32,7 +32,7 @@ impl<'a> HostInstances<'a> {
                 || self.awaits_restart(guest, failed_at)
                 || self.has_stopped_with_the_failure(server, guest, failed_at, record)
         });
-        ran_according_to_agent || self.is_in_use(server) || self.is_owed_elsewhere(server)
+        ran_according_to_agent || self.is_in_use(server) || self.is_wanted_by_another_incident(server)
     }
 
     /// Whether the guest had crashed so recently that the decider would have restarted it.
@@ -51,16 +51,18 @@ impl<'a> HostInstances<'a> {
         failed_at: UtcTime,
         record: &HostRecord,
     ) -> bool {
-        let is_close_to_stop =
-            |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
-        // `guest.since` is when the agent first reported the guest's current state. If that was its first list of
-        // guests after a boot, the time only shows when reporting resumed, and the guest may have stopped long before.
-        let is_first_report_after_boot = record
-            .relisted_at
-            .is_some_and(|at| guest.since <= at && is_close_to_stop(at));
-        is_close_to_stop(failed_at)
-            && !is_first_report_after_boot
-            && !self.has_arrived_stopped(server, guest)
+        // `guest.since` is when the agent first reported the guest's current state.
+        let reported_stopped_at = guest.since;
+        if !are_within_shutdown_slack(reported_stopped_at, failed_at) {
+            return false;
+        }
+        // If that was the agent's first list of guests after a boot, the time only shows when reporting resumed, and
+        // the guest may have stopped long before.
+        let is_first_report_after_boot = record.relisted_at.is_some_and(|first_list_at| {
+            reported_stopped_at <= first_list_at
+                && are_within_shutdown_slack(reported_stopped_at, first_list_at)
+        });
+        !is_first_report_after_boot && !self.has_arrived_stopped(server, guest)
     }
 
     /// Whether a cold migration has brought the instance here, and it has not run since. Its `since` then dates the
@@ -90,25 +92,26 @@ impl<'a> HostInstances<'a> {
             || self
                 .guests_of(&server.id)
                 .any(|guest| guest.is_current && guest.is_active())
-            || self.may_have_strayed(server)
+            || self.may_run_on_migration_target(server)
     }
 
     /// Whether the instance is in error, and may run on the destination of a failed live migration.
-    fn may_have_strayed(self, server: &Server) -> bool {
+    fn may_run_on_migration_target(self, server: &Server) -> bool {
         if server.vm_state != "error" {
             return false;
         }
-        // `u64::MAX` excludes every evacuation, so only live migrations are examined. The guest may run on such a
-        // destination if that host has not listed its guests since, or if some host reports the guest as active.
-        self.possible_stray_moves(server, u64::MAX)
+        // The guest may run on such a destination if that host has not listed its guests since, or if some host
+        // reports the guest as active.
+        self.unsuccessful_moves_elsewhere(server)
+            .filter(|(migration, _)| migration.is_live())
             .any(|(migration, _)| {
-                !self.has_listed_since_its_stop(migration)
+                !self.has_destination_listed_since_stop(migration)
                     || self.guests_of(&server.id).any(Guest::is_active)
             })
     }
 
     /// Whether another incident still has to get the guest running.
-    fn is_owed_elsewhere(self, server: &Server) -> bool {
+    fn is_wanted_by_another_incident(self, server: &Server) -> bool {
         let mut incidents = self.fences.incidents.values();
         incidents.any(|incident| {
             incident
@@ -129,10 +132,15 @@ impl<'a> HostInstances<'a> {
     }
 
     /// Like [`Self::guest_on_nova_host`], but None if the report is stale.
-    pub(crate) fn current_guest_at_home(self, server: &Server) -> Option<&'a Guest> {
+    pub(crate) fn current_guest_on_nova_host(self, server: &Server) -> Option<&'a Guest> {
         self.guest_on_nova_host(server)
             .filter(|guest| guest.is_current)
     }
+}
+
+/// Whether two times are at most [`SHUTDOWN_SLACK`] apart, in either order.
+fn are_within_shutdown_slack(first: UtcTime, second: UtcTime) -> bool {
+    between(first.min(second), first.max(second)) <= SHUTDOWN_SLACK
 }
 
 impl Server {

@@ -19,6 +19,7 @@ impl<'a> HostInstances<'a> {
     }
 }
 
+/// Returns the records of one instance. `sorted` must be sorted by the instance ID that `instance_of` returns.
 fn records_of<'a, T>(
     sorted: &'a [T],
     id: &str,

@@ -34,6 +34,22 @@ impl Migration {
         SUCCESSES.contains(&self.status.as_str())
     }
 
+    /// Whether an evacuation failed after a target host was chosen. Nova uses the status `error` instead if the
+    /// scheduler finds no host.
+    pub(super) fn has_failed_on_target(&self) -> bool {
+        self.status == "failed"
+    }
+
+    /// Whether the instance has been rebuilt on its new host, but the old host has yet to destroy its guest.
+    fn awaits_cleanup(&self) -> bool {
+        self.status == "done"
+    }
+
+    /// Whether the migration is newer than the one with this ID; true if no ID is given.
+    pub(super) fn is_after(&self, other_id: Option<u64>) -> bool {
+        other_id.is_none_or(|other_id| self.id > other_id)
+    }
+
     pub(crate) fn is_evacuation(&self) -> bool {
         self.kind == "evacuation"
     }
@@ -89,12 +105,12 @@ impl<'a> HostInstances<'a> {
     /// Returns an unfinished evacuation from the host.
     pub(crate) fn open_evacuation(self) -> Option<&'a Migration> {
         self.evacuations()
-            .find(|migration| migration.is_open() && !self.is_left_behind(migration))
+            .find(|migration| migration.is_open() && !self.is_obsolete_evacuation(migration))
     }
 
     /// Whether an open evacuation record no longer matters: its instance has left the host, and either no host took
     /// this evacuation on, or a later one has succeeded.
-    fn is_left_behind(self, migration: &Migration) -> bool {
+    fn is_obsolete_evacuation(self, migration: &Migration) -> bool {
         let has_left = self.resident(&migration.instance).is_none();
         let is_superseded = self
             .evacuations_of(&migration.instance)
@@ -107,7 +123,7 @@ impl<'a> HostInstances<'a> {
         self.open_evacuation().is_none()
             && !self
                 .evacuations()
-                .any(|migration| migration.status == "done")
+                .any(|migration| migration.awaits_cleanup())
     }
 
     /// Whether no evacuated guest is left on the host. Unlike [`Self::is_cleaned_up`], this accepts an evacuation that
@@ -116,7 +132,7 @@ impl<'a> HostInstances<'a> {
     pub(crate) fn has_no_old_guest(self) -> bool {
         let mut done = self
             .evacuations()
-            .filter(|migration| migration.status == "done");
+            .filter(|migration| migration.awaits_cleanup());
         self.open_evacuation().is_none()
             && done.all(|migration| self.own_guest(&migration.instance).is_none())
     }
@@ -138,14 +154,17 @@ impl<'a> HostInstances<'a> {
             })
     }
 
-    /// Whether an evacuation from the host may start its guest elsewhere, or has done so. Nova changes `done` to
-    /// `completed` once the old guest is destroyed.
+    /// Whether an evacuation from the host may start its guest elsewhere, or has done so while the old guest has not
+    /// been destroyed.
     fn is_under_way_or_done(self, migration: &Migration) -> bool {
-        let is_done = migration.status == "done";
         match self.resident(&migration.instance) {
-            Some(server) => server.is_rebuilding() && (migration.is_open() || is_done),
-            // Ignore an unclaimed record: it may date from an earlier time when the instance was on this host.
-            None => (migration.is_open() && !migration.is_unclaimed()) || is_done,
+            // Nova still has the instance here, so the record counts only while the instance is being rebuilt.
+            Some(server) => {
+                server.is_rebuilding() && (migration.is_open() || migration.awaits_cleanup())
+            }
+            // An unclaimed record may date from an earlier time when the instance was on this host.
+            None if migration.is_unclaimed() => false,
+            None => migration.is_open() || migration.awaits_cleanup(),
         }
     }
 
@@ -190,6 +209,7 @@ impl<'a> HostInstances<'a> {
         let Some(instance) = incident.instances.get(&migration.instance) else {
             return false;
         };
+        // `migration_floor` is the highest migration ID from before the latest request.
         let is_latest_request = migration.id > instance.migration_floor;
         is_latest_request
             && matches!(
@@ -218,7 +238,7 @@ impl<'a> HostInstances<'a> {
         self.migrations_of(id).filter(move |migration| {
             let has_begun =
                 migration.is_live() || (migration.is_evacuation() && migration.status != "error");
-            has_begun && Some(migration.id) > last_success
+            has_begun && migration.is_after(last_success)
         })
     }
 
@@ -240,18 +260,24 @@ impl<'a> HostInstances<'a> {
 
     /// Returns the destinations of failed evacuations, and of a live migration that was never rolled back.
     ///
-    /// A host that can start no guest stays the emptiest, so the scheduler would choose it again. After the live
-    /// migration, the instance's ports are still plugged there. Neutron may then report them before an evacuation to
-    /// that host starts waiting for the event, and Nova waits until `vif_plugging_timeout`.
+    /// The next evacuation should avoid these hosts:
+    ///
+    /// - A host that can start no guest stays the emptiest, so the scheduler would choose it again.
+    /// - The live migration has left the instance's ports plugged on its destination. Neutron may then report them
+    ///   before Nova listens for that event, and the evacuation waits until `vif_plugging_timeout`.
     pub(crate) fn failed_destinations(self, id: &str) -> Vec<&'a String> {
-        let live = self.unsuccessful_live_migration(id);
-        let failed = self
-            .evacuations_of(id)
-            .filter(|migration| migration.status == "failed");
-        let migrations = failed.chain(live.filter(|migration| migration.is_open()));
-        migrations
-            .filter_map(|migration| migration.destination.as_ref())
-            .collect()
+        let mut destinations: Vec<&'a String> = Vec::new();
+        for evacuation in self.evacuations_of(id) {
+            if evacuation.has_failed_on_target() {
+                destinations.extend(&evacuation.destination);
+            }
+        }
+        if let Some(live_migration) = self.unsuccessful_live_migration(id)
+            && live_migration.is_open()
+        {
+            destinations.extend(&live_migration.destination);
+        }
+        destinations
     }
 
     /// The migrations to the host that Nova lists as open.
@@ -262,16 +288,16 @@ impl<'a> HostInstances<'a> {
         })
     }
 
-    /// Returns the highest evacuation ID. Other migrations are ignored, because a migration from another cell has an ID
-    /// from that cell's sequence.
-    pub(crate) fn last_evacuation(self) -> u64 {
+    /// Returns the highest ID of an evacuation from the host, or 0 if there is none. Other migrations are ignored,
+    /// because a migration from another cell has an ID from that cell's sequence.
+    pub(crate) fn last_evacuation_id(self) -> u64 {
         self.evacuations()
             .map(|migration| migration.id)
             .max()
             .unwrap_or(0)
     }
 
-    pub(crate) fn last_evacuation_of(self, id: &str) -> u64 {
+    pub(crate) fn last_evacuation_id_of(self, id: &str) -> u64 {
         self.evacuations_of(id)
             .map(|migration| migration.id)
             .max()
@@ -281,14 +307,14 @@ impl<'a> HostInstances<'a> {
     /// The migrations that Nova may still be working on.
     pub(crate) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
         self.migrations_of(&server.id)
-            .filter(move |migration| migration.is_open() && !self.is_outdated(migration, server))
+            .filter(move |migration| migration.is_open() && !self.has_ended_unrecorded(migration, server))
     }
 
     /// Whether an open record describes a migration that is really over, because Nova has failed to close it.
     ///
     /// That is so if the instance is in `error` without a task, if a later migration has succeeded, or if no host ever
     /// took the evacuation on and the instance is now idle on a host other than its source.
-    fn is_outdated(self, migration: &Migration, server: &Server) -> bool {
+    fn has_ended_unrecorded(self, migration: &Migration, server: &Server) -> bool {
         let is_idle_away_from_source =
             server.task_state.is_none() && migration.source != server.host;
         if server.is_idle_in_error() || (migration.is_unclaimed() && is_idle_away_from_source) {
@@ -302,24 +328,25 @@ impl<'a> HostInstances<'a> {
     /// failed and left the instance in `error`.
     pub(crate) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
         self.last_migration_of(&server.id).filter(|migration| {
-            let has_failed = migration.status == "failed" && server.vm_state == "error";
+            let has_failed = migration.has_failed_on_target() && server.vm_state == "error";
             migration.is_evacuation() && (migration.is_open() || has_failed)
         })
     }
 
     /// Whether the instance has moved to another host. Nova updates the migration, the host and the task in any order,
-    /// so all three must agree.
+    /// so all three must agree. `newest` is the newest migration record since the evacuation was requested.
     pub(crate) fn has_moved(self, server: &Server, newest: Option<&Migration>) -> bool {
-        let do_records_allow_move = match newest {
+        let is_on_another_host = server.host.is_some() && !self.is_here(server);
+        if !is_on_another_host || server.task_state.is_some() {
+            return false;
+        }
+        match newest {
             // The instance need not be on the record's destination. Someone may have moved it again since, which this
             // host's migration records do not show.
-            Some(migration) if migration.has_succeeded() => true,
-            Some(migration) if !migration.is_unclaimed() => false,
-            // Nova recorded the move in an older migration record, or the instance was moved by other means.
+            Some(migration) if !migration.is_unclaimed() => migration.has_succeeded(),
+            // No record shows the move: Nova has reused an older one, or the instance was moved by other means.
             _ => self.open_migrations(server).next().is_none(),
-        };
-        let is_on_another_host = server.host.is_some() && !self.is_here(server);
-        do_records_allow_move && is_on_another_host && server.task_state.is_none()
+        }
     }
 }
 

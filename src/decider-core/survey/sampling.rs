@@ -13,7 +13,7 @@ const SAMPLES_MAX: usize = 5;
 /// Which permissions a test covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// Those that are tested before every failover.
+    /// Those that are tested before every failover. Testing them sends no request to an instance.
     Essential,
     /// Also those for Nova's instance operations. Drills and the coverage report use this.
     Thorough,
@@ -25,14 +25,14 @@ pub(crate) fn needed_rights(
     guest: Option<&Guest>,
     policy: &Policy,
 ) -> impl Iterator<Item = Right> + use<> {
-    let is_rebuilt = policy.evacuate_local_disks && disks::obstacle(server, guest).is_some();
+    let is_rebuilt_from_image = policy.evacuate_local_disks && disks::obstacle(server, guest).is_some();
     let is_encrypted = guest.is_some_and(|guest| guest.devices.has_encrypted_volume);
     let rights = [
         (Right::Services, true),
         (Right::Evacuate, true),
         (Right::Ports, server.has_ports),
         (Right::Volumes, !server.volumes.is_empty()),
-        (Right::Images, server.image.is_some() && is_rebuilt),
+        (Right::Images, server.image.is_some() && is_rebuilt_from_image),
         (Right::Keys, !server.volumes.is_empty() && is_encrypted),
     ];
     rights
@@ -50,9 +50,10 @@ pub(crate) fn samples<'a>(
 ) -> Samples {
     let mut samples = Samples::new();
     for (server, guest) in instances {
-        let is_active = server.vm_state == "active" && server.task_state.is_none();
+        // `Start` is tested with a real start request, which Nova is certain to reject only for an active instance.
+        let is_active_and_idle = server.vm_state == "active" && server.task_state.is_none();
         let rights = needed_rights(server, guest, policy)
-            .chain(is_active.then_some(Right::Start))
+            .chain(is_active_and_idle.then_some(Right::Start))
             .chain([Right::Actions]);
         for right in rights {
             if scope == Scope::Thorough || right.is_always_tested() {
@@ -90,22 +91,18 @@ pub(crate) fn drain_samples<'a>(
 /// once.
 fn add_sample(samples: &mut Vec<Sample>, server: &Server) {
     if samples.len() == SAMPLES_MAX {
-        let count = |project: &str| {
-            samples
-                .iter()
-                .filter(|sample| sample.project == project)
-                .count()
-        };
-        if count(&server.project) > 0 {
+        let is_project_sampled = count_in_project(samples, &server.project) > 0;
+        if is_project_sampled {
             return;
         }
-        let Some(redundant) = samples
+        let redundant = samples
             .iter()
-            .rposition(|sample| count(&sample.project) > 1)
-        else {
+            .rposition(|sample| count_in_project(samples, &sample.project) > 1);
+        let Some(index) = redundant else {
+            // Every sample is the only one of its project.
             return;
         };
-        samples.remove(redundant);
+        samples.remove(index);
     }
     samples.push(Sample {
         instance: server.id.clone(),
@@ -113,6 +110,13 @@ fn add_sample(samples: &mut Vec<Sample>, server: &Server) {
         image: server.image.clone(),
         volumes: server.volumes.clone(),
     });
+}
+
+fn count_in_project(samples: &[Sample], project: &str) -> usize {
+    samples
+        .iter()
+        .filter(|sample| sample.project == project)
+        .count()
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Decides which instances are selected for evacuation. An exclusion from any source overrides all inclusions.
+//!
+//! The sources are the policy's lists of projects, the instance's own metadata, and *marks*: the key `evacuable` on its
+//! flavor, its image or an aggregate of its host.
 
 use crate::{MarkSource, Policy, Server};
 
@@ -38,13 +41,7 @@ impl Server {
             return Some(OptOut::OtherProject);
         }
 
-        let metadata_choices = || {
-            let values = METADATA_KEYS
-                .iter()
-                .flat_map(|key| self.metadata_values(key));
-            values.filter_map(parse_boolean)
-        };
-        if metadata_choices().any(|includes| !includes) {
+        if self.has_metadata_flag(false) {
             return Some(OptOut::Metadata);
         }
         if let Some(source) = self.first_mark_with(false) {
@@ -53,7 +50,7 @@ impl Server {
 
         // The instance's own metadata is tested before the rule for amphorae, so it can include one. A mark on its
         // flavor, image or aggregate cannot.
-        if metadata_choices().any(|includes| includes) {
+        if self.has_metadata_flag(true) {
             return None;
         }
         if self.is_amphora() {
@@ -64,6 +61,14 @@ impl Server {
             return Some(OptOut::Unmarked);
         }
         None
+    }
+
+    /// Whether one of the `METADATA_KEYS` has this value in the instance's metadata.
+    fn has_metadata_flag(&self, is_evacuable: bool) -> bool {
+        METADATA_KEYS
+            .iter()
+            .flat_map(|key| self.metadata_values(key))
+            .any(|value| parse_boolean(value) == Some(is_evacuable))
     }
 
     /// Returns where `evacuable` has this value: on the instance's flavor, its image or an aggregate.
@@ -78,7 +83,7 @@ impl Server {
     /// Whether the instance is an Octavia load balancer (an amphora). Octavia replaces a failed amphora itself, and an
     /// evacuated amphora would start without its keys.
     fn is_amphora(&self) -> bool {
-        // Octavia names it `amphora-UUID`.
+        // Octavia names it `amphora-UUID`. A UUID has five groups of these lengths.
         let id = self.name.strip_prefix("amphora-");
         id.is_some_and(|id| id.split('-').map(str::len).eq([8, 4, 4, 4, 12]))
     }
