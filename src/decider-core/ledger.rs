@@ -252,8 +252,9 @@ impl Entry {
 /// agent knows are also read one by one (`ids_to_look_up`). For an instance whose state is ambiguous, such as a stopped
 /// one that should run, Nova's action history is read too (`ids_for_history`).
 pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut pace: Pace) {
-    let mut ids_to_look_up: BTreeSet<&String> =
-        unfinished_entries(turn, incident).map(|(id, _)| id).collect();
+    let mut ids_to_look_up: BTreeSet<&String> = unfinished_entries(turn, incident)
+        .map(|(id, _)| id)
+        .collect();
     let mut ids_for_history = BTreeSet::new();
     if let Some(incident) = incident {
         let unsettled = incident

@@ -190,7 +190,9 @@ fn read_fleet(
     list_services(state, facts, timer, listing_interval);
     list_crashes(policy, state, facts, timer);
     if let Some(search) = state.duplicates.due_search(timer) {
-        state.requests.send_for_fleet_unless_pending(search, timer.now);
+        state
+            .requests
+            .send_for_fleet_unless_pending(search, timer.now);
     }
     check_devices(state, facts, timer);
     ceph_witness::poll_sessions(state, facts, timer);
@@ -272,7 +274,9 @@ fn journal_unsuccessful(
     report: &mut Report,
 ) {
     let (kind, message) = match &finished.result {
-        Err(failure) if request.action.is_effect() && !has_disabled_despite_failure(state, request) => {
+        Err(failure)
+            if request.action.is_effect() && !has_disabled_despite_failure(state, request) =>
+        {
             let name = request.action.name();
             (
                 EventKind::ActionFailed,
@@ -393,11 +397,7 @@ fn is_abandoned(state: &State, name: &str) -> bool {
 
 /// Limits the work of one step during a mass outage. Hosts are assessed in rotating batches, and a host that is
 /// deferred keeps its previous verdict.
-fn limit_agenda_to_one_batch(
-    state: &mut State,
-    agenda: &mut Agenda<'_>,
-    report: &mut Report,
-) {
+fn limit_agenda_to_one_batch(state: &mut State, agenda: &mut Agenda<'_>, report: &mut Report) {
     let batch_count = agenda.len().div_ceil(TURNS_MAX);
     if batch_count < 2 {
         return;
@@ -434,7 +434,9 @@ fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Durat
         }
     };
     if facts.decider.has_nova && is_due {
-        state.requests.send_for_fleet_unless_pending(Action::ListServices, timer.now);
+        state
+            .requests
+            .send_for_fleet_unless_pending(Action::ListServices, timer.now);
     }
 }
 
@@ -445,7 +447,9 @@ fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer)
         state.crashes.clear();
         state.crashes_listed_at = None;
     } else if timer.is_due(state.crashes_listed_at, CRASH_LISTING_INTERVAL) {
-        state.requests.send_for_fleet_unless_pending(Action::ListCrashes, timer.now);
+        state
+            .requests
+            .send_for_fleet_unless_pending(Action::ListCrashes, timer.now);
     }
 }
 

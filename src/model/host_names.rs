@@ -96,7 +96,11 @@ impl<'a> HostNames<'a> {
         let Some(candidates) = self.agents_by_short_name.get(&short_name(name)) else {
             return Vec::new();
         };
-        candidates.iter().copied().filter(|agent| is_same_host(agent, name)).collect()
+        candidates
+            .iter()
+            .copied()
+            .filter(|agent| is_same_host(agent, name))
+            .collect()
     }
 }
 

@@ -159,7 +159,11 @@ pub fn parse_time_range(
 }
 
 /// Parses any supported form of a time. Without `now`, relative times are rejected.
-fn parse_any_form(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTime, TimeError> {
+fn parse_any_form(
+    text: &str,
+    now: Option<UtcTime>,
+    direction: Direction,
+) -> Result<UtcTime, TimeError> {
     if text.len() > INPUT_BYTES_MAX {
         return Err(TimeError::Syntax);
     }

@@ -61,7 +61,9 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let reader = Reader::new(args, Scope::Everything)
         .with_pipeline(pipeline_file::load)
         .with_files(DeciderFiles::load)
-        .adjusting(|settings| fall_back_to_test_driver(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS)));
+        .adjusting(|settings| {
+            fall_back_to_test_driver(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS))
+        });
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
@@ -137,11 +139,19 @@ impl Components {
 
     /// Returns the handles to which a reload passes the new configuration.
     fn reloadable_parts(&self) -> Vec<Arc<dyn Part>> {
-        vec![self.agent.clone(), self.collector.part(), self.decider.part()]
+        vec![
+            self.agent.clone(),
+            self.collector.part(),
+            self.decider.part(),
+        ]
     }
 
     fn health(&self) -> Vec<Arc<dyn Health>> {
-        vec![self.agent.health(), self.collector.health(), self.decider.health()]
+        vec![
+            self.agent.health(),
+            self.collector.health(),
+            self.decider.health(),
+        ]
     }
 
     /// Serves each component's HTTP endpoints at its own address. All report "not ready" after a failed reload.
@@ -202,7 +212,11 @@ fn fall_back_to_test_driver(settings: &mut LibvirtSettings, sockets: &Path) {
 /// Redraws the status table periodically. Errors are reported but never end the program, because monitoring must
 /// continue without the display.
 async fn show_status(settings: &Settings, footer: String, is_terminal: bool) -> Infallible {
-    let mut ticks = tokio::time::interval(if is_terminal { TERMINAL_REFRESH_INTERVAL } else { PIPE_REFRESH_INTERVAL });
+    let mut ticks = tokio::time::interval(if is_terminal {
+        TERMINAL_REFRESH_INTERVAL
+    } else {
+        PIPE_REFRESH_INTERVAL
+    });
     // Skip the immediate first tick, because there are no readings yet.
     ticks.reset();
     loop {

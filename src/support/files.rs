@@ -57,7 +57,8 @@ pub fn replace(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) ->
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let temporary = path.with_file_name(name);
-    let replaced = write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
+    let replaced =
+        write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
     if let Err(error) = replaced {
         let _ = fs::remove_file(&temporary);
         return Err(error);

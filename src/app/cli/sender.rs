@@ -45,7 +45,10 @@ pub struct CommandPublishers {
 enum Transport {
     Udp(UdpPublisher),
     /// A `notifier://` publisher: its queue, and the thread that delivers the queued polls to RabbitMQ.
-    Broker { queue: Arc<Queue>, workers: Workers },
+    Broker {
+        queue: Arc<Queue>,
+        workers: Workers,
+    },
 }
 
 /// Delivery statistics. Each reading counts once per publisher.

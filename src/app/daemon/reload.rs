@@ -279,7 +279,10 @@ impl Reloader {
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
         let read_digest = move || pipeline_digest(&running.settings);
-        let current_digest = self.read_threads.run_with_timeout(read_digest).unwrap_or(None);
+        let current_digest = self
+            .read_threads
+            .run_with_timeout(read_digest)
+            .unwrap_or(None);
         current_digest != self.last_seen_digest
     }
 }
@@ -348,7 +351,10 @@ fn read_files(reader: &Reader, running: &Configuration) -> ReadOutcome {
     }
 }
 
-fn read_new_configuration(reader: &Reader, running: &Configuration) -> Result<NewConfiguration, DaemonError> {
+fn read_new_configuration(
+    reader: &Reader,
+    running: &Configuration,
+) -> Result<NewConfiguration, DaemonError> {
     let (configuration, change) = reader.read_for_reload(running)?;
     let secret = reader.secret(&configuration.settings)?;
     Ok(NewConfiguration {

@@ -145,7 +145,9 @@ fn watchdog_ping_interval() -> Option<Duration> {
     }
     match numeric_variable("WATCHDOG_USEC") {
         None | Some(0) => None,
-        Some(timeout_micros) => Some(Duration::from_micros(timeout_micros / 2).max(PING_INTERVAL_MIN)),
+        Some(timeout_micros) => {
+            Some(Duration::from_micros(timeout_micros / 2).max(PING_INTERVAL_MIN))
+        }
     }
 }
 

@@ -51,8 +51,8 @@ impl ConfigArgs {
     /// Whether the command line names no file and the system-wide file does not exist. An unreadable file or a
     /// dangling link is a broken configuration, not a missing one.
     pub fn is_unconfigured<Program: CommandFactory>() -> bool {
-        let is_system_config_missing =
-            fs::symlink_metadata(SYSTEM_CONFIG).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let is_system_config_missing = fs::symlink_metadata(SYSTEM_CONFIG)
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound);
         is_system_config_missing && !has_config_file_argument::<Program>()
     }
 }

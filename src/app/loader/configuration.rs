@@ -21,8 +21,11 @@ use crate::keys::Keys;
 use crate::{ConfigArgs, DaemonError, secret};
 
 /// A function that loads the pipeline. `strict` is the `--strict` flag.
-type PipelineLoader =
-    fn(settings: &AllSettings, strict: bool, warnings: &mut Vec<Problem>) -> Result<Pipeline, DaemonError>;
+type PipelineLoader = fn(
+    settings: &AllSettings,
+    strict: bool,
+    warnings: &mut Vec<Problem>,
+) -> Result<Pipeline, DaemonError>;
 
 /// A function that loads the files of one component.
 type ComponentFilesLoader = fn(

@@ -25,7 +25,9 @@ pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
 /// The per-user state directory of the XDG Base Directory Specification, escaped as an option value.
 pub fn user_state_path() -> io::Result<String> {
     let Some(base) = xdg_state_home() else {
-        return Err(io::Error::other("no home directory; set XDG_STATE_HOME to an absolute path"));
+        return Err(io::Error::other(
+            "no home directory; set XDG_STATE_HOME to an absolute path",
+        ));
     };
     let path = base.join("ceilometer-ha");
     // The path also becomes part of the database URL, where `?` starts the parameters.

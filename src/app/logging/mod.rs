@@ -186,15 +186,20 @@ impl Destinations {
         write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
     ) -> Result<(), DaemonError> {
         let queue = Arc::new(Queue::new(name));
-        writer::start(name, write, Arc::clone(&queue))
-            .map_err(|error| DaemonError::failed(format!("starting the {name} log writer"), error))?;
+        writer::start(name, write, Arc::clone(&queue)).map_err(|error| {
+            DaemonError::failed(format!("starting the {name} log writer"), error)
+        })?;
         self.queues.push(queue);
         Ok(())
     }
 }
 
 fn line_form(settings: &LogSettings) -> Form {
-    if settings.use_json { Form::Json } else { Form::Text }
+    if settings.use_json {
+        Form::Json
+    } else {
+        Form::Text
+    }
 }
 
 /// Whether the settings select stderr: on request, in place of an unavailable journal, or for lack of any other

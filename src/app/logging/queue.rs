@@ -115,10 +115,12 @@ impl Queue {
 
     /// Waits until all lines are written, the destination fails, or `deadline` passes.
     pub(super) fn flush(&self, deadline: Instant) {
-        self.wait_while(&mut self.inner.lock(), deadline, |inner| match inner.writer {
-            WriterState::Idle => !inner.entries.is_empty(),
-            WriterState::Writing => true,
-            WriterState::Failing => false,
+        self.wait_while(&mut self.inner.lock(), deadline, |inner| {
+            match inner.writer {
+                WriterState::Idle => !inner.entries.is_empty(),
+                WriterState::Writing => true,
+                WriterState::Failing => false,
+            }
         });
     }
 

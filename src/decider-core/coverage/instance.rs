@@ -244,7 +244,12 @@ fn target_storage_finding(
         let message = "its agent is too old to report which storage another host would need";
         return Some(Reason::TargetsUnverified.because(message));
     }
-    let first_target_with = |storage| host_instances.candidates().where_storage_is(storage, guest).next();
+    let first_target_with = |storage| {
+        host_instances
+            .candidates()
+            .where_storage_is(storage, guest)
+            .next()
+    };
     if let Some(target) = first_target_with(GuestStorage::Missing) {
         let stores = guest.shared_store_list();
         let message = format!("{} does not have its storage, {stores}", target.host);

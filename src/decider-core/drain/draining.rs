@@ -231,7 +231,9 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
 
     let is_overdue = turn.timer.age(incident.changed_at()) >= STALLED_AFTER && turn.may_act();
     // Move nothing until Nova shows the service as disabled, or the scheduler could put new instances on the host.
-    let may_receive_instances = turn.service().is_none_or(|service| service.is_enabled_or_auto_disabled());
+    let may_receive_instances = turn
+        .service()
+        .is_none_or(|service| service.is_enabled_or_auto_disabled());
     if may_receive_instances {
         let has_tried_to_list_services = turn.services.last_attempt.is_some();
         if is_overdue && has_tried_to_list_services {

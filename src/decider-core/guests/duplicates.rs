@@ -15,7 +15,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use crate::ledger;
-use crate::memory::duplicates::{Sighting, CopyStatus};
+use crate::memory::duplicates::{CopyStatus, Sighting};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds};

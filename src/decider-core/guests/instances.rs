@@ -260,7 +260,9 @@ impl Instance {
             && candidates.some_lack_storage(guest)
         {
             // Each attempt names one of the hosts that have the guest's storage.
-            let hosts_with_storage = candidates.where_storage_is(GuestStorage::Present, guest).count();
+            let hosts_with_storage = candidates
+                .where_storage_is(GuestStorage::Present, guest)
+                .count();
             failed_attempts < hosts_with_storage
         } else {
             // The storage does not limit the choice here. If the request named a target, it did so to avoid some host.

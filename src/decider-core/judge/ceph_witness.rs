@@ -88,8 +88,9 @@ pub(crate) fn assess_sessions(
         return CephClients::Unknown;
     }
     let history = state.sessions.get(&level.cluster);
-    let is_connected = history
-        .is_some_and(|history| history.has_session_at(&level.addresses_to_block(&case.host, &case.record)));
+    let is_connected = history.is_some_and(|history| {
+        history.has_session_at(&level.addresses_to_block(&case.host, &case.record))
+    });
     if is_connected {
         case.record.note_session(&case.host);
     }

@@ -347,7 +347,9 @@ fn check_foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed>
     if service.is_forced_down && !is_forced_down_by_us {
         return closed(Cause::ForcedDown);
     }
-    if service.is_enabled_or_auto_disabled() || incident.is_some_and(|incident| service.is_disabled_for(incident.id)) {
+    if service.is_enabled_or_auto_disabled()
+        || incident.is_some_and(|incident| service.is_disabled_for(incident.id))
+    {
         return Ok("no one else disabled its Nova service or forced it down".to_owned());
     }
     let reason = service

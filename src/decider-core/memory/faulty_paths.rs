@@ -39,10 +39,13 @@ impl FaultyPaths {
             was_seen_lost_recently || host.path(address).is_some_and(|path| path.is_faulty(timer))
         });
         for path in host.lost_paths() {
-            let fault = self.by_address.entry(path.address.clone()).or_insert(Fault {
-                first_lost_at: timer.now,
-                last_lost_at: timer.now,
-            });
+            let fault = self
+                .by_address
+                .entry(path.address.clone())
+                .or_insert(Fault {
+                    first_lost_at: timer.now,
+                    last_lost_at: timer.now,
+                });
             fault.last_lost_at = timer.now;
         }
     }
@@ -52,7 +55,11 @@ impl FaultyPaths {
     }
 
     /// The paths that are lost now, and have been faulty for at least `period`.
-    pub(crate) fn lost_and_faulty_for(&self, period: Duration, timer: Timer) -> impl Iterator<Item = &String> {
+    pub(crate) fn lost_and_faulty_for(
+        &self,
+        period: Duration,
+        timer: Timer,
+    ) -> impl Iterator<Item = &String> {
         self.by_address
             .iter()
             .filter(move |(_, fault)| {

@@ -75,7 +75,9 @@ fn upgrade_from_messages(incident: &mut Incident) {
 fn hold_from_detail(instance: &Instance) -> Option<Hold> {
     if instance.detail == UNLISTED_MESSAGE {
         Some(Hold::Unlisted)
-    } else if instance.state == InstanceState::Planned && instance.detail.starts_with(WITHHELD_PREFIX) {
+    } else if instance.state == InstanceState::Planned
+        && instance.detail.starts_with(WITHHELD_PREFIX)
+    {
         Some(Hold::Withheld)
     } else {
         None
@@ -114,7 +116,11 @@ fn goal_from_old_flags(instance: &Instance) -> Option<Goal> {
     if was_stopped {
         // An evacuation that is still under way may start the guest, which then has to be stopped again.
         let may_get_started = was_evacuation_requested && !is_recovered;
-        Some(if may_get_started { Goal::Stop } else { Goal::Off })
+        Some(if may_get_started {
+            Goal::Stop
+        } else {
+            Goal::Off
+        })
     } else if is_recovered {
         Some(Goal::Done)
     } else if instance.needs_start || was_evacuation_requested || instance.destination.is_some() {

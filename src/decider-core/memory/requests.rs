@@ -84,10 +84,12 @@ impl Requests {
 
     /// Whether the monitor sessions of this Ceph cluster are being read.
     pub(crate) fn is_listing_sessions(&self, cluster_name: &str) -> bool {
-        self.pending.iter().any(|(request, _)| match &request.action {
-            Action::ListSessions { cluster, .. } => cluster == cluster_name,
-            _ => false,
-        })
+        self.pending
+            .iter()
+            .any(|(request, _)| match &request.action {
+                Action::ListSessions { cluster, .. } => cluster == cluster_name,
+                _ => false,
+            })
     }
 
     /// Whether a request that changes something on this host, such as a power-off, awaits its reply.

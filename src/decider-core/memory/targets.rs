@@ -195,7 +195,9 @@ impl<'a> Candidates<'a> {
     /// Whether some candidate lacks the guest's storage. Unless the request names a target, the scheduler might choose
     /// that host, which would rebuild a disk from the image.
     pub(crate) fn some_lack_storage(self, guest: &'a Guest) -> bool {
-        self.where_storage_is(GuestStorage::Missing, guest).next().is_some()
+        self.where_storage_is(GuestStorage::Missing, guest)
+            .next()
+            .is_some()
     }
 
     /// Whether a target with this hosting has all the shared storage that the guest uses.

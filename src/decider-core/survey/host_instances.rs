@@ -270,7 +270,10 @@ impl<'a> HostInstances<'a> {
     fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
         let candidates = self.candidates();
         if candidates.some_lack_storage(guest)
-            && candidates.where_storage_is(GuestStorage::Present, guest).next().is_none()
+            && candidates
+                .where_storage_is(GuestStorage::Present, guest)
+                .next()
+                .is_none()
         {
             Some(Obstacle::NoStorage(guest.shared_store_list()))
         } else {

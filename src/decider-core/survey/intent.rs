@@ -32,7 +32,9 @@ impl<'a> HostInstances<'a> {
                 || self.awaits_restart(guest, failed_at)
                 || self.has_stopped_with_the_failure(server, guest, failed_at, record)
         });
-        ran_according_to_agent || self.is_in_use(server) || self.is_wanted_by_another_incident(server)
+        ran_according_to_agent
+            || self.is_in_use(server)
+            || self.is_wanted_by_another_incident(server)
     }
 
     /// Whether the guest had crashed so recently that the decider would have restarted it.

@@ -306,8 +306,9 @@ impl<'a> HostInstances<'a> {
 
     /// The migrations that Nova may still be working on.
     pub(crate) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
-        self.migrations_of(&server.id)
-            .filter(move |migration| migration.is_open() && !self.has_ended_unrecorded(migration, server))
+        self.migrations_of(&server.id).filter(move |migration| {
+            migration.is_open() && !self.has_ended_unrecorded(migration, server)
+        })
     }
 
     /// Whether an open record describes a migration that is really over, because Nova has failed to close it.

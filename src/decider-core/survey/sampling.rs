@@ -25,14 +25,18 @@ pub(crate) fn needed_rights(
     guest: Option<&Guest>,
     policy: &Policy,
 ) -> impl Iterator<Item = Right> + use<> {
-    let is_rebuilt_from_image = policy.evacuate_local_disks && disks::obstacle(server, guest).is_some();
+    let is_rebuilt_from_image =
+        policy.evacuate_local_disks && disks::obstacle(server, guest).is_some();
     let is_encrypted = guest.is_some_and(|guest| guest.devices.has_encrypted_volume);
     let rights = [
         (Right::Services, true),
         (Right::Evacuate, true),
         (Right::Ports, server.has_ports),
         (Right::Volumes, !server.volumes.is_empty()),
-        (Right::Images, server.image.is_some() && is_rebuilt_from_image),
+        (
+            Right::Images,
+            server.image.is_some() && is_rebuilt_from_image,
+        ),
         (Right::Keys, !server.volumes.is_empty() && is_encrypted),
     ];
     rights

@@ -132,7 +132,13 @@ fn instance_state_sample(cloud: &Cloud, host: &Host, instance: &Instance) -> Sam
         ("nova_storage", Value::List(vec![instance.disk.into()])),
     ]);
     let id = instance.id.as_str();
-    Sample::new(meters::INSTANCE_STATE, Volume::Int(state), id, cloud.now, details)
+    Sample::new(
+        meters::INSTANCE_STATE,
+        Volume::Int(state),
+        id,
+        cloud.now,
+        details,
+    )
 }
 
 /// The sample that ends a list of instances. Its count lets the collector check that the whole list has arrived.

@@ -52,7 +52,11 @@ impl Directory {
         let directory = Directory { path };
         fs::create_dir(directory.switches().off_directory)?;
         directory.write("fence_demo", 0o700, FENCE_AGENT)?;
-        directory.write("fence_devices.yaml", 0o600, &generate_devices(&quoted_agent))?;
+        directory.write(
+            "fence_devices.yaml",
+            0o600,
+            &generate_devices(&quoted_agent),
+        )?;
         directory.write("clouds.yaml", 0o600, clouds_yaml)?;
         directory.write("demo.conf", 0o600, &generate_configuration(listen)?)?;
         Ok(directory)

@@ -72,7 +72,8 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let directory = Directory::create(listen, &clouds_yaml)
         .map_err(|error| DaemonError::failed("creating the demo's files in TMPDIR", error))?;
 
-    let collector_config = Reader::for_file_only(directory.config_file(), Scope::Collector).read()?;
+    let collector_config =
+        Reader::for_file_only(directory.config_file(), Scope::Collector).read()?;
     let decider_config = Reader::for_file_only(directory.config_file(), Scope::Decider)
         .with_files(DeciderFiles::load)
         .read()?;

@@ -141,15 +141,18 @@ fn response_delay(cloud: &Cloud, id: &str, update: &ServiceUpdate) -> Option<Dur
     (calls_nova_compute && !host.is_running()).then_some(RPC_TIMEOUT)
 }
 
-fn apply_service_update(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<(), Refusal> {
+fn apply_service_update(
+    cloud: &mut Cloud,
+    id: &str,
+    update: &ServiceUpdate,
+) -> Result<(), Refusal> {
     let Some(host) = cloud.hosts.iter_mut().find(|host| host.service.id == id) else {
         return Err(Refusal::NotFound(format!("Service {id} not found.")));
     };
     // Nova keeps a host forced down until it has cleaned up the guests that were evacuated from it.
-    let needs_cleanup = cloud
-        .migrations
-        .iter()
-        .any(|migration| migration.source == host.name && migration.status == MigrationStatus::Done);
+    let needs_cleanup = cloud.migrations.iter().any(|migration| {
+        migration.source == host.name && migration.status == MigrationStatus::Done
+    });
     if update.forced_down == Some(false) && needs_cleanup {
         let message = "Unable to force up the host as `done` evacuation migration records remain.";
         return Err(Refusal::BadRequest(message.to_owned()));
