@@ -42,7 +42,9 @@ use ha_app::{
     ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
     process, process_metrics, reload, secret, signals,
 };
-use ha_config::{CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers};
+use ha_config::{
+    AllSettings, CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers,
+};
 use ha_db::{Database, ListeningCollector};
 use ha_model::{NovaNotification, Secret, Shared};
 use ha_support::clock;
@@ -437,7 +439,7 @@ impl Collector {
 }
 
 /// Opens the database for the collector with this name, and applies the history settings.
-async fn open_database(settings: &Settings, name: &str) -> Result<Arc<Database>, DaemonError> {
+async fn open_database(settings: &AllSettings, name: &str) -> Result<Arc<Database>, DaemonError> {
     let database = database::open(settings).await?.of_collector(name);
     database.set_history(settings.database.history());
     database.set_sparse_history(settings.sparse_history);
