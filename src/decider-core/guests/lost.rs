@@ -23,7 +23,7 @@ use super::instances::{Change, LOST_AFTER};
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Case, Guest, Incident, Instance, InstanceState as State, Server};
+use crate::{Action, Case, Entry, Guest, Incident, Instance, InstanceState as State, Server};
 
 /// Where the next request may send an instance.
 pub(crate) enum Repeat {
@@ -64,8 +64,22 @@ pub(crate) fn reset_stuck_evacuations(
             if (have_rebuilds_ended || is_overdue) && !has_active_copy {
                 reset_state(turn, server, instance);
             }
+        } else if instance.state == State::Planned && is_overdue {
+            let should_run = incident.ledger.get(id).is_some_and(Entry::should_run);
+            if should_run && has_stale_rebuild(server, host_instances) {
+                reset_state(turn, server, instance);
+            }
         }
     }
+}
+
+/// Whether the task `rebuilding` belongs to no evacuation. An owner's rebuild leaves that task if the instance's host
+/// dies, and so does an old request that fails after the instance has moved. Nova never clears it while the host is
+/// down, and it blocks the evacuation.
+fn has_stale_rebuild(server: &Server, host_instances: HostInstances<'_>) -> bool {
+    server.is_rebuilding()
+        && host_instances.open_migrations(server).next().is_none()
+        && active_copy(server, host_instances).is_none()
 }
 
 /// Returns where the next evacuation request may send an instance, given that an earlier request may still be running.
