@@ -249,14 +249,17 @@ fn report_what_is_missing(turn: &mut Turn<'_>, incident: &Incident, progress: &P
         return;
     }
     let is_stable = progress.has_passed_probation;
+    // A slow Nova leaves moments without a fresh survey. The last one stands for those, so that the message is steady.
+    let had_cleaned_up = turn.host_instances().map(HostInstances::is_cleaned_up);
     let stall = if is_stable && !progress.has_rebooted {
         "the host has not rebooted since it failed, so it may still run evacuated guests; reboot it"
-    } else if is_stable && progress.has_cleaned_up == Some(false) {
+    } else if is_stable && had_cleaned_up == Some(false) {
         "nova-compute has not cleaned up the evacuated guests; restart it"
     } else if progress.is_overdue {
         "the host is not back with stable storage; check its power and console"
-    } else if is_stable && incident.has_need(NeedCode::RecoveryStalled) {
-        // An earlier stall stays reported while no fresh survey shows whether it has ended.
+    } else if is_stable && had_cleaned_up.is_none() && incident.has_need(NeedCode::RecoveryStalled)
+    {
+        // An earlier stall stays reported while no survey shows whether it has ended.
         "Nova does not list the host's migrations; check Nova"
     } else {
         turn.note_wait("the host has to boot and pass its probation");

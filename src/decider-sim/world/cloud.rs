@@ -23,6 +23,7 @@ use super::nova::Nova;
 use super::{Machines, Seconds, failure, seconds, utc};
 
 const NO_DELAY: Seconds = 0;
+const SLOW_LISTING_SECONDS: Seconds = 3;
 /// How long a fence agent tries to reach a device.
 const CONNECT_TIMEOUT: Seconds = 5;
 /// How long each request to a slow BMC takes.
@@ -290,8 +291,10 @@ impl Cloud {
             return (Err(failure), NO_DELAY);
         }
         // While the database of one of its cells hangs, Nova waits for it in every listing.
-        let cell_wait = if self.faults.has(CloudFault::CellHangs) {
+        let listing_delay = if self.faults.has(CloudFault::CellHangs) {
             seconds(CELL_WAIT)
+        } else if self.faults.has(CloudFault::NovaSlow) {
+            SLOW_LISTING_SECONDS
         } else {
             0
         };
@@ -303,7 +306,7 @@ impl Cloud {
                     .iter()
                     .map(|(host, service)| (host.clone(), service.listed(host, self.now)))
                     .collect();
-                (Ok(Outcome::Services(services)), cell_wait)
+                (Ok(Outcome::Services(services)), listing_delay)
             }
             Action::CheckRights { samples } => {
                 succeeded(Outcome::Preflight(self.check_rights(samples)))
@@ -312,7 +315,7 @@ impl Cloud {
                 done_or_failed(self.nova.reboot(instance, &mut self.machines))
             }
             // A survey takes two listings.
-            Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
+            Action::Survey { .. } => (Ok(self.survey(request)), 2 * listing_delay),
             Action::FindQueued {
                 nova_host,
                 departures,

@@ -78,6 +78,8 @@ faults! {
         PlacementDown = "placement-down",
         /// The database of another cell hangs, and Nova waits 60 s for it in every listing.
         CellHangs = "cell-hangs",
+        /// Each listing takes a few seconds, as on a busy control plane.
+        NovaSlow = "nova-slow",
         /// The deciders can read the database and acquire the lease, but every commit fails and costs the leader its
         /// lease.
         CommitsFail = "commits-fail",
