@@ -27,8 +27,8 @@ class Damage:
     text: str
     server: str | None = None
     is_downtime: bool = False
-    # Whether it is the record or the allocation of an owner's resize or migration.
-    is_of_owners_move: bool = False
+    # Whether only an owner's request can have left it: a migration's record, or the state after a failed action.
+    is_owners_leftover: bool = False
     # Why this is OpenStack's doing, if it is.
     evidence: str | None = None
 
@@ -56,15 +56,20 @@ def host_damage(stage: Stage) -> list[Damage]:
     return found
 
 
+def has_owners_action_failed(stage: Stage, client: Client, server: Json) -> bool:
+    actions = client.get("compute", f"/servers/{server['id']}/os-instance-actions")["instanceActions"]
+    return any(action["user_id"] == server["user_id"] and action["message"]
+               for action in actions if product.seconds_of(action["start_time"]) > stage.watch.began)
+
+
 def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     def damage(text: str, is_downtime: bool = False) -> Damage:
         return Damage(f"{server['name']}: {text}", server["id"], is_downtime)
 
     found = [damage(problem) for problem in resources.problems(client, server)]
-    if task := server["OS-EXT-STS:task_state"]:
-        found.append(damage(f"its task is still {task}"))
-    if server["status"] not in ("ACTIVE", "SHUTOFF"):
-        found.append(damage(f"it is {server['status']}"))
+    if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):
+        state = damage(f"it is {server['OS-EXT-STS:vm_state']}, with the task {server['OS-EXT-STS:task_state']}")
+        found.append(replace(state, is_owners_leftover=has_owners_action_failed(stage, client, server)))
     if verify.should_run(client, server):
         answers = [pinger.last_answer(stage.lab, port["mac_address"]) for port in resources.ports_of(client, server)]
         if not is_writing(stage.lab, server["id"]):
@@ -89,7 +94,7 @@ def migration_damage(stage: Stage, client: Client) -> list[Damage]:
         if is_open or has_allocation:
             text = f"{stage.watch.nova.name_of(migration.server)}: its {migration}"
             found.append(Damage(text + ", and holds an allocation" * has_allocation, migration.server,
-                                is_of_owners_move=migration.kind != "evacuation"))
+                                is_owners_leftover=migration.kind != "evacuation"))
     return found
 
 
@@ -136,7 +141,7 @@ def openstack_evidence(stage: Stage, client: Client, damage: Damage) -> str | No
     """Describes the owner's request that explains the damage.
 
     That takes a request that a fault has interrupted, and no later action of the decider on the instance, unless the
-    damage is that request's own migration. A guest that is down after its host's failure is never excused.
+    damage is that request's own leftover. A guest that is down after its host's failure is never excused.
     """
     if damage.server is None or (damage.is_downtime and has_lost_its_host(stage, damage.server)):
         return None
@@ -152,7 +157,7 @@ def openstack_evidence(stage: Stage, client: Client, damage: Damage) -> str | No
         "instanceActions"] if product.seconds_of(action["start_time"]) > request.time - 1]
     decider = client.get("identity", "/users?name=decider")["users"][0]["id"]
     has_decider_acted = any(action["user_id"] == decider and action["action"] in MOVES_AND_STARTS for action in actions)
-    if has_decider_acted and not damage.is_of_owners_move:
+    if has_decider_acted and not damage.is_owners_leftover:
         return None
     recorded = ", ".join(f"{action['action']} ({action['message'] or 'no error'})" for action in reversed(actions))
     return (f"its {request.kind} met a fault of {disruption.machine} ({disruption.kind}), and Nova has since recorded "

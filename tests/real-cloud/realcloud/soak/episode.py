@@ -133,7 +133,7 @@ def run(lab: Lab, episode: plan.Plan, requests: list[guests.BoundRequest]) -> Ou
         seed=episode.seed,
         failures=failures,
         openstack_damage=[f"{item.text}; {item.evidence}" for item in remaining if item.evidence],
-        commands=[f"{done.need}: {done.command}" for done in stage.interventions],
+        commands=sorted({f"{done.need}: {done.command}" for done in stage.interventions}),
         waited_for_a_person=sorted({guest for done in stage.interventions for guest in done.guests_down}),
         evacuations=sum(event.action == "evacuate" and event.time > stage.watch.began
                         for event in verify.read_events(lab)),

@@ -1,9 +1,9 @@
-"""The operator, who runs the commands that an incident prints, and nothing else."""
+"""The operator, who runs the commands that an incident prints, and restarts a nova-compute if it asks for that."""
 import re
 import shlex
 import time
 
-from .. import machines, product
+from .. import machines, product, services
 from ..api import Json
 from ..layout import CONTROL_PLANE, Failed
 from . import damage
@@ -11,8 +11,9 @@ from .stage import Intervention, Stage
 
 # The decider retries every two minutes, so an earlier command would hide that it needs none.
 PATIENCE_SECONDS = 150
-# This need is urgent, and no retry ends it.
-PATIENCE_BY_NEED = {"queued_request": 10}
+# No retry ends these needs. The second may only have to wait for nova-compute to start.
+PATIENCE_BY_NEED = {"queued_request": 30, "recovery_stalled": 60}
+RESTART = "restart nova-compute"
 COMMAND = re.compile(r"`((?:compute-ha (?:approve|confirm-off|recover)|rabbitmqctl) [^`]*)`")
 RABBITMQCTL = "/usr/lib/rabbitmq/bin/rabbitmqctl"
 
@@ -24,30 +25,49 @@ def commands_in(message: str) -> list[str]:
     return commands[:1] + further_queues + commands[1:]
 
 
-def run_command(stage: Stage, host: str, command: str) -> None:
+def commands_for(stage: Stage, host: str, need: Json) -> list[str]:
+    """Each start of nova-compute closes only one record of an instance, and a lost evacuation leaves two."""
+    has_open_record = any(migration.source == host and migration.status == "done"
+                          for migration in stage.watch.nova.migrations.values())
+    if need["code"] == "recovery_stalled" and has_open_record:
+        return [RESTART]
+    return commands_in(need["message"])
+
+
+def run_command(stage: Stage, host: str, command: str) -> bool:
+    """Returns whether it has succeeded."""
+    if command == RESTART:
+        stage.timeline.add("person", f"{RESTART} on {host}")
+        services.send_signal(stage.lab, host, "nova-compute", "TERM")
+        return True
     program, *arguments = shlex.split(command)
     if arguments[0] == "confirm-off":
         machines.power_off(stage.lab, host)
     try:
         output = machines.run_on(stage.lab, CONTROL_PLANE, RABBITMQCTL if program == "rabbitmqctl" else program,
                                  *arguments)
+        has_succeeded = True
     except Failed as failure:
         output = str(failure).partition("\n")[2]
+        has_succeeded = False
     stage.timeline.add("person", f"{command}: {' '.join(output.split())[:300]}")
+    return has_succeeded
 
 
 def answer(stage: Stage, incident: Json, need: str, commands: list[str]) -> None:
+    began = time.time()
     down = damage.guests_down(stage)
-    stage.interventions.append(Intervention(time.time(), incident["host"], need, "; ".join(commands), down))
-    for command in commands:
-        run_command(stage, incident["host"], command)
+    successes = [run_command(stage, incident["host"], command) for command in commands]
+    # The last command is the one that moves the incident on. If it was refused, no guest has waited for it.
+    waiting_guests = down if successes[-1] else []
+    stage.interventions.append(Intervention(began, incident["host"], need, "; ".join(commands), waiting_guests))
 
 
 def attend(stage: Stage, repaired_at: float) -> None:
     """Answers each need that has outlasted the repairs and the last answer to it."""
     for incident in stage.watch.open_incidents:
         waiting = {need["code"]: (stage.watch.needs_since.get((incident["id"], need["code"]), time.time()),
-                                  commands_in(need["message"])) for need in incident["needs"]}
+                                  commands_for(stage, incident["host"], need)) for need in incident["needs"]}
         if incident["state"] == "evacuated":
             # An evacuated host that does not return by itself has no need, but its incident names the command.
             evacuated_at = max(product.seconds_of(at) for at in [
@@ -55,7 +75,7 @@ def attend(stage: Stage, repaired_at: float) -> None:
             waiting["evacuated"] = (evacuated_at, [f"compute-ha recover {incident['id']}"])
         for need, (since, commands) in waiting.items():
             answers = [done.time for done in stage.interventions if (done.host, done.need) == (incident["host"], need)]
-            patience = PATIENCE_SECONDS if answers else PATIENCE_BY_NEED.get(need, PATIENCE_SECONDS)
+            patience = PATIENCE_BY_NEED.get(need, PATIENCE_SECONDS)
             if commands and time.time() > max(since, repaired_at, *answers) + patience:
                 answer(stage, incident, need, commands)
                 break
