@@ -57,7 +57,6 @@ impl AgentHealth {
     pub(super) fn pollster_stopped(&self, labels: [&str; 2]) {
         let [source, pollster] = labels;
         self.readiness().forget_pollster(labels);
-        // Showing `None` removes the pollster's latest readings from `/metrics`.
         readings::remove(source, pollster);
         metrics::forget(self.metrics, &[("source", source), ("pollster", pollster)]);
         tracing::info!(source, pollster, "pollster stopped");

@@ -32,12 +32,10 @@ metrics! {
 pub(super) fn update(source: &str, pollster: &str, samples: &[Sample]) {
     match pollster {
         storage::VERDICT => update_storage(source, samples),
-        libvirt::hypervisor::NAME => {
-            // An empty round means that a libvirt request is still pending, so keep the last value.
-            if !samples.is_empty() {
-                let volume = first_volume(samples, meters::HYPERVISOR_CONNECTIVITY);
-                HYPERVISOR.show(&[source], volume);
-            }
+        // An empty round means that a libvirt request is still pending, so keep the last value.
+        libvirt::hypervisor::NAME if !samples.is_empty() => {
+            let volume = first_volume(samples, meters::HYPERVISOR_CONNECTIVITY);
+            HYPERVISOR.show(&[source], volume);
         }
         libvirt::instances::NAME => INSTANCES.show_all(source, &instances_by_state(samples)),
         hosts::NAME => HOSTS.show_all(source, &hosts_by_state(samples)),

@@ -9,7 +9,7 @@
 //! - Its *record* and its *incident*, if one is open, are stored in the database. An incident follows one failure or
 //!   drain from its start to its end.
 //! - Its *memory* holds recent readings, and exists only in this process.
-//! - Its *case* is built anew in each step. It is the evidence from which the *verdict*, such as `healthy`, is derived,
+//! - Its *case* is rebuilt in each step. It is the evidence from which the *verdict*, such as `healthy`, is derived,
 //!   and includes a working copy of the record.
 
 use std::sync::Arc;

@@ -62,7 +62,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         .with_pipeline(pipeline_file::load)
         .with_files(DeciderFiles::load)
         .adjusting(|settings| {
-            fall_back_to_test_driver(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS))
+            fall_back_to_test_driver(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS));
         });
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);

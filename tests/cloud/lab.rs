@@ -234,7 +234,7 @@ impl Lab {
         let mut times = vec![since];
         times.extend(log.lines().map(parse_time).filter(|time| *time > since));
         let silences = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
-        silences.max().expect("an answer")
+        silences.max().unwrap()
     }
 
     /// Adds a line to `[decider]` on both controllers.

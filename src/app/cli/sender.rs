@@ -132,7 +132,7 @@ impl CommandPublishers {
     /// Encodes the polls without sending them, and returns one list of datagrams per publisher. Returns `None` unless
     /// all publishers use the compact UDP format, whose datagrams are called frames.
     ///
-    /// The load test `simulate-fleet` uses the result as a template for later polls, instead of encoding each anew.
+    /// The load test `simulate-fleet` uses the result as a template for later polls, instead of encoding each one.
     pub fn frames(&self, polls: &[Batch]) -> Option<Vec<Vec<Datagram>>> {
         let mut frames_by_publisher = Vec::with_capacity(self.transports.len());
         for transport in &self.transports {

@@ -352,7 +352,7 @@ impl HostRecord {
     }
 }
 
-/// Marks the present end of the BMC's event log, for the first level that has one.
+/// Marks the current end of the BMC's event log, for the first level that has one.
 fn first_log_mark(checks: &[LevelCheck], host: &Host) -> Option<LogMark> {
     for check in checks {
         if let Some(log) = &check.log {

@@ -73,7 +73,7 @@ pub fn used(dir: &Path) -> io::Result<Used> {
         match path.extension().and_then(OsStr::to_str) {
             // The segment may have been sent and deleted in the meantime.
             Some(SEGMENT_EXTENSION) => {
-                used.bytes += fs::metadata(&path).map_or(0, |metadata| metadata.len())
+                used.bytes += fs::metadata(&path).map_or(0, |metadata| metadata.len());
             }
             Some(DAMAGED_EXTENSION) => used.damaged += 1,
             _ => {}
