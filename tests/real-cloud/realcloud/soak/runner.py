@@ -80,7 +80,8 @@ def prepare(lab: Lab, client: Client, drawn: plan.Plan) -> list[guests.BoundRequ
         bringup.reset_product(lab)
     requests = guests.prepare(lab, client, drawn)
     for node in drawn.failing_nodes:
-        product.wait_for_gates(lab, node, ignored={"benefit"})
+        # These stay closed for a host whose guests are all stopped, and for the leader's own host.
+        product.wait_for_gates(lab, node, ignored={"benefit", "self_check"})
     return requests
 
 
