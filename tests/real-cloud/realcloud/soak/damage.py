@@ -56,20 +56,25 @@ def host_damage(stage: Stage) -> list[Damage]:
     return found
 
 
-def has_owners_action_failed(stage: Stage, client: Client, server: Json) -> bool:
+def owners_actions(stage: Stage, client: Client, server: Json) -> list[Json]:
+    """The requests that Nova has accepted during the episode. One that has failed has a `message`."""
     actions = client.get("compute", f"/servers/{server['id']}/os-instance-actions")["instanceActions"]
-    return any(action["user_id"] == server["user_id"] and action["message"]
-               for action in actions if product.seconds_of(action["start_time"]) > stage.watch.began)
+    return [action for action in actions if action["user_id"] == server["user_id"]
+            and product.seconds_of(action["start_time"]) > stage.watch.began]
 
 
 def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     def damage(text: str, is_downtime: bool = False) -> Damage:
         return Damage(f"{server['name']}: {text}", server["id"], is_downtime)
 
+    actions = owners_actions(stage, client, server)
+    if any(action["action"] == "delete" for action in actions):
+        # Like downtime, this is not excused after a host's failure: without a fence, the returning host deletes it.
+        return [damage(f"its owner has deleted it, but it is {server['status']}", is_downtime=True)]
     found = [damage(problem) for problem in resources.problems(client, server)]
     if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):
         state = damage(f"it is {server['OS-EXT-STS:vm_state']}, with the task {server['OS-EXT-STS:task_state']}")
-        found.append(replace(state, is_owners_leftover=has_owners_action_failed(stage, client, server)))
+        found.append(replace(state, is_owners_leftover=any(action["message"] for action in actions)))
     if verify.should_run(client, server):
         answers = [pinger.last_answer(stage.lab, port["mac_address"]) for port in resources.ports_of(client, server)]
         if not is_writing(stage.lab, server["id"]):
