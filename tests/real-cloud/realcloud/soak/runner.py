@@ -115,6 +115,9 @@ def run_next(lab: Lab, progress: Progress) -> Result:
     write(path, f"{report}\n\n{drawn}\n\n{outcome.timeline}")
     progress.results.append(outcome.result)
     progress.save(lab)
+    if outcome.result.failures:
+        # A test deletes the lab's directory, so its output must have the evidence.
+        print(outcome.timeline)
     print(f"{report}\n  timeline: {path}", flush=True)
     # After a failure, the cloud stays as it is for the investigation.
     if not outcome.result.failures:
