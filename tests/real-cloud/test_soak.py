@@ -38,11 +38,14 @@ class Plans(unittest.TestCase):
 
 class FakeClient:
     def __init__(self, actions=()):
-        self.actions = [{"action": action, "user_id": user, "message": None, "start_time": "1970-01-01T00:02:00"}
+        self.history = [{"action": action, "user_id": user, "message": None, "start_time": "1970-01-01T00:02:00"}
                         for action, user in actions]
 
+    def actions(self, server):
+        return self.history
+
     def get(self, service, path):
-        return {"instanceActions": self.actions, "users": [{"id": "decider"}], "ports": [{"mac_address": MAC}]}
+        return {"users": [{"id": "decider"}], "ports": [{"mac_address": MAC}]}
 
 
 def nova_state(at, is_forced_down=False):

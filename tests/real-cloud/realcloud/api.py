@@ -75,6 +75,10 @@ class Client:
     def create(self, service: str, kind: str, prefix: str = "", /, **fields: Any) -> str:
         return str(self.request("POST", service, f"{prefix}/{kind}s", {kind: fields})[kind]["id"])
 
+    def actions(self, server: str) -> list[Json]:
+        """The instance's action history, newest first."""
+        return list(self.get("compute", f"/servers/{server}/os-instance-actions")["instanceActions"])
+
     def servers(self, names: Collection[str] = ()) -> list[Json]:
         """The instances with these names, or else all."""
         servers = self.get("compute", "/servers/detail?all_tenants=1")["servers"]

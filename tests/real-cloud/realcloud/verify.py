@@ -83,7 +83,7 @@ def wait_for_writes(lab: Lab, servers: list[str]) -> None:
 
 def should_run(client: Client, server: Json) -> bool:
     """Only the owner's requests count, because Nova also records a stop for a guest that has crashed."""
-    newest_first = client.get("compute", f"/servers/{server['id']}/os-instance-actions")["instanceActions"]
+    newest_first = client.actions(server["id"])
     wishes = (RUNS_AFTER[action["action"]] for action in newest_first
               if action["user_id"] == server["user_id"] and action["action"] in RUNS_AFTER)
     return server["status"] == "ACTIVE" or next(wishes, True)

@@ -58,7 +58,7 @@ def host_damage(stage: Stage) -> list[Damage]:
 
 def owners_actions(stage: Stage, client: Client, server: Json) -> list[Json]:
     """The requests that Nova has accepted during the episode. One that has failed has a `message`."""
-    actions = client.get("compute", f"/servers/{server['id']}/os-instance-actions")["instanceActions"]
+    actions = client.actions(server["id"])
     return [action for action in actions if action["user_id"] == server["user_id"]
             and product.seconds_of(action["start_time"]) > stage.watch.began]
 
@@ -158,8 +158,8 @@ def openstack_evidence(stage: Stage, client: Client, damage: Damage) -> str | No
     if not interrupted:
         return None
     request, disruption = interrupted[0]
-    actions = [action for action in client.get("compute", f"/servers/{damage.server}/os-instance-actions")[
-        "instanceActions"] if product.seconds_of(action["start_time"]) > request.time - 1]
+    actions = [action for action in client.actions(damage.server)
+               if product.seconds_of(action["start_time"]) > request.time - 1]
     decider = client.get("identity", "/users?name=decider")["users"][0]["id"]
     has_decider_acted = any(action["user_id"] == decider and action["action"] in MOVES_AND_STARTS for action in actions)
     if has_decider_acted and not damage.is_owners_leftover:

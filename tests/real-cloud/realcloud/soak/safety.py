@@ -18,7 +18,7 @@ REQUEST_MARGIN_SECONDS = 60
 
 def since_last_rebuild(client: Client, server: Json, acks: list[verify.Ack]) -> list[verify.Ack]:
     """The writes of the boots that began after the owner last asked for a fresh root disk."""
-    actions = client.get("compute", f"/servers/{server['id']}/os-instance-actions")["instanceActions"]
+    actions = client.actions(server["id"])
     rebuilds = [product.seconds_of(action["start_time"]) for action in actions if action["action"] == "rebuild"]
     earlier_boots = {ack.boot for ack in acks if ack.time - ack.uptime < max(rebuilds, default=0)}
     return [ack for ack in acks if ack.boot not in earlier_boots]
