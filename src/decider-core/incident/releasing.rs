@@ -25,7 +25,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     let waited = turn.timer.age(incident.phase_since);
     let pace = Pace::Urgent(backoff(waited).min(POLL_INTERVAL_MAX));
     turn.poll_services(pace);
-    if !is_restored {
+    if !is_restored || awaits_only_its_service(turn, incident) {
         wait_for_restoration(turn, incident, waited, pace);
         return;
     }
@@ -44,6 +44,16 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     } else if may_finish(turn, incident) {
         finish(turn, incident);
     }
+}
+
+/// Whether the incident would end, but the service that it had forced down is not up. Nova then places no instance on
+/// the host, and executes no request for those that are there, so the host has not recovered.
+fn awaits_only_its_service(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let is_service_down = turn
+        .service()
+        .is_some_and(|service| !service.is_up && !service.is_forced_down);
+    let has_other_work = incident.is_on_probation || incident.has_guests_to_start_or_stop();
+    incident.has_forced_down && is_service_down && !has_other_work
 }
 
 /// Runs the phase while the host is not in its wanted state. `waited` is the time in this phase.
