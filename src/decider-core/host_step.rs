@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::data::cloud::{Crash, Duplicates};
 use super::data::commands::{Command, Order, Response};
 use super::data::explanation::{HostReport, Preview};
-use super::data::records::{HostRecord, Incident, Need, Write};
+use super::data::records::{HostRecord, Incident, Write};
 use super::data::states::{Phase, Verdict};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
@@ -370,14 +370,10 @@ fn replace_needs(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.closed.is_some() {
         needs.clear();
     }
-    for need in &needs {
-        // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
-        let is_same = |earlier: &Need| earlier.code == need.code && earlier.message == need.message;
-        let was_raised_before = incident.needs.iter().any(is_same);
-        if !was_raised_before {
-            let message = format!("{}: {}", need.code, need.message);
-            turn.journal(EventKind::NeedsOperator, message);
-        }
+    let journalled = &mut turn.memory.journalled;
+    for need in journalled.note_needs(&incident.needs, &needs, turn.timer.now) {
+        let message = format!("{}: {}", need.code, need.message);
+        turn.journal(EventKind::NeedsOperator, message);
     }
     incident.needs = needs;
 }
@@ -429,6 +425,7 @@ fn apply_and_journal(
         Ok(done) => {
             let message = format!("{}: {done}", command.author());
             turn.journal_at(position, EventKind::Command, message);
+            turn.memory.journalled.on_command(turn.timer.now);
             Response::Done(done)
         }
         Err(why) => Response::Refused(why),

@@ -183,7 +183,7 @@ impl Turn<'_> {
         cause: Option<Cause>,
         message: String,
     ) {
-        self.outbox.needs.push(Need {
+        self.raise_built_need(Need {
             code,
             message,
             cause,
@@ -202,7 +202,9 @@ impl Turn<'_> {
 
     /// Like [`Turn::raise_need`], for a need that the caller has already built.
     pub(super) fn raise_built_need(&mut self, need: Need) {
-        self.outbox.needs.push(need);
+        if !self.outbox.needs.contains(&need) {
+            self.outbox.needs.push(need);
+        }
     }
 
     /// Replaces this turn's needs by those of the previous step.

@@ -101,8 +101,11 @@ pub struct Server {
     pub metadata: BTreeMap<String, String>,
     /// For a traced instance, when its newest `evacuate` action started, by Nova's clock.
     pub evacuation_started_at: Option<UtcTime>,
-    /// For a traced instance, the error of its newest `evacuate` action, and where that error is logged.
+    /// For a traced instance, the error of its newest `evacuate` action.
     pub evacuation_error: Option<String>,
+    /// Where Nova has logged that error, such as `req-1 in the log of nova-compute on n2`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evacuation_log: Option<String>,
     /// For a traced instance in error, the hosts that have begun to rebuild it since its last successful evacuation and
     /// have not finished, each with the latest such time by Nova's clock. None if that is unknown.
     #[serde(default)]

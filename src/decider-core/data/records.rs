@@ -606,6 +606,9 @@ pub struct Instance {
     pub since: UtcTime,
     /// Why the instance is in this state, where that is not obvious.
     pub detail: String,
+    /// The error that Nova last gave for an evacuation, without the request's ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
     /// The evacuation priority; higher values are evacuated first.
     pub priority: i64,
     /// The number of requests that Nova refused or that were never sent.

@@ -497,7 +497,15 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, unchanged_for: Duratio
         let are_all_given_up = !remaining.is_empty() && remaining.iter().all(is_given_up);
         are_all_given_up || unchanged_for >= STALLED_AFTER
     };
-    if is_stalled && turn.may_act() {
+    if !is_stalled || !turn.may_act() {
+        return;
+    }
+    // A repeated `drain` command discards the survey to get a fresh one. That is no failure of Nova.
+    let is_reading_again =
+        turn.memory.drain_checks.are_running() && turn.memory.reads.last_survey().is_none();
+    if is_reading_again {
+        turn.keep_needs(incident);
+    } else {
         let message = describe_stall(&turn.memory.reads, &remaining);
         turn.raise_need(NeedCode::DrainStalled, message);
     }

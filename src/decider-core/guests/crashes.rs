@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::progress::Progress;
+use super::progress::{NOT_CHECKED, Progress};
 use super::reconciler;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
@@ -133,6 +133,7 @@ fn describe_outcome(progress: Progress, entry: &Entry) -> String {
         Progress::Declined(why) => format!("is not restarted: {why}"),
         Progress::Stuck(why) | Progress::Blocked(why) => format!("is not restarted yet: {why}"),
         Progress::Waiting(why) => format!("does not run again yet: {why}"),
+        Progress::Checking => format!("does not run again yet: {NOT_CHECKED}"),
         Progress::Disconnected(why) => format!("does not run again as it should: {why}"),
     }
 }

@@ -69,20 +69,32 @@ fn is_long_unchanged(incident: &Incident, now: UtcTime) -> bool {
     between(incident.changed_at(), now) >= BLOCKED_MAX
 }
 
-/// Builds a need's message: the instances' names, the advice, and the first detail that any of them has.
+/// Builds a need's message: the instances' names, the advice, and the first cause that any of them has.
 fn describe_need(code: NeedCode, instances: &[&Instance], incident: &Incident) -> String {
     let names: Vec<&str> = instances
         .iter()
         .map(|instance| instance.name.as_str())
         .collect();
     let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
-    if let Some(first) = instances
+    let first_cause = instances
         .iter()
-        .find(|instance| !instance.detail.is_empty())
-    {
-        message += &format!(" ({}: {})", first.name, first.detail);
+        .find_map(|instance| Some((&instance.name, cause_of(instance)?)));
+    if let Some((name, cause)) = first_cause {
+        message += &format!(" ({name}: {cause})");
     }
     message
+}
+
+/// The detail of a failed attempt names its migration and request. A need leaves those out, or each retry would
+/// change its message and notify the operator again.
+fn cause_of(instance: &Instance) -> Option<&str> {
+    if matches!(instance.state, State::Failed | State::NoCapacity) {
+        instance.last_error.as_deref()
+    } else if instance.detail.is_empty() {
+        None
+    } else {
+        Some(&instance.detail)
+    }
 }
 
 fn awaited_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {

@@ -55,6 +55,14 @@ pub(crate) struct Change {
     pub(crate) state: State,
     /// The reason for it; empty if that is obvious.
     pub(crate) detail: String,
+    /// Nova's explanation of a failed evacuation, which follows `detail`.
+    error: Option<NovaError>,
+}
+
+struct NovaError {
+    message: String,
+    /// Where Nova has logged it.
+    log: Option<String>,
 }
 
 impl Change {
@@ -63,7 +71,33 @@ impl Change {
     }
 
     pub(crate) fn with_detail(state: State, detail: String) -> Change {
-        Change { state, detail }
+        Change {
+            state,
+            detail,
+            error: None,
+        }
+    }
+
+    /// Adds Nova's explanation of a failed evacuation, if it gives one.
+    fn with_error_of(mut self, server: &Server) -> Change {
+        let message = server.evacuation_error.as_ref().or(server.fault.as_ref());
+        self.error = message.map(|message| NovaError {
+            message: message.clone(),
+            log: server.evacuation_log.clone(),
+        });
+        self
+    }
+
+    /// The reason, followed by Nova's error and its place in the logs.
+    fn full_detail(&self) -> String {
+        let mut text = self.detail.clone();
+        if let Some(error) = &self.error {
+            text += &format!(": {}", error.message);
+            if let Some(log) = &error.log {
+                text += &format!("; see {log}");
+            }
+        }
+        text
     }
 }
 
@@ -408,15 +442,14 @@ impl Instance {
         if migration.destination.is_some() {
             self.target.clone_from(&migration.destination);
         }
-        let cause = cause_suffix(server);
         let Migration { id, status, .. } = migration;
         if status == "error" {
             // Every survey shows the same record, so count it only when the state changes.
             if self.state != State::NoCapacity {
                 self.errors += 1;
             }
-            let detail = format!("migration {id} ended in error{cause}");
-            return Change::with_detail(State::NoCapacity, detail);
+            let detail = format!("migration {id} ended in error");
+            return Change::with_detail(State::NoCapacity, detail).with_error_of(server);
         }
         // If Nova fails before any target has begun the evacuation, the record stays `accepted`. Only the error in the
         // instance's action history then shows the failure.
@@ -438,11 +471,11 @@ impl Instance {
         let has_copy = host_instances.copies(&server.id).next().is_some();
         self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
         let detail = match &migration.destination {
-            Some(host) if has_ended => format!("migration {id} to {host} failed{cause}"),
-            None if has_ended => format!("migration {id} failed{cause}"),
-            _ => format!("migration {id} is {status}, but the instance is in error{cause}"),
+            Some(host) if has_ended => format!("migration {id} to {host} failed"),
+            None if has_ended => format!("migration {id} failed"),
+            _ => format!("migration {id} is {status}, but the instance is in error"),
         };
-        Change::with_detail(State::Failed, detail)
+        Change::with_detail(State::Failed, detail).with_error_of(server)
     }
 
     /// Derives the instance's state while Nova has no record of its current evacuation.
@@ -517,14 +550,6 @@ impl Instance {
     }
 }
 
-/// Returns ": " and Nova's explanation of a failed evacuation, or an empty string if it gives none.
-fn cause_suffix(server: &Server) -> String {
-    match server.evacuation_error.as_ref().or(server.fault.as_ref()) {
-        Some(cause) => format!(": {cause}"),
-        None => String::new(),
-    }
-}
-
 /// Whether a target began the evacuation and was then confirmed off, while Nova still has the instance on the old host.
 /// Only that target could have closed the record, so the evacuation has failed although it looks open.
 fn is_open_on_fenced_target(
@@ -567,15 +592,37 @@ pub(crate) fn apply_change(
     instance: &mut Instance,
     change: Option<Change>,
 ) {
-    let Some(Change { state, detail }) = change else {
+    let Some(change) = change else {
         return;
     };
-    let is_new_state = state != instance.state;
-    let is_new_detail = !detail.is_empty() && detail != instance.detail;
+    let full_detail = change.full_detail();
+    let is_new_state = change.state != instance.state;
+    let is_new_detail = !full_detail.is_empty() && full_detail != instance.detail;
     if !is_new_state && !is_new_detail {
         return;
     }
-    let description = match (state, detail.as_str()) {
+
+    // Retries usually fail alike, so the journal has each error only for the first attempt that meets it.
+    let error = change.error.map(|error| error.message);
+    let is_repeated_error = error.is_some() && error == instance.last_error;
+    if !is_repeated_error {
+        journal_state(turn, id, instance, change.state, &full_detail);
+    } else if is_new_state {
+        journal_state(turn, id, instance, change.state, &change.detail);
+    }
+
+    if is_new_state {
+        instance.state = change.state;
+        instance.since = turn.timer.now;
+    }
+    if error.is_some() {
+        instance.last_error = error;
+    }
+    instance.detail = full_detail;
+}
+
+fn journal_state(turn: &mut Turn<'_>, id: &str, instance: &Instance, state: State, detail: &str) {
+    let description = match (state, detail) {
         (_, "") => format!("is {state}"),
         (State::OptedOut, _) => format!("is not moved: {detail}"),
         (State::Planned, _) => format!("will be retried after: {detail}"),
@@ -583,9 +630,4 @@ pub(crate) fn apply_change(
     };
     let message = format!("{} ({id}) {description}", instance.name);
     turn.journal(EventKind::Instance, message);
-    if is_new_state {
-        instance.state = state;
-        instance.since = turn.timer.now;
-    }
-    instance.detail = detail;
 }

@@ -16,6 +16,8 @@ pub(super) enum Progress {
     Reached,
     /// Nova or the host is working on it.
     Waiting(&'static str),
+    /// Its ports and volumes are being read. That happens again and again while something else prevents the start.
+    Checking,
     /// Something prevents the start, but may end by itself.
     Blocked(String),
     /// Its ports or volumes are not known to belong to its host. Starting it would not repair that, so the text tells
@@ -27,10 +29,10 @@ pub(super) enum Progress {
     Declined(String),
 }
 
-impl Progress {
-    pub(super) const AWAITS_CONNECTIONS: Progress =
-        Progress::Waiting("the ports and volumes of a guest have not been checked yet");
+/// The reason for [`Progress::Checking`].
+pub(super) const NOT_CHECKED: &str = "the ports and volumes of a guest have not been checked yet";
 
+impl Progress {
     pub(super) const AWAITS_RUNNING_PERIOD: Progress =
         Progress::Waiting("a guest has not run for 30 s yet");
 
@@ -39,7 +41,7 @@ impl Progress {
         match self {
             Progress::Reached | Progress::Stuck(_) | Progress::Declined(_) => Duration::ZERO,
             Progress::Blocked(_) | Progress::Disconnected(_) => BLOCKED_MAX,
-            Progress::Waiting(_) => WAIT_MAX,
+            Progress::Waiting(_) | Progress::Checking => WAIT_MAX,
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::connections::Check;
 use super::instances::Change;
-use super::progress::Progress;
+use super::progress::{NOT_CHECKED, Progress};
 use super::{connections, instances, starting};
 use crate::ledger::RUNNING_PERIOD;
 use crate::survey::host_instances::{HostInstances, ranks};
@@ -76,7 +76,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
         incident.ledger.insert(id, entry);
     }
-    overdue.raise_needs(turn, incident.id);
+    if overdue.is_incomplete && incident.has_need(NeedCode::NotRunning) {
+        keep_earlier_needs(turn, incident);
+    } else {
+        overdue.raise_needs(turn, incident.id);
+    }
 }
 
 /// Whether the incident is still working on moving the instance, so that it is too early to start its guest.
@@ -87,9 +91,9 @@ fn is_being_evacuated(incident: &Incident, id: &str) -> bool {
     incident.is_evacuating() && !instance.is_settled() && instance.state != State::Moved
 }
 
-/// Raises the previous step's needs about guests again. A need ends unless it is raised in every step, and without a
-/// recent survey the decider cannot tell whether the guests run by now.
-fn keep_earlier_needs(turn: &mut Turn<'_>, incident: &Incident) {
+/// Raises the previous step's needs about guests again. A need ends unless it is raised in every step, and between
+/// two answers of OpenStack the decider cannot tell whether its cause has ended.
+pub(crate) fn keep_earlier_needs(turn: &mut Turn<'_>, incident: &Incident) {
     if !incident.has_guests_to_start_or_stop() {
         return;
     }
@@ -161,6 +165,8 @@ pub(super) fn reconcile(
 struct OverdueGuests<'a> {
     not_running: Vec<Problem<'a>>,
     not_usable: Vec<Problem<'a>>,
+    /// Whether a guest's ports and volumes are being read, so that its problem does not show in this step.
+    is_incomplete: bool,
 }
 
 /// An overdue guest's name, and why it has not reached its goal.
@@ -196,6 +202,11 @@ impl<'a> OverdueGuests<'a> {
                 (&mut self.not_running, NOT_RETURNED.to_owned())
             }
             Progress::Waiting(_) => (&mut self.not_running, NOT_SEEN.to_owned()),
+            Progress::Checking => {
+                self.is_incomplete = true;
+                turn.note_wait(NOT_CHECKED);
+                (&mut self.not_running, NOT_CHECKED.to_owned())
+            }
         };
         if is_overdue {
             problems.push(Problem {
@@ -256,7 +267,7 @@ fn confirm_running(
             Some(format!("an operator has accepted that {why}"))
         }
         Check::Disconnected(why) => return Progress::Disconnected(why),
-        Check::Pending => return Progress::AWAITS_CONNECTIONS,
+        Check::Pending => return Progress::Checking,
     };
     entry.set(Goal::Done, turn.timer.now);
     if let Some(remark) = remark {
@@ -382,7 +393,7 @@ fn leave_stopped(
     // An approval only guards a start, and nothing is started here.
     let is_approved = true;
     match connections::prepare_start(turn, server, host_instances, is_approved) {
-        Check::Pending => return Progress::AWAITS_CONNECTIONS,
+        Check::Pending => return Progress::Checking,
         Check::Disconnected(why) if server.vm_state == "error" => {
             return Progress::Disconnected(why);
         }

@@ -83,7 +83,7 @@ pub(super) fn start(
         return Progress::Waiting("an instance with a higher priority is not running yet");
     }
     match connections::prepare_start(turn, server, host_instances, entry.is_approved) {
-        Check::Pending => return Progress::AWAITS_CONNECTIONS,
+        Check::Pending => return Progress::Checking,
         Check::Disconnected(why) => return Progress::Disconnected(why),
         Check::Connected | Check::Unchecked(_) => {}
     }

@@ -85,6 +85,8 @@ fn wait_for_restoration(
     if may_stay_forced_down && incident.has_guests_to_start_or_stop() {
         reconciler::advance(turn, incident);
         ledger::poll_survey(turn, Some(incident), pace);
+    } else {
+        reconciler::keep_earlier_needs(turn, incident);
     }
 }
 

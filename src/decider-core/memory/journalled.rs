@@ -1,11 +1,16 @@
 //! Remembers what the journal already says about a host, so that no step repeats it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ha_model::UtcTime;
 
 use super::waits::Waits;
-use crate::{Gate, Verdict};
+use crate::data::timer::RETRY_PAUSE_MAX;
+use crate::{Gate, Need, Verdict, between};
+
+/// A need that returns within this time has only paused for a retry, and is not journalled or notified again.
+const NEED_PAUSE: Duration = RETRY_PAUSE_MAX;
 
 /// What was last journalled about one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -15,6 +20,10 @@ pub(crate) struct Journalled {
     /// The gates that were closed when closed gates were last journalled.
     held_by: Vec<Gate>,
     waits: Waits,
+    /// The needs that have ended within `NEED_PAUSE`, and when.
+    ended_needs: Vec<(Need, UtcTime)>,
+    /// When an operator last gave a command.
+    commanded_at: Option<UtcTime>,
 }
 
 impl Journalled {
@@ -41,7 +50,45 @@ impl Journalled {
         self.waits.update(reasons, now)
     }
 
+    /// Compares this step's needs with those of the step before, and returns the ones to journal.
+    pub(crate) fn note_needs<'a>(
+        &mut self,
+        previous: &[Need],
+        current: &'a [Need],
+        now: UtcTime,
+    ) -> Vec<&'a Need> {
+        let is_recent = |at: UtcTime| between(at, now) < NEED_PAUSE;
+        self.ended_needs
+            .retain(|(_, ended_at)| is_recent(*ended_at));
+        // An operator who has just answered a need must learn if it returns.
+        if self.commanded_at.is_some_and(is_recent) {
+            self.ended_needs.clear();
+        }
+        let paused = self.ended_needs.iter().map(|(need, _)| need);
+        let known: Vec<&Need> = previous.iter().chain(paused).collect();
+        let new_needs = current
+            .iter()
+            .filter(|need| !known.iter().any(|other| is_same_need(need, other)))
+            .collect();
+
+        for need in previous {
+            if !current.iter().any(|other| is_same_need(need, other)) {
+                self.ended_needs.push((need.clone(), now));
+            }
+        }
+        new_needs
+    }
+
+    pub(crate) fn on_command(&mut self, now: UtcTime) {
+        self.commanded_at = Some(now);
+    }
+
     pub(crate) fn on_phase_change(&mut self) {
         self.waits = Waits::default();
     }
+}
+
+/// Ignores `cause`, because a `Need` that an earlier release has stored has none.
+fn is_same_need(first: &Need, second: &Need) -> bool {
+    first.code == second.code && first.message == second.message
 }

@@ -461,27 +461,26 @@ impl Nova {
         if let Some(evacuation) = evacuation
             && evacuation.has_failed
         {
-            let error = self
-                .describe_failed_action(server, evacuation, deadline)
-                .await;
-            server.evacuation_error = Some(error);
+            let error = self.read_action_error(server, evacuation, deadline).await;
+            server.evacuation_error = Some(error.message);
+            server.evacuation_log = Some(error.log);
         }
         Ok(())
     }
 
     /// Returns the error message of a failed action, and where Nova has logged it.
-    async fn describe_failed_action(
+    async fn read_action_error(
         &self,
         server: &Server,
         action: &InstanceAction,
         deadline: Instant,
-    ) -> String {
+    ) -> records::ActionError {
         // An older Nova or a stricter policy may refuse the details. The message is then only less specific.
         let details = self
             .read_action_details(&server.id, &action.request_id, deadline)
             .await
             .unwrap_or_default();
-        records::describe_action_error(&details, &action.request_id, server.fault.as_deref())
+        records::parse_action_error(&details, &action.request_id, server.fault.as_deref())
     }
 
     /// Reads an instance's action history, newest first.

@@ -160,6 +160,7 @@ impl ServerFields {
             metadata,
             evacuation_started_at: None,
             evacuation_error: None,
+            evacuation_log: None,
             open_rebuilds: None,
             is_stopped_by_user: None,
             fault: fault.map(|message| one_line(&message)),
@@ -325,9 +326,19 @@ pub(super) fn parse_compute_events(details: &Value) -> Result<Vec<ComputeEvent>,
         .collect()
 }
 
-/// Builds an error message for a failed action from its `details`, which may be null. The message names the log that
-/// has more information.
-pub(super) fn describe_action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
+/// Why an action has failed.
+pub(super) struct ActionError {
+    pub(super) message: String,
+    /// The request's ID, and the log that has more about it.
+    pub(super) log: String,
+}
+
+/// Extracts the error of a failed action from its `details`, which may be null.
+pub(super) fn parse_action_error(
+    details: &Value,
+    request: &str,
+    fault: Option<&str>,
+) -> ActionError {
     let failed_event = first_failed_event(details).unwrap_or(&Value::Null);
     let service = match non_empty_field(failed_event, "event") {
         Some(name) if name.starts_with("compute_") => "nova-compute",
@@ -335,17 +346,16 @@ pub(super) fn describe_action_error(details: &Value, request: &str, fault: Optio
         None => "Nova",
     };
     let place = match non_empty_field(failed_event, "host") {
-        Some(host) => format!("see {request} in the log of {service} on {host}"),
-        None => format!("see {request} in the log of {service}"),
+        Some(host) => format!("{request} in the log of {service} on {host}"),
+        None => format!("{request} in the log of {service}"),
     };
     let message = non_empty_field(failed_event, "details")
         .or(fault)
         .unwrap_or("no message");
-    format!(
-        "{}; {}",
-        one_line(message).trim_end_matches('.'),
-        one_line(&place)
-    )
+    ActionError {
+        message: one_line(message).trim_end_matches('.').to_owned(),
+        log: one_line(&place),
+    }
 }
 
 /// Returns the event that failed first, among the details of an action.
