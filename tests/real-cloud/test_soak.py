@@ -135,6 +135,15 @@ class Person(unittest.TestCase):
             "rabbitmqctl delete_queue compute.n1", "rabbitmqctl delete_queue compute-alt.n1",
             "compute-ha recover 1 --queue-purged"])
 
+    def test_only_a_delete_that_ceph_has_refused_is_repeated(self):
+        def failed_with(message):
+            return {"fault": {"message": message}, "OS-EXT-STS:task_state": None}
+
+        delete = [{"action": "delete", "message": "Error"}]
+        self.assertTrue(person.has_met_the_blocklist(failed_with("ConnectionShutdown"), delete))
+        self.assertFalse(person.has_met_the_blocklist(failed_with("ImageBusy"), delete))
+        self.assertFalse(person.has_met_the_blocklist(failed_with("ConnectionShutdown"), []))
+
 
 if __name__ == "__main__":
     unittest.main()

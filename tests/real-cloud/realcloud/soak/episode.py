@@ -55,6 +55,8 @@ def settle(stage: Stage, repaired_at: float) -> list[damage.Damage]:
             person.attend(stage, repaired_at)
             # The full check keeps the cloud busy for seconds, so it waits for the hosts.
             has_hosts = not damage.host_damage(stage)
+            if has_hosts:
+                person.repeat_deletes(stage)
             found = damage.find_all(stage) if has_hosts or is_last_check else damage.host_damage(stage)
         except (Failed, OSError) as failure:
             has_hosts = False

@@ -1,10 +1,10 @@
-"""The operator, who runs the commands that an incident prints, and restarts a nova-compute if it asks for that."""
+"""The people who help: an operator runs the commands that an incident prints, and an owner repeats a delete."""
 import re
 import shlex
 import time
 
 from .. import machines, product, services
-from ..api import Json
+from ..api import Client, Json
 from ..layout import CONTROL_PLANE, Failed
 from . import damage
 from .stage import Intervention, Stage
@@ -79,3 +79,25 @@ def attend(stage: Stage, repaired_at: float) -> None:
             if commands and time.time() > max(since, repaired_at, *answers) + patience:
                 answer(stage, incident, need, commands)
                 break
+
+
+def has_met_the_blocklist(server: Json, actions: list[Json]) -> bool:
+    """Whether Nova gave up an owner's delete because Ceph refused its host."""
+    has_failed_delete = any(action["action"] == "delete" and action["message"] for action in actions)
+    is_refused_by_ceph = "ConnectionShutdown" in str(server.get("fault"))
+    return has_failed_delete and is_refused_by_ceph and not server["OS-EXT-STS:task_state"]
+
+
+def repeat_deletes(stage: Stage) -> None:
+    """A returning host takes its queue while it may still be blocklisted. The manual lists that as a limit."""
+    client = Client()
+    for server in client.servers():
+        command = f"openstack server delete {server['name']}"
+        is_repeated = any(done.command == command for done in stage.interventions)
+        if server["status"] != "ERROR" or is_repeated:
+            continue
+        if has_met_the_blocklist(server, damage.owners_actions(stage, client, server)):
+            stage.timeline.add("person", command)
+            client.request("DELETE", "compute", f"/servers/{server['id']}")
+            host = server["OS-EXT-SRV-ATTR:host"]
+            stage.interventions.append(Intervention(time.time(), host, "a failed delete", command, []))
