@@ -11,6 +11,7 @@ mod metrics;
 mod names;
 mod options;
 mod rejections;
+mod waits;
 
 use std::fmt::Write as _;
 use std::fs;

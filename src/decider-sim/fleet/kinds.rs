@@ -36,8 +36,8 @@ pub(super) struct Kind {
     pub downtime_limit: Option<Seconds>,
     /// Whether the decider must switch the fenced host on again by itself, if nothing else happens at the same time.
     pub must_host_return: bool,
-    /// Whether nothing else may happen at the same time, because `decider.md` lists such a coincidence under "What it
-    /// cannot know".
+    /// Whether nothing else may happen at the same time, because `decider-limits.md` lists such a coincidence under
+    /// "What it cannot know".
     pub is_never_combined: bool,
 }
 

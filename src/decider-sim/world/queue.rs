@@ -1,5 +1,5 @@
 //! Models the message queue of each nova-compute. A request waits there until its host takes it, even if the instance
-//! has been evacuated meanwhile. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
+//! has been evacuated meanwhile. The effects follow Nova's compute manager; `docs/development/decider.md` lists them.
 //!
 //! For example, an owner starts `vm1` just as its host `n1` fails, and `vm1` is evacuated to `n2`. When `n1` returns,
 //! it takes the old request and launches a second copy. An operator prevents that by purging the queue at the broker.

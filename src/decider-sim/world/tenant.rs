@@ -27,8 +27,8 @@ pub enum Intent {
     #[default]
     Runs,
     Off,
-    /// No evidence shows what the owner wants, so the guest may run or not. `decider.md` lists these cases under "What
-    /// it cannot know".
+    /// No evidence shows what the owner wants, so the guest may run or not. `decider-limits.md` lists these cases under
+    /// "What it cannot know".
     Either,
 }
 

@@ -19,7 +19,7 @@ use super::failure::request_failure;
 use super::records::{self, ComputeEvent, InstanceAction};
 
 /// The actions for which nova-compute launches the guest, or deletes or disconnects a disk, before it checks the
-/// instance's state. `docs/reference/decider.md` explains each, and why the others are harmless.
+/// instance's state. `docs/development/decider.md` explains each, and why the others are harmless.
 const HARMFUL_ACTIONS: [&str; 12] = [
     "start",
     "restore",

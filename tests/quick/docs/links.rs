@@ -63,6 +63,19 @@ fn the_readme_links_to_every_page() {
     }
 }
 
+/// Operators predict power-offs from that page, so a test must stand behind each of its cases.
+#[test]
+fn every_case_of_the_failover_overview_links_to_a_scenario() {
+    let page = read("docs/guide/what-happens.md");
+    let tables = page.split("\n\n").filter(|block| block.starts_with('|'));
+    // A table's first two lines are its header.
+    let cases: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
+    assert!(cases.len() > 20, "found only {} cases", cases.len());
+    for case in cases {
+        assert!(case.contains("/tests/fixtures/scenarios/"), "{case}");
+    }
+}
+
 #[test]
 fn pages_cited_outside_the_manual_exist() {
     let mut files = ["src", "packaging", "scripts", "benches"]

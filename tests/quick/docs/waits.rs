@@ -1,0 +1,257 @@
+//! Generates the table of the decider's waits from its options and constants.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ha_config::options::OPTIONS;
+
+use super::{assert_generated, code, files_below, read, table};
+
+const CORE: &str = "src/decider-core";
+
+/// Where a wait gets its length.
+#[derive(Clone, Copy)]
+enum Source {
+    /// An option in `[decider]`.
+    Setting(&'static str),
+    /// Constants of the core, as `MODULE::NAME`, which must all have one value.
+    Fixed(&'static [&'static str]),
+    /// A value from another crate.
+    Imported(Duration),
+}
+use Source::{Fixed, Imported, Setting};
+
+const ANNOUNCED_REBOOT: Duration =
+    Duration::from_micros(ha_db::schema::host_view::REBOOT_MICROS_MAX.unsigned_abs());
+
+#[rustfmt::skip]
+const WAITS: &[(&str, &[(&str, Source)])] = &[
+    ("Verdict", &[
+        ("a lost service or file counts, and a witness does", Fixed(&["judge/verdict::NOTICE_PERIOD", "judge/witnesses::WITNESS_AFTER"])),
+        ("one report to Nova is missed", Setting("nova_report_interval")),
+        ("a host that answers pings is hung", Setting("hung_after")),
+        ("an announced reboot no longer excuses a host", Imported(ANNOUNCED_REBOOT)),
+        ("a host without Ceph sessions is gone", Fixed(&["memory/sessions::ABSENCE_MIN"])),
+        ("Ceph's answer is no longer awaited", Fixed(&["judge/ceph_witness::SESSION_TIMEOUT_MAX"])),
+    ]),
+    ("Fence", &[
+        ("a decider acts after a gap in its evidence", Setting("startup_period")),
+        ("the usual grace period ends", Setting("grace_period")),
+        ("the long grace period ends", Setting("domain_grace_period")),
+        ("… at the earliest, after a shared storage outage", Fixed(&["judge/grace::LATE_RECOVERY_GRACE"])),
+        ("a kdump notice is no longer awaited", Fixed(&["lib::KDUMP_WAIT"])),
+        ("a crash dump is cut short", Setting("kdump_max")),
+        ("the majority of guests decides the gate `benefit`", Setting("benefit_wait")),
+        ("a failed host stops counting for `mass_failure`", Fixed(&["judge/census::RECENT_FENCE", "judge/census::RETIRED_AFTER", "judge/census::UNRELATED_AFTER"])),
+        ("a request to a fence level times out", Setting("fence_timeout")),
+        ("an unconfirmed power-off has failed", Fixed(&["fence/fencing::CONFIRM_TIMEOUT"])),
+        ("Ceph's daemons on the host must be down", Fixed(&["fence/storage_fence::DAEMON_WAIT"])),
+        ("a failed fence is retried", Fixed(&["fence/fencing::ROUND_PAUSE"])),
+        ("a fence whose device stopped answering is repeated", Fixed(&["guests/evacuating::UNCONFIRMED_MAX"])),
+        ("a standby takes over", Imported(ha_decider::journal::LEASE_DURATION)),
+    ]),
+    ("Guests", &[
+        ("an instance with NFS disks is evacuated", Setting("nfs_lease")),
+        ("a lower priority stops waiting", Setting("priority_wait")),
+        ("a member of a server group stops waiting", Fixed(&["guests/dispatch::GROUP_WAIT_MAX"])),
+        ("Nova has dropped a dead target", Fixed(&["guests/placement::DOWN_WITHIN"])),
+        ("the next reserved host is tried", Fixed(&["guests/reserves::ENABLE_TIMEOUT"])),
+        ("a request to OpenStack times out", Setting("api_timeout")),
+        ("the first retry", Fixed(&["data/timer::RETRY_PAUSE_MIN"])),
+        ("each later retry, at most", Fixed(&["data/timer::RETRY_PAUSE_MAX"])),
+        ("an evacuation is lost", Fixed(&["guests/instances::LOST_AFTER"])),
+        ("a rebooted host's list of guests is no longer awaited", Fixed(&["host/boots::LIST_WAIT"])),
+        ("a stopped guest that Nova has as active is rebooted", Fixed(&["guests/starting::POWER_SYNC_WAIT"])),
+        ("a reboot without effect is repeated", Fixed(&["guests/starting::REBOOT_RETRY"])),
+        ("a running guest is recovered", Fixed(&["ledger::RUNNING_PERIOD"])),
+        ("it is no longer watched", Fixed(&["ledger::REVIEW_PERIOD"])),
+    ]),
+    ("Return", &[
+        ("the incident of a healthy host is cancelled", Setting("cancel_after")),
+        ("a power-on stops waiting for guests that may still leave", Fixed(&["incident/power::PLACING_WAIT"])),
+        ("a host that was found off is switched on for its guests", Setting("return_stranded_after")),
+        ("a host that the decider switched off returns", Setting("return_fenced_after")),
+        ("any evacuated host returns", Setting("auto_recover_after")),
+        ("a first boot is interrupted", Setting("domain_grace_period")),
+        ("a returned host is enabled", Setting("recovery_probation")),
+        ("a fence stops counting for `flapping` and the probation", Fixed(&["judge/gates::FLAPPING_PERIOD"])),
+    ]),
+    ("Drain", &[
+        ("a host with a faulty storage probe is degraded", Setting("drain_after")),
+        ("that probe is no longer faulty", Fixed(&["memory/faulty_paths::STABLE_AFTER"])),
+        ("a lost migration is repeated", Fixed(&["drain/migrating::LOST_REQUEST_TIMEOUT"])),
+        ("a drain stops giving way to a failover", Fixed(&["drain/migrating::FAILOVER_WAIT_MAX"])),
+        ("a declined drain is proposed again", Fixed(&["drain/degradation::PAUSE_AFTER_DECLINE"])),
+    ]),
+    ("Escalation of", &[
+        ("an OpenStack outage that holds up a fence", Fixed(&["incident/failed::OPENSTACK_WAIT", "incident/justification::NOVA_WAIT"])),
+        ("a retry that the start guard holds up", Fixed(&["guests/instance_needs::RETRY_WAIT_MAX"])),
+        ("a blocked guest or drain, or a change that Nova refuses", Fixed(&[
+            "guests/instance_needs::BLOCKED_MAX", "guests/progress::BLOCKED_MAX", "drain/draining::STALLED_AFTER",
+            "drain/migrating::STALLED_AFTER", "host/wanted::FORCE_DOWN_TIMEOUT", "incident/releasing::RELEASE_TIMEOUT",
+            "incident/queued::UNKNOWN_MAX", "incident/drill::PREPARE_TIMEOUT",
+        ])),
+        ("an unfenced host, or a guest that does not run", Fixed(&["host/failure::UNFENCED_MAX", "guests/progress::WAIT_MAX", "guests/instance_needs::DISKS_WAIT_MAX"])),
+        ("an incident without progress", Fixed(&["incident/watchdog::STALLED_AFTER"])),
+        ("a slow boot or migration", Fixed(&["incident/recovering::BOOT_TIMEOUT", "drain/migrating::MOVING_MAX"])),
+    ]),
+];
+
+/// A constant with one of these in its name is a polling interval, the age of usable evidence, or a margin for clocks
+/// and messages.
+const NOT_WAITS_BY_NAME: [&str; 7] = [
+    "INTERVAL",
+    "AGE_MAX",
+    "SLACK",
+    "_LAG",
+    "_DELAY",
+    "CHECK_",
+    "LOG_AFTER",
+];
+
+/// The other durations that an operator does not wait for. They pace requests, or say which events belong together.
+const NOT_WAITS: &[&str] = &[
+    "data/records::RESTART_PERIOD",
+    "drain/migrating::ROLLBACK_TIME",
+    "fence/fencing::FIRST_READING_TIMEOUT",
+    "fence/fencing::OFF_READINGS_GAP",
+    "guests/budget::REFUSAL_TIME",
+    "guests/budget::SLOT_TIME_MAX",
+    "guests/budget::SLOW_AFTER",
+    "guests/dispatch::REPEAT_PERIOD",
+    "guests/duplicates::NOVA_WAIT",
+    "guests/evacuating::FAST_POLL_PERIOD",
+    "guests/reconciler::SETTLED_AFTER",
+    "guests/starting::LAUNCH_TIME",
+    "host/observing::KDUMP_PAUSE",
+    "host/wanted::OUTDATED_AFTER",
+    "host_step::EXPLAIN_WAIT",
+    "host_step::QUICK_FENCE",
+    "incident/drill::CHECKS_KEPT",
+    "incident/failed::REPORT_GATES_AFTER",
+    "incident/watchdog::RESUMED_WITHIN",
+    "judge/census::HANDLED_AFTER",
+    "judge/ceph_witness::READ_AFTER",
+    "judge/identity::DAEMON_START_MAX",
+    "ledger::BUSY_HISTORY_AFTER",
+    "ledger::HISTORY_AFTER",
+    "lib::CELL_WAIT",
+    "lib::POWER_OFF_PERIOD",
+    "memory/journalled::NEED_PAUSE",
+    "memory/outages::OUTAGE_MIN",
+    "memory/outages::SHARED_CAUSE_WINDOW",
+    "step::LISTING_RETRY",
+    "survey/copies::CLOCK_SKEW_MAX",
+    "survey/copies::LIKELY_COPY_MARGIN",
+];
+
+/// The source text of each duration constant in the core, by `MODULE::NAME`.
+fn duration_constants() -> BTreeMap<String, String> {
+    let mut constants = BTreeMap::new();
+    for file in files_below(CORE) {
+        let Some(module) = file[CORE.len() + 1..].strip_suffix(".rs") else {
+            continue;
+        };
+        if module.starts_with("tests/") {
+            continue;
+        }
+        for line in read(&file).lines() {
+            if let Some((_, declaration)) = line.split_once("const ")
+                && let Some((name, value)) = declaration.split_once(": Duration = ")
+            {
+                constants.insert(format!("{module}::{name}"), value.to_owned());
+            }
+        }
+    }
+    constants
+}
+
+/// Evaluates text such as `seconds(5 * 60);`.
+fn seconds_in(value: &str) -> u64 {
+    let product = value
+        .trim_start_matches("seconds(")
+        .trim_start_matches("Duration::from_secs(")
+        .trim_end_matches(");");
+    let factors = product.split(" * ").map(str::parse::<u64>);
+    factors
+        .product::<Result<u64, _>>()
+        .unwrap_or_else(|_| panic!("{value} is not a number of seconds"))
+}
+
+fn format_seconds(seconds: u64) -> String {
+    if seconds == 0 {
+        "off".to_owned()
+    } else if seconds.is_multiple_of(3600) {
+        format!("{} h", seconds / 3600)
+    } else if seconds >= 120 && seconds.is_multiple_of(60) {
+        format!("{} min", seconds / 60)
+    } else {
+        format!("{seconds} s")
+    }
+}
+
+/// Returns a wait's default in seconds, and the text of its column for the option.
+fn resolve(source: Source, constants: &BTreeMap<String, String>) -> (u64, String) {
+    match source {
+        Setting(name) => {
+            let spec = OPTIONS
+                .iter()
+                .find(|spec| spec.group == "decider" && spec.name == name)
+                .unwrap_or_else(|| panic!("[decider] has no option {name}"));
+            (spec.default.parse().unwrap(), code(name))
+        }
+        Fixed(names) => {
+            let value_of = |name: &str| match constants.get(name) {
+                Some(value) => seconds_in(value),
+                None => panic!("the core has no constant {name}"),
+            };
+            let seconds = value_of(names[0]);
+            for name in names {
+                assert_eq!(value_of(name), seconds, "{name} needs a row of its own");
+            }
+            (seconds, String::new())
+        }
+        Imported(duration) => (duration.as_secs(), String::new()),
+    }
+}
+
+#[test]
+fn documented_waits_match_the_code() {
+    let constants = duration_constants();
+    let mut rows = Vec::new();
+    for (stage, waits) in WAITS {
+        for (position, (event, source)) in waits.iter().enumerate() {
+            let (seconds, option) = resolve(*source, &constants);
+            let stage = if position == 0 { stage } else { "" };
+            rows.push([
+                stage.to_owned(),
+                (*event).to_owned(),
+                format_seconds(seconds),
+                option,
+            ]);
+        }
+    }
+    let waits = table(["Stage", "Event", "After", "Option"], rows);
+    assert_generated("docs/reference/decider.md", &[("waits", waits)]);
+}
+
+#[test]
+fn every_duration_of_the_core_is_documented_or_is_no_wait() {
+    let sources = WAITS.iter().flat_map(|(_, waits)| *waits);
+    let mut known = NOT_WAITS.to_vec();
+    for (_, source) in sources {
+        if let Fixed(names) = source {
+            known.extend(*names);
+        }
+    }
+    let constants = duration_constants();
+    let unknown: Vec<&String> = constants
+        .keys()
+        .filter(|name| !NOT_WAITS_BY_NAME.iter().any(|part| name.contains(part)))
+        .filter(|name| !known.contains(&name.as_str()))
+        .collect();
+    assert!(unknown.is_empty(), "add to WAITS or NOT_WAITS: {unknown:?}");
+    for name in NOT_WAITS {
+        assert!(constants.contains_key(*name), "{name} no longer exists");
+    }
+}
