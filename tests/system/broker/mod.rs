@@ -1,10 +1,8 @@
 //! Publishing to and consuming from RabbitMQ.
 
-mod compatibility;
 mod connection;
 mod consumer;
 mod notifier;
-mod nova_events;
 mod spool;
 mod spool_releases;
 
@@ -15,5 +13,7 @@ mod quick {
 mod slow {
     mod chaos;
     mod cluster;
+    mod compatibility;
+    mod nova_events;
     mod silence;
 }

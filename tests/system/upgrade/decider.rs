@@ -221,6 +221,7 @@ async fn resume_and_recover(scratch: &Scratch, release: &str) {
 }
 
 on_each_engine! {
+    slow on MariaDB:
     async fn an_open_incident_is_resumed_and_its_host_returned_to_service(scratch: Scratch) {
         let mut scratch = scratch;
         let releases = &releases_with(INCIDENT_DUMP) & &releases_with(dump_name(&scratch));

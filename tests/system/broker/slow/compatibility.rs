@@ -187,7 +187,7 @@ fn notify(server: &Server) {
         );
         (server.eval(&bindings) == "3").then_some(())
     });
-    let line = include_str!("../../fixtures/nova-notifications.jsonl")
+    let line = include_str!("../../../fixtures/nova-notifications.jsonl")
         .lines()
         .next();
     let line: serde_json::Value = serde_json::from_str(line.unwrap()).unwrap();
