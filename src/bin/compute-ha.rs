@@ -56,10 +56,10 @@ enum Command {
     /// Serve the web dashboard and JSON API on [dashboard] http_listen
     Serve,
 
-    /// Check the database, schema, collector, message broker, clocks, keys, hosts, delivery paths and failover, and
-    /// suggest fixes; exit 1 if a check fails. With failover enabled, it also fails if it cannot
-    /// confirm that a failover would work. It changes nothing, but queries OpenStack and the fence devices, and asks the
-    /// decider for a new coverage report
+    /// Check the database, schema, collector, message broker, clocks, keys, hosts, transports and failover, and suggest
+    /// fixes; exit 1 if a check fails. With failover enabled, it also fails if it cannot confirm that a failover would
+    /// work. It changes nothing, but queries OpenStack and the fence devices, and asks the decider for a new coverage
+    /// report
     Doctor {
         /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]
@@ -113,8 +113,8 @@ enum Command {
     /// Remove a decommissioned host's current state; its history is kept
     Forget(forget::ForgetArgs),
 
-    /// Accept a host's latest agent run as current although its epoch (start time) is lower, as happens when it
-    /// loses its state directory while its clock is behind; a dry run without --yes
+    /// Accept a host's latest agent run as current although its epoch (start time) is lower than an earlier one. That
+    /// happens if the host loses its state directory while its clock is behind. Without --yes, this is a dry run
     ResetIdentity(reset_identity::ResetArgs),
 
     /// Manage the per-host keys that authenticate readings

@@ -70,7 +70,9 @@ metrics! {
     ERRORS = Counter::new("ceilometer_ha_store_errors_total", &[],
         "Batch writes that failed and were retried");
     READINGS = Counter::new("ceilometer_ha_readings_total", &["result"],
-        "Readings by result: stored, duplicate (or left to another collector under overload) or refused; stored includes late (history only) and thinned (current state only, see history_interval)")
+        "Readings by result: stored, duplicate or refused. Under overload, readings left to another collector count \
+         as duplicate. Stored readings also count as late if they enter only history, or as thinned if they update \
+         only the current state (see history_interval)")
         .last_label_is(|| vec!["stored", "duplicate", "late", "thinned", "refused"]);
     HELD_BACK = Counter::new("ceilometer_ha_readings_history_only_total", &["reason"],
         "Readings stored as history without updating current state, by reason: backlog (delayed in a queue), ancient (timestamp too old), future (timestamp ahead), retired (agent run ended by an operator)")

@@ -175,9 +175,9 @@ options! {
 
     /// Log level and destinations.
     LogSettings in "DEFAULT" {
-        /// Log at debug level, including every polling round and batch.
+        /// Set the log level to debug, which includes every polling round and batch.
         debug: bool = "false";
-        /// Log at info level; false logs only warnings and errors.
+        /// Set the log level to info; with false, only warnings and errors are logged.
         verbose: bool = "true";
         /// Log to standard error (the journal under systemd).
         use_stderr: bool = "true", reload: Restart;
@@ -288,9 +288,9 @@ options! {
         container_mounts: Vec<ContainerMount>, takes: "list of HOST_PATH:CONTAINER_PATH";
         /// Files or block devices on shared storage, of which the agent reads the first 4 KiB with direct I/O.
         storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::normalise_paths;
-        /// Seconds between probes of a service or path while pings succeed. Otherwise they run in every poll.
+        /// Seconds between runs of a service or path probe while pings succeed. Otherwise it runs in every poll.
         storage_probe_interval: Duration = "2", range: 0.01..=3600.0;
-        /// Seconds that a service or path may take to respond before it counts as lost.
+        /// Seconds that a service or path probe may take before it counts as lost.
         storage_probe_timeout: Duration = "5", range: 0.5..=60.0;
     }
 
@@ -315,8 +315,8 @@ options! {
     /// How the central namespace learns its targets.
     #[non_exhaustive]
     LearningSettings in "central" {
-        /// Read by the collector: pass the addresses that agents report to the central agent with the same
-        /// state_path, which probes them besides hosts_file.
+        /// Whether the collector passes the addresses that agents report to the observer that shares its state_path.
+        /// The observer probes them in addition to hosts_file. Set this on the collector.
         learn_hosts: bool = "true";
     }
 
@@ -578,9 +578,9 @@ options! {
         /// Keys of [compute] host_tags whose values name failure domains. Spaces also separate the keys, here and in
         /// role_tags.
         domain_tags: Vec<String> = "rack, chassis, power_feed";
-        /// Keys of [compute] host_tags that mark a further role, as in storage:true. While another host with its role
-        /// is down, fencing a host that is hung or has lost its storage needs approval. One that answers on no network
-        /// is fenced without it.
+        /// Keys of [compute] host_tags that mark a further role, as in storage:true. Fencing a host that is hung or has
+        /// lost its storage needs approval while another host with the same role is down. A host that answers on no
+        /// network is fenced without this approval.
         role_tags: Vec<String> = "storage, control";
         /// Seconds that a storage loss or a host's death must last before fencing; doubled with only one witness or
         /// observer. The default outlasts a bond failover or a firewall reload.
@@ -605,9 +605,9 @@ options! {
         mass_failure_hosts: u16 = "2", range: 1.0..=10_000.0;
         /// Percentage of a cluster's hosts; see mass_failure_hosts.
         mass_failure_percent: u16 = "20", range: 0.0..=50.0;
-        /// Most hosts that this decider powers off or blocklists within an hour. One does not count if its fence
-        /// device reports that it is off, Ceph and Nova show that it is gone, or it has been evacuated already. No
-        /// approval lifts the limit.
+        /// Maximum number of hosts that this decider powers off or blocklists within an hour; no approval lifts the
+        /// limit. A host does not count if its fence device reports off, if Ceph and Nova show that it is gone, or if
+        /// it has already been evacuated.
         power_offs_per_hour: u16 = "10", range: 1.0..=10_000.0;
         /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage. The fence
         /// then proceeds only if it recovers more guests than it stops, and none of those has ha_never_stop. Otherwise
@@ -628,8 +628,8 @@ options! {
         /// Also evacuate instances with local or unknown disks. Nova rebuilds those disks from the image, which
         /// loses their data.
         evacuate_local_disks: bool = "false";
-        /// Maximum evacuations in progress per failed host. With 0, the failed hosts share ten for each healthy target,
-        /// and fewer while Nova is slow or refuses requests.
+        /// Maximum evacuations in progress per failed host. With 0, the failed hosts of a cell share one limit: ten per
+        /// healthy target host, or fewer while Nova is slow or refuses requests.
         parallel_evacuations: u16 = "0", range: 0.0..=100.0;
         /// Seconds that an instance waits for each one with a higher priority to run; 0 only orders the requests.
         priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
@@ -638,8 +638,9 @@ options! {
         /// Seconds until an evacuated host that the decider itself switched off is returned to service; 0 leaves it
         /// off. `auto_recover_after` takes precedence.
         return_fenced_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
-        /// Seconds until a host that was found off is powered on for instances that can run nowhere else. One that the
-        /// decider switched off does not wait. With 0, both wait for `compute-ha recover`.
+        /// Seconds until a host that was found off is powered on for instances that can run nowhere else. If the
+        /// decider itself switched the host off, it does not wait. With 0, no host is powered on for its instances; use
+        /// `compute-ha recover`.
         return_stranded_after: Option<Duration> = "360", range: 0.0..=2_592_000.0;
         /// Seconds that a recovering host must reach its storage before it is enabled. Each further fence within 24
         /// hours doubles this.
@@ -647,13 +648,14 @@ options! {
         /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
         /// Needs the right to reboot instances.
         crash_restarts_per_hour: u16 = "0", range: 0.0..=60.0;
-        /// Whether a host that alone has lost one of its storage paths is drained by live migration. The cluster's
-        /// mode is the upper limit.
+        /// Whether a host is drained by live migration when one of its storage probes fails, but works on other hosts.
+        /// The cluster's mode applies instead if it is more cautious.
         drain_mode: DrainMode = "off";
-        /// Seconds for which the path must be lost or lossy before that.
+        /// Seconds for which a storage probe must fail or lose packets before its host is drained.
         drain_after: Duration = "300", range: 10.0..=86_400.0;
-        /// Seconds allowed for one request to a fence level. Before it returns a host, a new leader waits out the
-        /// longer of this and api_timeout, so use the same values on all deciders.
+        /// Seconds allowed for one request to a fence level. An old leader's request may still be running, so a new
+        /// leader waits at least the longer of this and api_timeout before it returns a host to service. Use the same
+        /// values on all deciders.
         fence_timeout: Duration = "60", range: 1.0..=600.0;
         /// Seconds allowed for one request to Keystone or Nova.
         api_timeout: Duration = "30", range: 1.0..=600.0;

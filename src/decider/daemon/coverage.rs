@@ -63,7 +63,7 @@ metrics! {
         "Instances in the latest coverage report; in observe mode, by what auto would do; leader only")
         .last_label_is(protection_labels);
     GAPS = Gauge::new("ceilometer_ha_decider_coverage_gaps", &["mode", "reason"],
-        "Instances that a reason leaves unprotected or in need of approval; only reasons that occur; leader only")
+        "Instances that are unprotected or need approval, by coverage reason; only reasons that occur; leader only")
         .last_label_is(|| Reason::ALL.map(Reason::as_str).into());
     FAILING = Gauge::new("ceilometer_ha_decider_coverage_failing", &[],
         "1 if the latest attempt at a coverage report failed, otherwise 0; leader with credentials only");

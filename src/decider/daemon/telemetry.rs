@@ -33,7 +33,7 @@ metrics! {
         "Open incidents by state; leader only")
         .last_label_is(incident_states);
     NEEDS = Gauge::new("ceilometer_ha_decider_needs", &["code"],
-        "Open incidents that need an operator, by reason; leader only")
+        "Open incidents that are escalated to an operator, by escalation code; leader only")
         .last_label_is(|| NeedCode::ALL.map(NeedCode::as_str).into());
     HOST_INCIDENT = Gauge::new("ceilometer_ha_decider_host_incident", &["host", "mode"],
         "The ID of each host's open incident, unless it is a drain; leader only")
@@ -56,7 +56,7 @@ metrics! {
     HOSTS_READ = Counter::new("ceilometer_ha_decider_host_reads_total", &[],
         "Reads of one host's evidence from the database");
     pub(super) INTERRUPTIONS = Counter::new("ceilometer_ha_decider_evidence_interruptions_total", &[],
-        "Read gaps and jumps of the database's clock, each of which restarts startup_period");
+        "Gaps in the evidence and jumps of the database's clock; each restarts startup_period");
     pub(super) PASSES = Histogram::new("ceilometer_ha_decider_pass_duration_seconds", &[],
         "Duration of one pass: lease, evidence, decision and journal commit")
         .buckets(&[0.005, 0.025, 0.1, 0.5, 1.0, 3.0, 10.0]);

@@ -139,7 +139,7 @@ catalogue! {
         /// A publisher delivers readings from all of its hosts.
         delivery_ok: Pass;
         /// A publisher delivers no readings from some hosts, while another does.
-        delivery_incomplete: Warn, "check for a firewall or network failure with `ceilometer-polling-ha --check` on an affected host; a path removed from the pipeline stays listed until `compute-ha forget HOST`";
+        delivery_incomplete: Warn, "check for a firewall or network failure with `ceilometer-polling-ha --check` on an affected host; a publisher that was removed from the pipeline stays listed until `compute-ha forget HOST`";
     }
 
     check: Clock, subject: "the hosts", area: "" {
@@ -274,7 +274,7 @@ catalogue! {
     check: Host, subject: "fence devices", area: "fencing" {
         /// The leader's latest checks of the devices passed.
         device_checks_ok: Pass;
-        /// A host's only usable level failed the leader's check. If another level works, it only warns.
+        /// A fence level failed the leader's check. It only warns if the host has another verified level that works.
         device_check_failed: Fail, "check the device, its network and its credentials; the check is repeated every 5 minutes";
         /// The leader has checked no device for three hours.
         device_checks_stale: Warn, "reload the deciders if the file is new; only healthy hosts are checked";
@@ -282,18 +282,18 @@ catalogue! {
         device_checks_unchecked: Unconfirmed, "resolve the database and schema findings first";
         /// The devices report their power state to this host now.
         devices_answer: Pass;
-        /// A level does not report its power state within 12 s. It only warns if another verified level does, or if the host is in maintenance or unknown.
+        /// A fence level does not report its power state within 12 s. It only warns if another verified level does, or if the host is in maintenance or unknown.
         device_unavailable: Blocks, "check the BMC or PDU, its credentials, and the route to it from this host";
         /// There was no time to ask every device. The leader's hourly checks cover the rest.
         devices_unchecked: Unchecked, "`compute-ha explain HOST` shows the leader's latest check of a host's devices";
     }
 
     check: Identity, subject: "fence devices", area: "" {
-        /// Every checked level is verified.
+        /// Every checked fence level is verified.
         levels_verified: Pass;
-        /// Some levels are unverified, and so never used.
+        /// Some fence levels are unverified, and so never used.
         levels_unverified: Warn, "make sure that the devices belong to the host, then run `compute-ha confirm-identity HOST`";
-        /// A level controls another machine.
+        /// A fence level controls another machine.
         device_wrong: Fail, "correct the host's entry in the fence devices file, and reload the deciders";
     }
 
@@ -310,8 +310,8 @@ catalogue! {
         devices_hosts_unchecked: Unchecked, "resolve the database and schema findings first";
         /// The decider's user cannot read a file beside the devices file.
         decider_file_unreadable: Warn, "if the decider needs them, set the group GROUP and mode 0640";
-        /// A level cannot fence.
-        level_defective: Fail, "correct or remove the level (docs/guide/fence-devices.md)";
+        /// A fence level cannot fence its host.
+        level_defective: Fail, "correct or remove the fence level (docs/guide/fence-devices.md)";
         /// A fence agent is not known to cut the power.
         fence_agent_unknown: Warn, "watch the host go off in `compute-ha drill HOST`";
         /// Compute nodes have no entry in the devices file.

@@ -60,30 +60,30 @@ catalogue! {
         gateway_unusable: Fail, "follow the advice for the pollster failure (docs/guide/troubleshooting.md)";
         /// A gateway could not be probed, because of a local fault or a timeout.
         gateway_unchecked: Unchecked, "check the DNS resolver, the mounts of `storage_paths` and the node's load";
-        /// A storage service or path responds.
+        /// A service or path probe succeeds.
         probe_ok: Pass;
-        /// A storage path is on a local disk.
+        /// A path probe reads a local disk.
         path_is_local: Warn, "mount the shared storage, or name a file on it in `storage_paths`";
         /// A Ceph cluster that no instance on this node is known to use does not respond.
         unused_service_down: Warn, "if this node should run instances with volumes there, check that the service runs, and that firewalls allow its port from this node";
         /// A storage service does not respond.
         service_down: Fail, "check that the service runs, and that firewalls allow its port from this node";
-        /// A storage path cannot be read.
+        /// A path probe fails.
         path_down: Fail, "check the storage behind this path, and the kernel log";
-        /// A storage service or path has never responded to this node.
+        /// A service or path probe has never succeeded on this node.
         probe_never_answered: Fail, "check the entry for a typing error, and that its storage can be reached from this node";
-        /// A storage path cannot be probed as configured.
+        /// A path probe cannot run as configured.
         path_unusable: Fail, "name a block device or a non-empty file on mounted storage that the agent's user can read (docs/guide/storage.md)";
         /// The node blocks the agent's connections to a storage service.
         service_blocked: Fail, "allow the agent's outgoing TCP connections in the node's cgroup, LSM and routing rules";
-        /// The probe of a storage service or path gave no verdict.
+        /// A service or path probe gave no verdict.
         probe_unchecked: Unchecked, "check that the storage can be reached from this node";
     }
 
     check: Storage, subject: "", area: "" {
-        /// Enough gateways, services and paths respond for `storage_quorum`.
+        /// Enough gateways, services and path probes respond for `storage_quorum`.
         storage_reachable: Pass;
-        /// Too few gateways, services and paths respond.
+        /// Too few gateways, services and path probes respond.
         storage_unreachable: Fail, "this node is reported as having lost its storage; see the gateway checks";
         /// No storage is configured, and discovery is off.
         storage_unconfigured: Fail, "list the servers in `[compute] storage_server_address`";
@@ -118,7 +118,7 @@ catalogue! {
         /// Path MTU discovery has lowered the MTU to a host.
         mtu_lowered: Pass;
         /// Full-size packets to a host are dropped.
-        mtu_mismatch: Fail, "set the same MTU on INTERFACE, every switch port on the path and the remote host; as a workaround, run `ip link set dev INTERFACE mtu SIZE`";
+        mtu_mismatch: Fail, "set the same MTU on INTERFACE, every switch port on the route and the remote host; as a workaround, run `ip link set dev INTERFACE mtu SIZE`";
         /// A host does not answer pings, so its MTU is unknown.
         mtu_no_reply: Unchecked, "the MTU check needs ping replies; if the host is up, allow ICMP echo requests to it";
         /// A host answers only small pings, so its MTU is unknown.
@@ -150,7 +150,7 @@ catalogue! {
         /// No collector listens at a publisher's address.
         publisher_refused: Fail, "start the collector on that host, or check its `[collector] udp_address` and `udp_port`";
         /// A test datagram could not be delivered.
-        publisher_failed: Fail, "check the destination host, the network path and `ip route get ADDRESS`";
+        publisher_failed: Fail, "check the destination host, the network and `ip route get ADDRESS`";
         /// No RabbitMQ node accepts a publisher's messages.
         publisher_no_broker: Fail, "see the broker checks";
         /// It is unknown whether a publisher's readings arrive.

@@ -45,8 +45,8 @@ pub struct ImportArgs {
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
 
-    /// Whether each host gets the Ceph blocklist as its last level [default: true if ceph_login.conf lies beside the
-    /// output, unless the output exists and has no such level]
+    /// Whether each host gets the Ceph blocklist as its last fence level [default: true if ceph_login.conf lies beside
+    /// the output, unless an existing output has no Ceph level]
     #[arg(long, value_name = "BOOL")]
     ceph_fence: Option<bool>,
 

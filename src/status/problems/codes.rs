@@ -17,7 +17,7 @@ use crate::text::i18n::{Language, code_name};
 ///
 /// ```text
 /// catalogue! {
-///     /// A storage path fails on a host that still has its storage.
+///     /// A path probe fails on a host that still has its storage.
 ///     PathLost: GatewayLost;
 /// }
 /// ```
@@ -52,7 +52,7 @@ catalogue! {
     GatewayDead: GatewayDead;
     /// A storage service fails for all hosts that probe it, and at least two do.
     ServiceDead: GatewayDead;
-    /// A storage path fails on all hosts that read it, and at least two do.
+    /// A path probe fails on all hosts that run it, and at least two do.
     PathDead: GatewayDead;
     /// An instance is active on two hosts and is not migrating.
     InstanceTwice: InstanceTwice;
@@ -60,7 +60,7 @@ catalogue! {
     StorageLost: StorageLost;
     /// A host has lost its storage, and a storage service fails.
     StorageServiceLost: StorageLost;
-    /// A host has lost its storage, and a storage path cannot be read.
+    /// A host has lost its storage, and a path probe fails.
     StoragePathLost: StorageLost;
     /// A host neither reports nor replies to external probes, and is neither in maintenance nor rebooting.
     HostDead: HostDead;
@@ -80,9 +80,9 @@ catalogue! {
     GatewayLost: GatewayLost;
     /// A storage service fails for a host that still has its storage.
     ServiceLost: GatewayLost;
-    /// A storage path fails on a host that still has its storage.
+    /// A path probe fails on a host that still has its storage.
     PathLost: GatewayLost;
-    /// A gateway does not answer a host's pings, although a service or path responds.
+    /// A gateway does not answer a host's pings, although a service or path probe succeeds.
     PingFiltered: GatewayLost;
     /// A gateway answers a host's small pings, but not those of the full MTU.
     LargePacketsLost: GatewayLost;

@@ -78,11 +78,12 @@ pub struct RecoverArgs {
     #[arg(value_name = "ID", value_parser = parse_incident_id)]
     incident: u64,
 
-    /// Also if an evacuation has replaced a disk, or may have. The host then deletes the original
+    /// Recover the host even if an evacuation has replaced an instance's disk, or may have. The host then deletes the
+    /// original disk
     #[arg(long)]
     accept_disks: bool,
 
-    /// State that you have deleted the host's queue on Nova's broker, as the need `queued_request` asks
+    /// State that you have deleted the host's queue on Nova's broker, as the escalation `queued_request` asks
     #[arg(long)]
     queue_purged: bool,
 

@@ -73,8 +73,8 @@ pub struct SetupArgs {
     #[arg(long, conflicts_with = "rotate")]
     prune: bool,
 
-    /// Do not restrict the credential, for clouds whose services reject access rules. Later runs keep such a
-    /// credential; --rotate alone replaces it with a restricted one
+    /// Do not restrict the credential, for clouds whose services reject access rules. Later runs keep it unrestricted;
+    /// to restrict it again, use --rotate without this flag
     #[arg(long)]
     no_access_rules: bool,
 
