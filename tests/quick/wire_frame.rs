@@ -225,7 +225,7 @@ fn a_frame_that_expands_beyond_the_limit_is_refused() {
 
 #[test]
 fn documented_frame_matches_the_encoder_output() {
-    let page = include_str!("../../docs/reference/wire.md");
+    let page = include_str!("../../docs/development/wire.md");
     let (_, block) = page.split_once("<!-- frame -->\n```\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();
     let columns = block.lines().map(|line| line.split_once("  ").unwrap().0);

@@ -9,7 +9,7 @@
 //!
 //! A frame is self-contained, so a receiver needs no earlier frame. It is small because each reading lists only the
 //! fields that differ from the previous reading, and repeated strings are back-references. The layout holds the fields
-//! that stay the same from poll to poll, so a receiver can skip decoding a known layout. `docs/reference/wire.md`
+//! that stay the same from poll to poll, so a receiver can skip decoding a known layout. `docs/development/wire.md`
 //! specifies the format.
 //!
 //! Pure: no I/O and no clock.

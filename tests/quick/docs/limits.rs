@@ -71,7 +71,7 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("readings; decoded size of a compact frame", &["READINGS_MAX", "DECODED_BYTES_MAX"]),
     ("messages; size of an AMQP body", &["BODY_MESSAGES_MAX", "BODY_BYTES_MAX"]),
     ("values; nesting depth of a message", &["ENTRIES_MAX", "DEPTH_MAX"]),
-    ("[signed text](wire.md#signature) beyond four times the size of the keys and values", &["SIGNED_BYTES_MAX"]),
+    ("[signed text](../development/wire.md#signature) beyond four times the size of the keys and values", &["SIGNED_BYTES_MAX"]),
     ("characters per name; per `message_id`; bytes of metadata as JSON", &["MAX_TEXT", "MAX_MESSAGE_ID", "MAX_METADATA_BYTES"]),
     ("datagrams awaiting verification", &["UNREAD_MAX", "UNREAD_BYTES_MAX"]),
     ("messages in the write queue", &["WAITING_MAX", "WAITING_BYTES_MAX"]),

@@ -1,4 +1,4 @@
-//! Recomputes the worked example in docs/reference/wire.md, both from the documented rules and with the crate's code.
+//! Recomputes the worked example in docs/development/wire.md, both from the documented rules and with the crate's code.
 //! `BLESS=1` regenerates the blocks that derive from the example message.
 
 use std::fs;
@@ -17,7 +17,7 @@ const WIDTH: usize = 120;
 const ID: u128 = 0x296a_b270_cc64_4fb6_8593_870d_b226_cc89;
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/wire.md")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/development/wire.md")
 }
 
 fn page() -> String {
@@ -199,7 +199,7 @@ fn documented_example_matches_its_recomputed_values() {
         assert_eq!(
             &unwrapped(&page, name),
             expected,
-            "docs/reference/wire.md: {name}: run the test with BLESS=1"
+            "docs/development/wire.md: {name}: run the test with BLESS=1"
         );
     }
     if std::env::var_os("BLESS").is_some() {
