@@ -288,9 +288,11 @@ pub(crate) fn is_room_needed(turn: &Turn<'_>, incident: &Incident) -> bool {
     if !would_be_enabled || turn.case.nova.reserves > 0 {
         return false;
     }
+    // In a mass failure, each of a thousand incidents scans all others in every step. So the cheap test comes first,
+    // and a host is looked up by its name only if it passes.
     turn.other_incidents
         .values()
-        .any(|other| is_failed_neighbour(turn, other) && has_guests_without_room(turn, other))
+        .any(|other| has_guests_without_room(turn, other) && is_failed_neighbour(turn, other))
 }
 
 /// Whether the host of the `other` incident is unhealthy, and in the same cluster and cell as this one.
