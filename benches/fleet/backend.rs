@@ -43,7 +43,8 @@ impl Backend {
     pub(super) fn connection(&self, site: &Loopback) -> String {
         match self {
             Backend::Sqlite | Backend::Rabbitmq(_) => {
-                format!("sqlite:///{}", site.path("ha.sqlite").display())
+                fs::create_dir_all(site.database().parent().unwrap()).unwrap();
+                format!("sqlite:///{}", site.database().display())
             }
             Backend::Mariadb(server) => server.url(),
             Backend::Galera(cluster) => cluster.url(&[0, 1, 2]),
