@@ -110,6 +110,7 @@ impl Nova {
         instance.server.task_state = Some(REBUILDING.to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
         instance.server.evacuation_error = None;
+        instance.server.evacuation_log = None;
         self.add_migration(id, "evacuation", "accepted");
         let record_index = self.migrations.len() - 1;
         self.migrations[record_index]
@@ -524,6 +525,7 @@ impl Instance {
     fn fail_with(&mut self, error: &str) {
         self.set_error();
         self.server.evacuation_error = Some(error.to_owned());
+        self.server.evacuation_log = Some("the log of nova-compute".to_owned());
     }
 
     fn set_error(&mut self) {

@@ -136,6 +136,7 @@ impl Instance {
         let mut server = self.server.clone();
         server.evacuation_started_at = None;
         server.evacuation_error = None;
+        server.evacuation_log = None;
         server.is_stopped_by_user = None;
         server
     }

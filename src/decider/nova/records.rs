@@ -467,4 +467,18 @@ mod tests {
             assert_eq!(parse_server(&fields).unwrap().marks, expected, "{key}");
         }
     }
+
+    #[test]
+    fn an_actions_error_is_kept_apart_from_its_request_id() {
+        let event = json!({
+            "event": "compute_rebuild_instance",
+            "result": "Error",
+            "host": "n2",
+            "details": "Binding failed.",
+        });
+        let details = json!({"instanceAction": {"events": [event]}});
+        let error = parse_action_error(&details, "req-1", Some("an older fault"));
+        assert_eq!(error.message, "Binding failed");
+        assert_eq!(error.log, "req-1 in the log of nova-compute on n2");
+    }
 }
