@@ -85,10 +85,11 @@ fn describe_need(code: NeedCode, instances: &[&Instance], incident: &Incident) -
     message
 }
 
-/// The detail of a failed attempt names its migration and request. A need leaves those out, or each retry would
-/// change its message and notify the operator again.
+/// The detail of a failed attempt names its migration and request. A need leaves those out if a retry follows, or each
+/// retry would change its message and notify the operator again.
 fn cause_of(instance: &Instance) -> Option<&str> {
-    if matches!(instance.state, State::Failed | State::NoCapacity) {
+    let has_failed_for_now = instance.state == State::Failed && instance.awaits_retry;
+    if has_failed_for_now || instance.state == State::NoCapacity {
         instance.last_error.as_deref()
     } else if instance.detail.is_empty() {
         None

@@ -28,7 +28,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::placement::Room;
-use super::{connections, placement};
+use super::{connections, lost, placement};
 use crate::data::records::RETRIES_MAX;
 use crate::memory::targets::GuestStorage;
 use crate::survey::disks;
@@ -468,13 +468,18 @@ impl Instance {
         }
         // A retry must not launch a second guest. So no other host may report a copy, and the evacuation must either
         // have ended or have been given up by the decider, which then has reset the instance.
-        let has_copy = host_instances.copies(&server.id).next().is_some();
-        self.awaits_retry = (has_ended || self.was_reset) && !has_copy;
+        let copy = host_instances.copies(&server.id).next();
+        self.awaits_retry = (has_ended || self.was_reset) && copy.is_none();
         let detail = match &migration.destination {
             Some(host) if has_ended => format!("migration {id} to {host} failed"),
             None if has_ended => format!("migration {id} failed"),
             _ => format!("migration {id} is {status}, but the instance is in error"),
         };
+        if let Some(copy) = copy {
+            // Nova never removes the copy, so the remedy matters more than Nova's error.
+            let remedy = lost::describe_leftover_domain(copy);
+            return Change::with_detail(State::Failed, format!("{detail}, and {remedy}"));
+        }
         Change::with_detail(State::Failed, detail).with_error_of(server)
     }
 

@@ -251,7 +251,7 @@ fn active_copy<'a>(server: &'a Server, host_instances: HostInstances<'a>) -> Opt
 }
 
 /// Tells an operator how to remove a domain that a target has created, and that Nova will not remove.
-fn describe_leftover_domain(guest: &Guest) -> String {
+pub(super) fn describe_leftover_domain(guest: &Guest) -> String {
     let id = &guest.instance;
     format!(
         "{} has a {} domain of it; unless nova-compute there is still working on it, delete its Open vSwitch ports and run `virsh destroy {id}; virsh undefine --nvram {id}` there",

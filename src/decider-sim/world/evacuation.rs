@@ -393,6 +393,10 @@ impl Nova {
             machine.guests.insert(id, GuestState::Paused);
             return Progress::Lost;
         }
+        if instance.faults.has(InstanceFault::FailsAfterLaunch) {
+            machine.guests.insert(id, GuestState::Paused);
+            return Progress::Failed;
+        }
         if instance.faults.has(InstanceFault::Fails) || !instance.has_task(SPAWNING) {
             machine.guests.insert(id, GuestState::Running);
             return Progress::Failed;

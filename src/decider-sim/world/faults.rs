@@ -175,6 +175,9 @@ faults! {
         Fails = "migration-fails",
         /// The migration ends as `failed` before the target has changed anything.
         FailsEarly = "migration-fails-early",
+        /// The migration ends as `failed` because the target has lost its connection to libvirt, so the guest stays
+        /// paused there.
+        FailsAfterLaunch = "fails-after-launch",
         /// The evacuation fails after the ports were bound to the target.
         FailsAfterPorts = "fails-after-ports",
         /// The evacuation fails after the ports were bound, and leaves a reserved attachment, as when cinder-volume is
