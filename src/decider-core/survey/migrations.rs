@@ -242,11 +242,13 @@ impl<'a> HostInstances<'a> {
         })
     }
 
-    /// Whether one of [`Self::unfinished_moves`] has reached another host, which may have taken over the ports and
-    /// volumes.
+    /// Whether a move of any kind has been given a destination since the instance's last successful one. That host may
+    /// have taken over the ports and volumes, and the source of a resize disconnects the volumes itself.
     pub(crate) fn has_touched_another_host(self, server: &Server) -> bool {
-        let mut moves = self.unfinished_moves(&server.id);
-        moves.any(|migration| !migration.is_unclaimed() && migration.destination.is_some())
+        let last_success = self.last_success_of(&server.id);
+        self.migrations_of(&server.id)
+            .filter(|migration| migration.is_after(last_success))
+            .any(|migration| !migration.is_unclaimed() && migration.destination.is_some())
     }
 
     /// Returns the instance's last live migration, unless it or a later migration has succeeded.

@@ -211,6 +211,9 @@ faults! {
         LaunchFails = "launch-fails",
         /// A live migration fails and leaves the running instance in error.
         MigrationBreaks = "migration-breaks",
+        /// A cold migration disconnects the volumes when it begins rather than just before it ends, so that a failure
+        /// of its source leaves them disconnected.
+        DisconnectsEarly = "migration-disconnects-early",
         /// A queued migration is aborted, and Nova leaves its task state, as it did before Yoga.
         MigrationAborted = "migration-aborted",
         /// A listing by host omits the instance.

@@ -4,7 +4,7 @@
 //! scheduler chooses a target host, and the copy begins. After [`COPY_TIME`] the guest moves, unless a fault or the
 //! loss of a host has ended the migration before.
 
-use ha_decider_core::{Failure, GuestState, Migration};
+use ha_decider_core::{AttachmentState, Failure, GuestState, Migration};
 
 use super::faults::InstanceFault;
 use super::machine::Machine;
@@ -292,6 +292,8 @@ impl Nova {
             let machine = machines.get_mut(&target).unwrap();
             machine.guests.insert(id.clone(), GuestState::Paused);
             machine.incoming.insert(id.clone());
+        } else if self.has_fault(id, InstanceFault::DisconnectsEarly) {
+            self.instances.get_mut(id).unwrap().records.attachment = AttachmentState::Disconnected;
         }
         let stored_record = &mut self.migrations[job.record_index];
         stored_record.status = "running".to_owned();
