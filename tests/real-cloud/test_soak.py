@@ -135,6 +135,17 @@ class Person(unittest.TestCase):
             "rabbitmqctl delete_queue compute.n1", "rabbitmqctl delete_queue compute-alt.n1",
             "compute-ha recover 1 --queue-purged"])
 
+    def test_a_leftover_domain_is_removed_on_its_host(self):
+        failure = ("web: the evacuation failed; then run `compute-ha approve 1` (web: migration 1 to n2 failed, and n2 "
+                   "has a paused domain of it; unless nova-compute there is still working on it, delete its Open "
+                   "vSwitch ports and run `virsh destroy vm1; virsh undefine --nvram vm1` there)")
+        self.assertEqual(person.commands_in(failure), ["remove domain vm1 on n2"])
+
+    def test_a_disconnected_volume_is_refreshed_instead_of_approved(self):
+        need = ("web: not running as it should (web: its volume v1 is not attached to n1; stop it, and start it only "
+                "after `nova-manage volume_attachment refresh`); check the guest, then run `compute-ha approve 1`")
+        self.assertEqual(person.commands_in(need), ["refresh volume v1"])
+
     def test_only_a_delete_that_ceph_has_refused_is_repeated(self):
         def failed_with(message):
             return {"fault": {"message": message}, "OS-EXT-STS:task_state": None}

@@ -5,8 +5,8 @@ import time
 
 from .. import machines, product, services
 from ..api import Client, Json
-from ..layout import CONTROL_PLANE, Failed
-from . import damage
+from ..layout import CONTROL_PLANE, Failed, Lab
+from . import damage, runbook
 from .stage import Intervention, Stage
 
 # The decider retries every two minutes, so an earlier command would hide that it needs none.
@@ -16,9 +16,16 @@ PATIENCE_BY_NEED = {"queued_request": 30, "recovery_stalled": 60}
 RESTART = "restart nova-compute"
 COMMAND = re.compile(r"`((?:compute-ha (?:approve|confirm-off|recover)|rabbitmqctl) [^`]*)`")
 RABBITMQCTL = "/usr/lib/rabbitmq/bin/rabbitmqctl"
+LEFTOVER_DOMAIN = re.compile(r"(?P<host>\S+) has a \S+ domain of it;[^`]*`virsh destroy (?P<domain>[^\s;]+)")
+DISCONNECTED_VOLUME = re.compile(r"its volume (?P<volume>\S+) is not attached to [^`]*`nova-manage volume_attachment")
 
 
 def commands_in(message: str) -> list[str]:
+    # After either of these repairs, the decider continues without an approval.
+    if leftover := LEFTOVER_DOMAIN.search(message):
+        return [f"remove domain {leftover['domain']} on {leftover['host']}"]
+    if disconnected := DISCONNECTED_VOLUME.search(message):
+        return [f"refresh volume {disconnected['volume']}"]
     commands = COMMAND.findall(message)
     # "… and the same for `compute-alt.HOST`"
     further_queues = [f"rabbitmqctl delete_queue {queue}" for queue in re.findall(r"`(compute-alt\.\S+)`", message)]
@@ -34,18 +41,28 @@ def commands_for(stage: Stage, host: str, need: Json) -> list[str]:
     return commands_in(need["message"])
 
 
+def execute(lab: Lab, host: str, command: str) -> str:
+    """Returns the command's output. `host` is that of the incident."""
+    words = shlex.split(command)
+    match words:
+        case ["restart", service]:
+            services.send_signal(lab, host, service, "TERM")
+            return f"on {host}"
+        case ["remove", "domain", domain, "on", target]:
+            return runbook.remove_domain(lab, target, domain)
+        case ["refresh", "volume", volume]:
+            return runbook.refresh_attachments(lab, volume)
+        case ["rabbitmqctl", *arguments]:
+            words = [RABBITMQCTL, *arguments]
+        case ["compute-ha", "confirm-off", *_]:
+            machines.power_off(lab, host)
+    return machines.run_on(lab, CONTROL_PLANE, *words)
+
+
 def run_command(stage: Stage, host: str, command: str) -> bool:
     """Returns whether it has succeeded."""
-    if command == RESTART:
-        stage.timeline.add("person", f"{RESTART} on {host}")
-        services.send_signal(stage.lab, host, "nova-compute", "TERM")
-        return True
-    program, *arguments = shlex.split(command)
-    if arguments[0] == "confirm-off":
-        machines.power_off(stage.lab, host)
     try:
-        output = machines.run_on(stage.lab, CONTROL_PLANE, RABBITMQCTL if program == "rabbitmqctl" else program,
-                                 *arguments)
+        output = execute(stage.lab, host, command)
         has_succeeded = True
     except Failed as failure:
         output = str(failure).partition("\n")[2]
