@@ -10,7 +10,7 @@ from realcloud.layout import NODES, STORAGE, Lab
 from realcloud.soak import damage, person, plan, safety
 from realcloud.soak.stage import Disruption, SentRequest, Stage
 from realcloud.soak.timeline import Timeline
-from realcloud.soak.watch import Claim, NovaState, Server, Service
+from realcloud.soak.watch import Claim, Migration, NovaState, Server, Service
 
 PLANS = [plan.draw(seed, is_converged) for seed in range(500) for is_converged in (False, True)]
 WEB = {"id": "web", "OS-EXT-SRV-ATTR:instance_name": "instance-1"}
@@ -110,6 +110,16 @@ class Oracles(unittest.TestCase):
         self.assertFalse(self.is_blamed_on_openstack(Disruption("ctl-1", "rabbitmq", 10, 20), True))
         self.assertFalse(self.is_blamed_on_openstack(Disruption("ctl-1", "decider", 105, 120), True))
         self.assertFalse(self.is_blamed_on_openstack(Disruption("node-3", "power-loss", 105, 120), True))
+
+    def is_allocation_held_by(self, kind, status, source="node-1"):
+        self.watch.nova.migrations[1] = Migration("record", "web", kind, source, "node-2", status)
+        return damage.is_owner_moving(self.stage, "web", "node-1")
+
+    def test_only_an_owners_open_migration_from_the_host_explains_a_missing_allocation(self):
+        self.assertTrue(self.is_allocation_held_by("resize", "migrating"))
+        self.assertFalse(self.is_allocation_held_by("resize", "error"))
+        self.assertFalse(self.is_allocation_held_by("resize", "migrating", source="node-3"))
+        self.assertFalse(self.is_allocation_held_by("evacuation", "pre-migrating"))
 
     def test_openstack_is_never_blamed_for_a_guest_that_is_down_after_its_host_failed(self):
         power_loss = Disruption("node-1", "power-loss", 105, 120)

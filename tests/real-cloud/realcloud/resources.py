@@ -38,7 +38,7 @@ def attachment_problems(client: Client, server: Json) -> list[str]:
     return problems
 
 
-def allocation_problems(client: Client, server: Json) -> list[str]:
+def allocation_problems(client: Client, server: Json, is_migrating: bool) -> list[str]:
     providers = client.get("placement", "/resource_providers")["resource_providers"]
     names = {provider["uuid"]: provider["name"].partition(".")[0] for provider in providers}
     hosts = {names[provider] for provider in client.get("placement", f"/allocations/{server['id']}")["allocations"]}
@@ -51,10 +51,13 @@ def allocation_problems(client: Client, server: Json) -> list[str]:
             allowed.add(migration["source_compute"])
     problems = [f"it has a leftover allocation on {host}" for host in sorted(hosts - allowed)]
     # During a migration, the allocation on the source belongs to the migration's record.
-    if server[HOST] not in hosts and server["status"] not in ("MIGRATING", "RESIZE"):
+    if server[HOST] not in hosts and not is_migrating:
         problems.append(f"it has no allocation on {server[HOST]}")
     return problems
 
 
-def problems(client: Client, server: Json) -> list[str]:
-    return binding_problems(client, server) + attachment_problems(client, server) + allocation_problems(client, server)
+def problems(client: Client, server: Json, has_open_migration: bool = False) -> list[str]:
+    """`has_open_migration` is for one from the instance's host that its status no longer shows."""
+    is_migrating = has_open_migration or server["status"] in ("MIGRATING", "RESIZE")
+    return [*binding_problems(client, server), *attachment_problems(client, server),
+            *allocation_problems(client, server, is_migrating)]

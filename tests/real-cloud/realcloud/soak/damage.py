@@ -4,7 +4,7 @@ import time
 from dataclasses import dataclass, replace
 
 from .. import machines, pinger, product, resources, verify
-from ..api import Client, Json
+from ..api import HOST, Client, Json
 from ..faults import FAULTS
 from ..layout import CONTROL_PLANE, NODES, STORAGE, Lab
 from .stage import Stage
@@ -71,7 +71,9 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     if any(action["action"] == "delete" for action in actions):
         # Like downtime, this is not excused after a host's failure: without a fence, the returning host deletes it.
         return [damage(f"its owner has deleted it, but it is {server['status']}", is_downtime=True)]
-    found = [damage(problem) for problem in resources.problems(client, server)]
+    # Such a record holds the instance's allocation, which `migration_damage` reports.
+    has_open_migration = is_owner_moving(stage, server["id"], server[HOST])
+    found = [damage(problem) for problem in resources.problems(client, server, has_open_migration)]
     if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):
         state = damage(f"it is {server['OS-EXT-STS:vm_state']}, with the task {server['OS-EXT-STS:task_state']}")
         found.append(replace(state, is_owners_leftover=any(action["message"] for action in actions)))
@@ -87,6 +89,12 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
 def new_migrations(stage: Stage) -> dict[int, Migration]:
     return {number: migration for number, migration in stage.watch.nova.migrations.items()
             if number not in stage.watch.history[0].migrations}
+
+
+def is_owner_moving(stage: Stage, server: str, host: str) -> bool:
+    """Whether an owner's migration of this episode is still open, and the instance is still on its source."""
+    return any((migration.server, migration.source) == (server, host) and migration.kind != "evacuation"
+               and migration.status not in resources.CLOSED_MIGRATIONS for migration in new_migrations(stage).values())
 
 
 def migration_damage(stage: Stage, client: Client) -> list[Damage]:
