@@ -48,7 +48,7 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
             Forgetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
         };
         let summary = format!(
-            "{} states reported by it, {} reported by other hosts, {} delivery paths, {} polling rounds; \
+            "{} states reported by it, {} reported by other hosts, {} transports, {} polling rounds; \
              last seen {} ago. History is kept",
             forgotten.states,
             forgotten.states_of_others,
