@@ -15,7 +15,11 @@ fn filters_choose_addresses_and_keep_what_belongs_to_skipped_hosts() {
     assert_passes("test_filters");
 }
 
-#[test]
-fn plays_follow_the_inventory_and_deploy_in_batches() {
-    assert_passes("test_plays");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn plays_follow_the_inventory_and_deploy_in_batches() {
+        assert_passes("test_plays");
+    }
 }

@@ -1,8 +1,6 @@
 //! Publishing to and consuming from RabbitMQ.
 
 mod connection;
-mod consumer;
-mod notifier;
 mod spool;
 mod spool_releases;
 
@@ -14,6 +12,8 @@ mod slow {
     mod chaos;
     mod cluster;
     mod compatibility;
+    mod consumer;
+    mod notifier;
     mod nova_events;
     mod silence;
 }

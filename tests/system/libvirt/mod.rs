@@ -2,8 +2,6 @@
 
 mod discovery;
 mod disks;
-mod faults;
-mod hypervisor;
 mod instances;
 mod kolla;
 mod test_driver;
@@ -13,5 +11,7 @@ mod quick {
 }
 
 mod slow {
+    mod faults;
     mod frozen_storage;
+    mod hypervisor;
 }

@@ -12,12 +12,15 @@ mod history;
 mod instance_lists;
 mod mysql;
 mod mysql_variants;
-mod outages;
 mod postdated;
 mod quarantine;
 mod queries;
 mod retention;
 mod rounds;
 mod server_logs;
-mod shared_writers;
 mod silence;
+
+mod slow {
+    mod outages;
+    mod shared_writers;
+}

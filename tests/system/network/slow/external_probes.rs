@@ -388,7 +388,7 @@ fn wait_ms(ms: u64) {
 impl ProbeLab {
     fn start_shipped(&self, name: &str, namespace: &str, host: &str, more: &str) -> Process {
         let pipeline = self.path("shipped.yaml");
-        fs::write(&pipeline, include_str!("../../../pipeline_ha.yaml")).unwrap();
+        fs::write(&pipeline, include_str!("../../../../pipeline_ha.yaml")).unwrap();
         let state = self.path(if namespace == "ctl" { "state" } else { host });
         let config = self.path(&format!("{namespace}.conf"));
         let text = format!(
@@ -596,242 +596,237 @@ fn check_config_reports_invalid_hosts_and_resources() {
     );
 }
 
-mod slow {
-    use super::*;
+#[test]
+fn probing_300_hosts_detects_only_the_cut_ones() {
+    let lab = ProbeLab::new(300);
+    let (_collector, agent) = lab.start();
+    lab.wait_for_verdicts(6);
+    assert_eq!(lab.zeros(), BTreeSet::new(), "no host was cut");
 
-    #[test]
-    fn probing_300_hosts_detects_only_the_cut_ones() {
-        let lab = ProbeLab::new(300);
-        let (_collector, agent) = lab.start();
-        lab.wait_for_verdicts(6);
-        assert_eq!(lab.zeros(), BTreeSet::new(), "no host was cut");
-
-        // One host loses both networks, and another loses only storage.
-        let (dead, half) = (host(7), host(208));
-        for network in NETWORKS {
-            lab.cut(7, network, true);
-        }
-        lab.cut(208, "storage", true);
-        lab.wait_for_latest("host.connectivity", &dead, 0.0, 3);
-        lab.wait_for_latest(
-            "host_network.connectivity",
-            &format!("{half}/storage"),
-            0.0,
-            3,
-        );
-        lab.wait_for_latest(
-            "host_network.connectivity",
-            &format!("{half}/management"),
-            1.0,
-            1,
-        );
-        lab.wait_for_latest("host.connectivity", &half, 1.0, 1);
-        let expected = [
-            format!("host.connectivity {dead}"),
-            format!("host_network.connectivity {dead}/management"),
-            format!("host_network.connectivity {dead}/storage"),
-            format!("host_network.connectivity {half}/storage"),
-        ];
-        assert_eq!(lab.zeros(), expected.into(), "no other host is lost");
-        wait_for("the loss to be logged", || {
-            let log = agent.log();
-            (log.contains("unreachable on every network")
-                && log.contains(&format!("{half}/storage")))
+    // One host loses both networks, and another loses only storage.
+    let (dead, half) = (host(7), host(208));
+    for network in NETWORKS {
+        lab.cut(7, network, true);
+    }
+    lab.cut(208, "storage", true);
+    lab.wait_for_latest("host.connectivity", &dead, 0.0, 3);
+    lab.wait_for_latest(
+        "host_network.connectivity",
+        &format!("{half}/storage"),
+        0.0,
+        3,
+    );
+    lab.wait_for_latest(
+        "host_network.connectivity",
+        &format!("{half}/management"),
+        1.0,
+        1,
+    );
+    lab.wait_for_latest("host.connectivity", &half, 1.0, 1);
+    let expected = [
+        format!("host.connectivity {dead}"),
+        format!("host_network.connectivity {dead}/management"),
+        format!("host_network.connectivity {dead}/storage"),
+        format!("host_network.connectivity {half}/storage"),
+    ];
+    assert_eq!(lab.zeros(), expected.into(), "no other host is lost");
+    wait_for("the loss to be logged", || {
+        let log = agent.log();
+        (log.contains("unreachable on every network") && log.contains(&format!("{half}/storage")))
             .then_some(())
-        });
+    });
 
-        for network in NETWORKS {
-            lab.cut(7, network, false);
-        }
-        lab.wait_for_latest("host.connectivity", &dead, 1.0, 2);
+    for network in NETWORKS {
+        lab.cut(7, network, false);
     }
+    lab.wait_for_latest("host.connectivity", &dead, 1.0, 2);
+}
 
-    /// Injects a fault on the controller's side, first on one network and then on both, and checks that no host is
-    /// reported as lost. After recovery, a host that is really cut off must be detected.
-    fn assert_observer_fault_is_not_a_loss(
-        reason: i32,
-        fail: impl Fn(&ProbeLab, &str),
-        heal: impl Fn(&ProbeLab, &str),
-    ) {
-        let (lab, _collector, agent) = start_lab(12);
-        fail(&lab, "management");
-        lab.wait_for_failures("host_network/management", reason);
-        lab.wait_for_latest("host.connectivity", &host(3), 1.0, 2);
-        let known = lab.volumes(
-            "host_network.connectivity",
-            &format!("{}/management", host(3)),
-        );
-        fail(&lab, "storage");
-        lab.wait_for_failures("host_network/storage", reason);
-        lab.wait_for_failures("host_network/management", reason);
-        assert_eq!(lab.zeros(), BTreeSet::new(), "the fault is our own");
-        let still = lab.volumes(
-            "host_network.connectivity",
-            &format!("{}/management", host(3)),
-        );
-        assert_eq!(known.len(), still.len(), "no host is reported as up either");
+/// Injects a fault on the controller's side, first on one network and then on both, and checks that no host is
+/// reported as lost. After recovery, a host that is really cut off must be detected.
+fn assert_observer_fault_is_not_a_loss(
+    reason: i32,
+    fail: impl Fn(&ProbeLab, &str),
+    heal: impl Fn(&ProbeLab, &str),
+) {
+    let (lab, _collector, agent) = start_lab(12);
+    fail(&lab, "management");
+    lab.wait_for_failures("host_network/management", reason);
+    lab.wait_for_latest("host.connectivity", &host(3), 1.0, 2);
+    let known = lab.volumes(
+        "host_network.connectivity",
+        &format!("{}/management", host(3)),
+    );
+    fail(&lab, "storage");
+    lab.wait_for_failures("host_network/storage", reason);
+    lab.wait_for_failures("host_network/management", reason);
+    assert_eq!(lab.zeros(), BTreeSet::new(), "the fault is our own");
+    let still = lab.volumes(
+        "host_network.connectivity",
+        &format!("{}/management", host(3)),
+    );
+    assert_eq!(known.len(), still.len(), "no host is reported as up either");
 
-        for network in NETWORKS {
-            heal(&lab, network);
-        }
-        lab.wait_for_latest(
-            "host_network.connectivity",
-            &format!("{}/management", host(3)),
-            1.0,
-            2,
-        );
-        lab.wait_for_latest(
-            "host_network.connectivity",
-            &format!("{}/storage", host(3)),
-            1.0,
-            2,
-        );
-        wait_for("the recovery to be logged", || {
-            agent.log().contains("recovered").then_some(())
-        });
-        assert_eq!(lab.zeros(), BTreeSet::new());
-        for network in NETWORKS {
-            lab.cut(3, network, true);
-        }
-        lab.wait_for_latest("host.connectivity", &host(3), 0.0, 2);
-        let zeros = lab.zeros();
-        assert!(
-            zeros.iter().all(|zero| zero.contains(&host(3))),
-            "{zeros:?}"
-        );
+    for network in NETWORKS {
+        heal(&lab, network);
     }
-
-    #[test]
-    fn observer_link_down_marks_no_host_as_lost() {
-        assert_observer_fault_is_not_a_loss(
-            8,
-            |lab, network| {
-                lab.inside("ctl", &format!("ip link set {} down", interface(network)));
-            },
-            |lab, network| {
-                lab.inside("ctl", &format!("ip link set {} up", interface(network)));
-            },
-        );
+    lab.wait_for_latest(
+        "host_network.connectivity",
+        &format!("{}/management", host(3)),
+        1.0,
+        2,
+    );
+    lab.wait_for_latest(
+        "host_network.connectivity",
+        &format!("{}/storage", host(3)),
+        1.0,
+        2,
+    );
+    wait_for("the recovery to be logged", || {
+        agent.log().contains("recovered").then_some(())
+    });
+    assert_eq!(lab.zeros(), BTreeSet::new());
+    for network in NETWORKS {
+        lab.cut(3, network, true);
     }
+    lab.wait_for_latest("host.connectivity", &host(3), 0.0, 2);
+    let zeros = lab.zeros();
+    assert!(
+        zeros.iter().all(|zero| zero.contains(&host(3))),
+        "{zeros:?}"
+    );
+}
 
-    #[test]
-    fn observer_cable_pull_marks_no_host_as_lost() {
-        assert_observer_fault_is_not_a_loss(
-            24,
-            |lab, network| {
-                lab.inside("switch", &format!("ip link set {} down", port(network).0));
-            },
-            |lab, network| {
-                lab.inside("switch", &format!("ip link set {} up", port(network).0));
-            },
-        );
-    }
+#[test]
+fn observer_link_down_marks_no_host_as_lost() {
+    assert_observer_fault_is_not_a_loss(
+        8,
+        |lab, network| {
+            lab.inside("ctl", &format!("ip link set {} down", interface(network)));
+        },
+        |lab, network| {
+            lab.inside("ctl", &format!("ip link set {} up", interface(network)));
+        },
+    );
+}
 
-    #[test]
-    fn observer_switch_port_failure_marks_no_host_as_lost() {
-        assert_observer_fault_is_not_a_loss(
-            24,
-            |lab, network| {
-                lab.inside(
-                    "switch",
-                    &format!("ip link set {} nomaster", port(network).0),
-                );
-            },
-            |lab, network| {
-                let (port, bridge) = port(network);
-                lab.inside("switch", &format!("ip link set {port} master {bridge}"));
-            },
-        );
-    }
+#[test]
+fn observer_cable_pull_marks_no_host_as_lost() {
+    assert_observer_fault_is_not_a_loss(
+        24,
+        |lab, network| {
+            lab.inside("switch", &format!("ip link set {} down", port(network).0));
+        },
+        |lab, network| {
+            lab.inside("switch", &format!("ip link set {} up", port(network).0));
+        },
+    );
+}
 
-    #[test]
-    fn observer_firewall_marks_no_host_as_lost() {
-        let rule = |network: &str, verb: &str| {
-            if network == "management" {
-                format!("iptables {verb} OUTPUT -p icmp --icmp-type echo-request -j DROP")
-            } else {
-                format!("ip6tables {verb} OUTPUT -p ipv6-icmp --icmpv6-type echo-request -j DROP")
-            }
-        };
-        assert_observer_fault_is_not_a_loss(
-            2,
-            |lab, network| {
-                lab.inside("ctl", &rule(network, "-A"));
-            },
-            |lab, network| {
-                lab.inside("ctl", &rule(network, "-D"));
-            },
-        );
-    }
-
-    /// Interrupts both of the observer's networks at once. The outages begin and end in the middle of rounds, with at
-    /// most one outage per round.
-    #[test]
-    fn short_observer_outages_mark_no_host_as_lost() {
-        let (lab, _collector, _agent) = start_lab(60);
-        for (after_round_ms, outage_ms) in [
-            (0, 600),
-            (250, 300),
-            (250, 600),
-            (400, 250),
-            (500, 300),
-            (500, 450),
-            (650, 300),
-            (650, 500),
-            // The outages above are short enough for probe retries to hide them. This outage covers a whole round, so
-            // the observer must notice it.
-            (250, 2200),
-        ] {
-            let before = lab.rounds();
-            wait_for("the next round", || (lab.rounds() > before).then_some(()));
-            wait_ms(after_round_ms);
+#[test]
+fn observer_switch_port_failure_marks_no_host_as_lost() {
+    assert_observer_fault_is_not_a_loss(
+        24,
+        |lab, network| {
             lab.inside(
                 "switch",
-                "for p in ctl-bm ctl-bs; do ip link set $p nomaster; done",
+                &format!("ip link set {} nomaster", port(network).0),
             );
-            wait_ms(outage_ms);
-            lab.inside(
-                "switch",
-                "ip link set ctl-bm master bm; ip link set ctl-bs master bs",
-            );
-            let before = lab.rounds();
-            wait_for("it to be over", || {
-                (lab.rounds() > before + 1).then_some(())
-            });
-        }
-        assert_eq!(lab.zeros(), BTreeSet::new());
-        assert!(
-            lab.without_witness() > 0,
-            "no outage was noticed, so the test proves nothing"
-        );
-    }
+        },
+        |lab, network| {
+            let (port, bridge) = port(network);
+            lab.inside("switch", &format!("ip link set {port} master {bridge}"));
+        },
+    );
+}
 
-    #[test]
-    fn under_packet_loss_a_dead_host_stays_down_and_live_hosts_stay_up() {
-        let (lab, _collector, _agent) = start_lab(4);
-        for rule in ["INPUT -i", "OUTPUT -o"] {
-            for farm in ["farm1", "farm2"] {
-                let loss = "-m statistic --mode random --probability 0.3 -j DROP";
-                lab.inside(farm, &format!("iptables -A {rule} mg0 {loss}"));
-            }
+#[test]
+fn observer_firewall_marks_no_host_as_lost() {
+    let rule = |network: &str, verb: &str| {
+        if network == "management" {
+            format!("iptables {verb} OUTPUT -p icmp --icmp-type echo-request -j DROP")
+        } else {
+            format!("ip6tables {verb} OUTPUT -p ipv6-icmp --icmpv6-type echo-request -j DROP")
         }
-        // Host 2 is then reachable only over the lossy network.
-        lab.cut(2, "storage", true);
-        for network in NETWORKS {
-            lab.cut(3, network, true);
-        }
-        lab.wait_for_latest("host.connectivity", &host(3), 0.0, 8);
-        let undecided = "SELECT count(*) AS n FROM (SELECT s.timestamp AS at, sum(r.resource_id = 'compute-3') AS verdicts \
-             FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id \
-             WHERE m.name = 'host.connectivity' GROUP BY 1) WHERE verdicts = 0 AND at > (SELECT min(s.timestamp) \
-             FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'host.connectivity' AND s.volume = 0)";
-        assert_eq!(lab.number(undecided), 0, "rounds without its verdict");
-        let expected = [
-            "host.connectivity compute-3",
-            "host_network.connectivity compute-2/storage",
-            "host_network.connectivity compute-3/management",
-            "host_network.connectivity compute-3/storage",
-        ];
-        assert_eq!(lab.zeros(), expected.map(str::to_owned).into());
+    };
+    assert_observer_fault_is_not_a_loss(
+        2,
+        |lab, network| {
+            lab.inside("ctl", &rule(network, "-A"));
+        },
+        |lab, network| {
+            lab.inside("ctl", &rule(network, "-D"));
+        },
+    );
+}
+
+/// Interrupts both of the observer's networks at once. The outages begin and end in the middle of rounds, with at
+/// most one outage per round.
+#[test]
+fn short_observer_outages_mark_no_host_as_lost() {
+    let (lab, _collector, _agent) = start_lab(60);
+    for (after_round_ms, outage_ms) in [
+        (0, 600),
+        (250, 300),
+        (250, 600),
+        (400, 250),
+        (500, 300),
+        (500, 450),
+        (650, 300),
+        (650, 500),
+        // The outages above are short enough for probe retries to hide them. This outage covers a whole round, so
+        // the observer must notice it.
+        (250, 2200),
+    ] {
+        let before = lab.rounds();
+        wait_for("the next round", || (lab.rounds() > before).then_some(()));
+        wait_ms(after_round_ms);
+        lab.inside(
+            "switch",
+            "for p in ctl-bm ctl-bs; do ip link set $p nomaster; done",
+        );
+        wait_ms(outage_ms);
+        lab.inside(
+            "switch",
+            "ip link set ctl-bm master bm; ip link set ctl-bs master bs",
+        );
+        let before = lab.rounds();
+        wait_for("it to be over", || {
+            (lab.rounds() > before + 1).then_some(())
+        });
     }
+    assert_eq!(lab.zeros(), BTreeSet::new());
+    assert!(
+        lab.without_witness() > 0,
+        "no outage was noticed, so the test proves nothing"
+    );
+}
+
+#[test]
+fn under_packet_loss_a_dead_host_stays_down_and_live_hosts_stay_up() {
+    let (lab, _collector, _agent) = start_lab(4);
+    for rule in ["INPUT -i", "OUTPUT -o"] {
+        for farm in ["farm1", "farm2"] {
+            let loss = "-m statistic --mode random --probability 0.3 -j DROP";
+            lab.inside(farm, &format!("iptables -A {rule} mg0 {loss}"));
+        }
+    }
+    // Host 2 is then reachable only over the lossy network.
+    lab.cut(2, "storage", true);
+    for network in NETWORKS {
+        lab.cut(3, network, true);
+    }
+    lab.wait_for_latest("host.connectivity", &host(3), 0.0, 8);
+    let undecided = "SELECT count(*) AS n FROM (SELECT s.timestamp AS at, sum(r.resource_id = 'compute-3') AS verdicts \
+         FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id \
+         WHERE m.name = 'host.connectivity' GROUP BY 1) WHERE verdicts = 0 AND at > (SELECT min(s.timestamp) \
+         FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'host.connectivity' AND s.volume = 0)";
+    assert_eq!(lab.number(undecided), 0, "rounds without its verdict");
+    let expected = [
+        "host.connectivity compute-3",
+        "host_network.connectivity compute-2/storage",
+        "host_network.connectivity compute-3/management",
+        "host_network.connectivity compute-3/storage",
+    ];
+    assert_eq!(lab.zeros(), expected.map(str::to_owned).into());
 }

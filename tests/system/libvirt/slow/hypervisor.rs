@@ -373,24 +373,20 @@ fn a_socket_without_permission_is_refused() {
     assert!(node.virsh_unprivileged(&["list"]).status.success());
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    fn dropping_the_hypervisor_kills_its_twenty_guests() {
-        let node = Hypervisor::new();
-        for number in 1..=20 {
-            node.run(&Guest::idle(&format!("guest-{number}")));
-        }
-        let bulk = node.virsh(&["domstats", "--state"]);
-        assert_eq!(bulk.matches("state.state=1").count(), 20, "{bulk}");
-        let processes = node.processes();
-        assert!(processes.len() > 20, "{processes:?}");
-        let folder = node.folder.path().to_owned();
-        drop(node);
-        for pid in processes {
-            assert!(kill(pid, None).is_err(), "{pid} is still there");
-        }
-        assert!(!folder.exists());
+#[test]
+fn dropping_the_hypervisor_kills_its_twenty_guests() {
+    let node = Hypervisor::new();
+    for number in 1..=20 {
+        node.run(&Guest::idle(&format!("guest-{number}")));
     }
+    let bulk = node.virsh(&["domstats", "--state"]);
+    assert_eq!(bulk.matches("state.state=1").count(), 20, "{bulk}");
+    let processes = node.processes();
+    assert!(processes.len() > 20, "{processes:?}");
+    let folder = node.folder.path().to_owned();
+    drop(node);
+    for pid in processes {
+        assert!(kill(pid, None).is_err(), "{pid} is still there");
+    }
+    assert!(!folder.exists());
 }

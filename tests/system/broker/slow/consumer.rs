@@ -81,7 +81,7 @@ fn bodies(observer: &str, count: u64, size: usize) -> Vec<Vec<u8>> {
 /// a message that the collector refuses.
 fn goldens() -> (Vec<Vec<u8>>, BTreeSet<String>) {
     let (mut all, mut bad) = (Vec::new(), BTreeSet::new());
-    for line in include_str!("../../fixtures/amqp.jsonl").lines() {
+    for line in include_str!("../../../fixtures/amqp.jsonl").lines() {
         let case: serde_json::Value = serde_json::from_str(line).unwrap();
         let name = case["name"].as_str().unwrap();
         let has_our_secret = case["secret"] == SECRET;
@@ -411,7 +411,7 @@ fn nova_notifications_become_events_and_still_reach_other_listeners() {
     let garbage = [b"\xff\0".to_vec(), b"{}".to_vec(), vec![b'['; 100_000]];
     client.publish_at("nova", "notifications.error", &garbage);
     let mut info = 0;
-    for line in include_str!("../../fixtures/nova-notifications.jsonl").lines() {
+    for line in include_str!("../../../fixtures/nova-notifications.jsonl").lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         let [key, body] = ["key", "body"].map(|name| line[name].as_str().unwrap());
         info += u64::from(key == ceilometers);
@@ -463,108 +463,105 @@ fn nova_notifications_become_events_and_still_reach_other_listeners() {
     );
 }
 
-mod slow {
-    use super::*;
+/// Whether `/readyz` reports the topic as not consumed, with this text.
+fn is_unready(site: &Loopback, expected: &str) -> bool {
+    let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
+    code == 503
+        && text.contains(&format!("topic {TOPIC} has not been consumed"))
+        && text.contains(expected)
+}
 
-    /// Whether `/readyz` reports the topic as not consumed, with this text.
-    fn is_unready(site: &Loopback, expected: &str) -> bool {
-        let (code, text) = site.get(Daemon::Collector, "/readyz").expect("an answer");
-        code == 503
-            && text.contains(&format!("topic {TOPIC} has not been consumed"))
-            && text.contains(expected)
-    }
+/// Sends a reading over UDP, bypassing the broker, and waits until it is stored.
+fn store_by_udp(site: &Loopback, seq: u64) {
+    site.store_one(&reading("node-udp", seq));
+}
 
-    /// Sends a reading over UDP, bypassing the broker, and waits until it is stored.
-    fn store_by_udp(site: &Loopback, seq: u64) {
-        site.store_one(&reading("node-udp", seq));
-    }
+#[test]
+fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
+    let (mut server, site) = (Server::start(), Loopback::new());
+    server.stop();
+    let running = collector(&site, &server, "");
+    store_by_udp(&site, 1);
+    let name = format!(
+        "failed to connect to RabbitMQ at 127.0.0.1:{}",
+        server.port()
+    );
+    wait_for("the outage to be reported", || {
+        is_unready(&site, &name).then_some(())
+    });
+    let warning = "cannot consume from RabbitMQ";
+    running.wait_for_log(warning);
+    assert_eq!(
+        running.log().matches(warning).count(),
+        1,
+        "the outage is logged once"
+    );
 
-    #[test]
-    fn broker_outages_do_not_affect_udp_and_the_consumer_reconnects() {
-        let (mut server, site) = (Server::start(), Loopback::new());
-        server.stop();
-        let running = collector(&site, &server, "");
-        store_by_udp(&site, 1);
-        let name = format!(
-            "failed to connect to RabbitMQ at 127.0.0.1:{}",
-            server.port()
-        );
-        wait_for("the outage to be reported", || {
-            is_unready(&site, &name).then_some(())
-        });
-        let warning = "cannot consume from RabbitMQ";
-        running.wait_for_log(warning);
-        assert_eq!(
-            running.log().matches(warning).count(),
-            1,
-            "the outage is logged once"
-        );
-
-        let mut udp = 1;
-        let mut published = 0;
-        let mut assert_recovers = |server: &Server| {
-            wait_until_consuming(&site);
-            let client = Client::of(server);
-            published += 1;
-            client.publish(&[body(&[reading("node-amqp", published)])]);
-            site.wait_for_samples("node-amqp", published);
-            udp += 1;
-            store_by_udp(&site, udp);
-        };
-        server.start_again();
-        assert_recovers(&server);
-        server.kill();
-        wait_until_not_consuming(&site);
-        server.start_again();
-        assert_recovers(&server);
-        server.stop_app();
-        wait_until_not_consuming(&site);
-        server.start_app();
-        assert_recovers(&server);
-        server.close_connections();
-        assert_recovers(&server);
-        assert!(
-            running.log().matches(warning).count() <= 4,
-            "{}",
-            running.log()
-        );
-        assert!(running.terminate().success());
-    }
-
-    #[test]
-    fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
-        let (server, site) = (Server::start(), Loopback::new());
-        let running = collector(&site, &server, "");
+    let mut udp = 1;
+    let mut published = 0;
+    let mut assert_recovers = |server: &Server| {
         wait_until_consuming(&site);
-        server.signal(Signal::SIGSTOP);
-        store_by_udp(&site, 1);
-        wait_until_not_consuming(&site);
-        store_by_udp(&site, 2);
-        server.signal(Signal::SIGCONT);
-        wait_until_consuming(&site);
-        server.signal(Signal::SIGSTOP);
-        assert!(running.terminate().success());
-        server.signal(Signal::SIGCONT);
-    }
+        let client = Client::of(server);
+        published += 1;
+        client.publish(&[body(&[reading("node-amqp", published)])]);
+        site.wait_for_samples("node-amqp", published);
+        udp += 1;
+        store_by_udp(&site, udp);
+    };
+    server.start_again();
+    assert_recovers(&server);
+    server.kill();
+    wait_until_not_consuming(&site);
+    server.start_again();
+    assert_recovers(&server);
+    server.stop_app();
+    wait_until_not_consuming(&site);
+    server.start_app();
+    assert_recovers(&server);
+    server.close_connections();
+    assert_recovers(&server);
+    assert!(
+        running.log().matches(warning).count() <= 4,
+        "{}",
+        running.log()
+    );
+    assert!(running.terminate().success());
+}
 
-    #[test]
-    fn history_backlog_does_not_delay_the_current_state() {
-        const BACKLOG: u64 = 12_000;
-        let (server, site) = (Server::start(), Loopback::new());
-        let client = Client::of(&server);
-        let _collector = collector(&site, &server, "");
-        wait_until_consuming(&site);
-        let lock = Lock::hold(&site.database());
-        client.publish(&bodies("node-old", BACKLOG, 50));
-        client.publish(&[body(&[reading("node-now", 1)])]);
-        lock.release();
-        let both = "SELECT (SELECT count(*) FROM sample) AS samples FROM ha_state WHERE observer = 'node-now'";
-        let stored = wait_for("the current state", || {
-            query(&site.database(), both).first()?["samples"].as_u64()
-        });
-        assert!(stored < BACKLOG, "the backlog was done before");
-        wait_until_acknowledged(&server);
-        wait_until_stored(&site, BACKLOG + 1);
-        site.assert_no_duplicate_samples();
-    }
+#[test]
+fn hung_broker_is_detected_and_blocks_neither_udp_nor_shutdown() {
+    let (server, site) = (Server::start(), Loopback::new());
+    let running = collector(&site, &server, "");
+    wait_until_consuming(&site);
+    server.signal(Signal::SIGSTOP);
+    store_by_udp(&site, 1);
+    wait_until_not_consuming(&site);
+    store_by_udp(&site, 2);
+    server.signal(Signal::SIGCONT);
+    wait_until_consuming(&site);
+    server.signal(Signal::SIGSTOP);
+    assert!(running.terminate().success());
+    server.signal(Signal::SIGCONT);
+}
+
+#[test]
+fn history_backlog_does_not_delay_the_current_state() {
+    const BACKLOG: u64 = 12_000;
+    let (server, site) = (Server::start(), Loopback::new());
+    let client = Client::of(&server);
+    let _collector = collector(&site, &server, "");
+    wait_until_consuming(&site);
+    let lock = Lock::hold(&site.database());
+    client.publish(&bodies("node-old", BACKLOG, 50));
+    client.publish(&[body(&[reading("node-now", 1)])]);
+    lock.release();
+    let both =
+        "SELECT (SELECT count(*) FROM sample) AS samples FROM ha_state WHERE observer = 'node-now'";
+    let stored = wait_for("the current state", || {
+        query(&site.database(), both).first()?["samples"].as_u64()
+    });
+    assert!(stored < BACKLOG, "the backlog was done before");
+    wait_until_acknowledged(&server);
+    wait_until_stored(&site, BACKLOG + 1);
+    site.assert_no_duplicate_samples();
 }

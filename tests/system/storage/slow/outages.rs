@@ -518,65 +518,61 @@ mod mariadb {
         }
     }
 
-    mod slow {
-        use super::*;
+    #[test]
+    fn a_full_disk_loses_no_readings() {
+        let site = Loopback::new();
+        let _disk = Disk::of(256 << 20, &site.path("disk"));
+        let server = Server::start_in(&site.path("disk"), &[]);
+        let _collector = collector(&site, &server);
+        let server = std::cell::RefCell::new(server);
+        let number = |sql: &str| server.borrow().number(sql);
+        let mut feed = Feed::new(&site, &number);
+        feed.send(500);
+        feed.assert_all_stored();
+        let ballast = site.path("disk/ballast");
+        fill(&ballast);
+        // InnoDB first uses up the free space within its files.
+        feed.send(15_000);
+        wait_for_failures(&site);
+        feed.send(1_000);
+        fs::remove_file(&ballast).unwrap();
+        // InnoDB aborts if it cannot even log a rollback.
+        server.borrow_mut().start_if_it_ended();
+        feed.assert_all_stored();
+    }
 
-        #[test]
-        fn a_full_disk_loses_no_readings() {
-            let site = Loopback::new();
-            let _disk = Disk::of(256 << 20, &site.path("disk"));
-            let server = Server::start_in(&site.path("disk"), &[]);
-            let _collector = collector(&site, &server);
-            let server = std::cell::RefCell::new(server);
-            let number = |sql: &str| server.borrow().number(sql);
-            let mut feed = Feed::new(&site, &number);
-            feed.send(500);
-            feed.assert_all_stored();
-            let ballast = site.path("disk/ballast");
-            fill(&ballast);
-            // InnoDB first uses up the free space within its files.
-            feed.send(15_000);
-            wait_for_failures(&site);
-            feed.send(1_000);
-            fs::remove_file(&ballast).unwrap();
-            // InnoDB aborts if it cannot even log a rollback.
-            server.borrow_mut().start_if_it_ended();
-            feed.assert_all_stored();
+    #[test]
+    fn a_long_stall_bounds_memory_and_drops_only_history() {
+        let running = Running::new(Server::start());
+        let number = |sql: &str| running.server.number(sql);
+        let mut feed = Feed::new(&running.site, &number);
+        feed.send(500);
+        feed.assert_all_stored();
+        running.server.signal(Signal::SIGSTOP);
+        let since = clock::now();
+        // Overflow the queue and keep sending: the collector must still receive every datagram.
+        feed.send(30_000);
+        while clock::now() < since + Duration::from_secs(30) {
+            feed.send(50);
         }
-
-        #[test]
-        fn a_long_stall_bounds_memory_and_drops_only_history() {
-            let running = Running::new(Server::start());
-            let number = |sql: &str| running.server.number(sql);
-            let mut feed = Feed::new(&running.site, &number);
-            feed.send(500);
-            feed.assert_all_stored();
-            running.server.signal(Signal::SIGSTOP);
-            let since = clock::now();
-            // Overflow the queue and keep sending: the collector must still receive every datagram.
-            feed.send(30_000);
-            while clock::now() < since + Duration::from_secs(30) {
-                feed.send(50);
+        let resident = running.resident_kb();
+        assert!(resident < RESIDENT_LIMIT_KB, "{resident} kB");
+        running.server.signal(Signal::SIGCONT);
+        let newest = feed.newest();
+        let states = "SELECT sum(seq) FROM ha_present WHERE meter = 'storage_connectivity'";
+        wait_until("the newest states", || match number(states) {
+            sum if sum == newest => Ok(()),
+            sum => Err(format!("{sum} of {newest}")),
+        });
+        wait_until("all but what was dropped", || {
+            let (stored, dropped) = (number("SELECT count(*) FROM sample"), feed.dropped());
+            if stored + dropped == feed.readings && dropped > 0 {
+                Ok(())
+            } else {
+                Err(format!("{stored} + {dropped} of {}", feed.readings))
             }
-            let resident = running.resident_kb();
-            assert!(resident < RESIDENT_LIMIT_KB, "{resident} kB");
-            running.server.signal(Signal::SIGCONT);
-            let newest = feed.newest();
-            let states = "SELECT sum(seq) FROM ha_present WHERE meter = 'storage_connectivity'";
-            wait_until("the newest states", || match number(states) {
-                sum if sum == newest => Ok(()),
-                sum => Err(format!("{sum} of {newest}")),
-            });
-            wait_until("all but what was dropped", || {
-                let (stored, dropped) = (number("SELECT count(*) FROM sample"), feed.dropped());
-                if stored + dropped == feed.readings && dropped > 0 {
-                    Ok(())
-                } else {
-                    Err(format!("{stored} + {dropped} of {}", feed.readings))
-                }
-            });
-            let doubles = "SELECT count(*) - count(DISTINCT message_id) FROM sample";
-            assert_eq!(number(doubles), 0, "stored twice");
-        }
+        });
+        let doubles = "SELECT count(*) - count(DISTINCT message_id) FROM sample";
+        assert_eq!(number(doubles), 0, "stored twice");
     }
 }

@@ -163,7 +163,7 @@ fn hex(bytes: &[u8]) -> String {
 /// recorded message body.
 fn golden_frames() -> (BTreeMap<String, String>, Json) {
     let (mut frames, mut body) = (BTreeMap::new(), Json::Null);
-    for line in include_str!("../../fixtures/amqp-frames-current.jsonl").lines() {
+    for line in include_str!("../../../fixtures/amqp-frames-current.jsonl").lines() {
         let frame: Json = serde_json::from_str(line).unwrap();
         if let Some(raw) = frame["raw"].as_str() {
             let name = frame["method"].as_str().unwrap_or("header").to_owned();
@@ -531,181 +531,176 @@ fn reload_adds_changes_and_removes_a_notifier_publisher() {
     assert!(agent.terminate().success());
 }
 
-mod slow {
-    use super::*;
+// --- delivery during broker failures
 
-    // --- delivery during broker failures
-
-    #[test]
-    fn fresh_readings_precede_the_backlog_when_the_broker_starts_late() {
-        let mut server = Server::start();
-        server.stop();
-        let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
-        let old = publishing.push(5);
-        publishing.wait("stale rounds to reach the backlog", |events| {
-            events.backlog == 5
-        });
-        // Keep pushing while the broker starts, so that a fresh round is queued whenever the publisher connects.
-        let last = std::thread::scope(|scope| {
-            scope.spawn(|| server.start_again());
-            wait_within(START_LIMIT, "a connection", || {
-                let last = publishing.push(1);
-                let events = publishing.events_so_far();
-                match events.confirmed {
-                    0 => Err(format!("{events:?}")),
-                    _ => Ok(last),
-                }
-            })
-        });
-        publishing.wait("all to be sent", |events| {
-            events.backlog == 0 && events.confirmed >= 6
-        });
-        let (events, _) = publishing.end();
-        let all = consume(&server.url());
-        assert_eq!(assert_complete(&all, last), 0, "{events:?}");
-        let (live, backlog) = (seqs(&all, true), seqs(&all, false));
-        assert!(
-            all[0].is_live && is_sorted(&live) && is_sorted(&backlog),
-            "{all:?}"
-        );
-        assert!(
-            backlog.starts_with(&(1..=old).collect::<Vec<_>>()),
-            "{backlog:?}"
-        );
-        assert_eq!((events.lost, events.members.len()), (0, 1));
-        assert!(!events.disconnected.is_empty());
-    }
-
-    #[test]
-    fn hung_broker_times_out_and_receives_all_readings_on_recovery() {
-        let server = Server::start();
-        let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
-        publishing.push(1);
-        publishing.wait("a connection", |events| events.confirmed == 1);
-        let threads = threads();
-        server.signal(Signal::SIGSTOP);
-        publishing.push(3);
-        let events = publishing.wait("the disconnection to be reported", |events| {
-            !events.disconnected.is_empty()
-        });
-        assert!(
-            events.disconnected[0].contains("sent no publisher confirm for 5 s"),
-            "{events:?}"
-        );
-        assert_eq!(events.undelivered[&Undeliverable::Late], 3);
-        // The stopped broker's kernel still accepts TCP connections, but they get no reply.
-        publishing.wait("three attempts", |events| events.disconnected.len() >= 3);
-        let left = threads_left(threads);
-        let last = publishing.push(2);
-        server.signal(Signal::SIGCONT);
-        publishing.wait("all to be sent", |events| {
-            events.backlog == 0 && events.confirmed >= 6
-        });
-        let (events, _) = publishing.end();
-        assert_complete(&consume(&server.url()), last);
-        assert_eq!(events.lost, 0, "{events:?}");
-        // One extra thread may belong to the current connection attempt.
-        assert!(left <= 1, "{left} threads more than with a connection");
-    }
-
-    /// The number of threads in this process, including those of any other tests that share it.
-    fn threads() -> usize {
-        fs::read_dir("/proc/self/task").unwrap().count()
-    }
-
-    fn threads_left(before: usize) -> usize {
-        threads().saturating_sub(before)
-    }
-
-    #[test]
-    fn drop_retry_and_queue_policies_apply_during_a_broker_outage() {
-        let mut server = Server::start();
-        server.stop();
-        let url = server.url();
-        let start = |policy| Publishing::start(&url, "", policy);
-        let mut dropping = start(DeliveryPolicy::Drop);
-        let mut retrying = start(DeliveryPolicy::Retry(3));
-        let mut queueing = start(DeliveryPolicy::Queue(3));
-        for publishing in [&mut dropping, &mut retrying, &mut queueing] {
-            publishing.push(5);
-        }
-        let events = dropping.wait("all to be lost", |events| events.lost == 5);
-        assert_eq!(
-            events.undelivered,
-            BTreeMap::from([(Undeliverable::Late, 5)])
-        );
-        let events = queueing.wait("the oldest to make room", |events| events.lost == 2);
-        assert_eq!(events.backlog, 3);
-        let waited = retrying.wait("rounds that wait", |events| {
-            events.backlog == 5 || events.lost == 5
-        });
-        let events = retrying.wait("three attempts more", |events| {
-            events.lost == 5 && events.backlog == 0
-        });
-        assert_eq!(waited.lost, 0);
-        assert!(
-            events.disconnected.len() >= waited.disconnected.len() + 2,
-            "{waited:?} {events:?}"
-        );
-        server.start_again();
-        queueing.wait("the rest to be sent", |events| events.confirmed == 3);
-        let all = consume(&url);
-        assert_eq!(
-            (seqs(&all, false), seqs(&all, true)),
-            (vec![3, 4, 5], vec![])
-        );
-        for publishing in [dropping, retrying, queueing] {
-            publishing.end();
-        }
-    }
-
-    // --- in the agent
-
-    fn heartbeats(site: &Loopback) -> u64 {
-        site.number("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat'")
-    }
-
-    #[test]
-    fn hung_broker_is_logged_and_does_not_delay_polling_udp_or_shutdown() {
-        let (site, server) = (Loopback::new(), Server::start());
-        let _collector = site.collector();
-        let config = agent_files(&site, &server, &[&site.url(), "notifier://?policy=queue"]);
-        let agent = start_agent(&site, &config);
-        wait_until("readings over both transports", || {
-            match server.queue_length(QUEUE) {
-                Some(1..) if heartbeats(&site) > 0 => Ok(()),
-                other => Err(format!("{other:?}")),
+#[test]
+fn fresh_readings_precede_the_backlog_when_the_broker_starts_late() {
+    let mut server = Server::start();
+    server.stop();
+    let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
+    let old = publishing.push(5);
+    publishing.wait("stale rounds to reach the backlog", |events| {
+        events.backlog == 5
+    });
+    // Keep pushing while the broker starts, so that a fresh round is queued whenever the publisher connects.
+    let last = std::thread::scope(|scope| {
+        scope.spawn(|| server.start_again());
+        wait_within(START_LIMIT, "a connection", || {
+            let last = publishing.push(1);
+            let events = publishing.events_so_far();
+            match events.confirmed {
+                0 => Err(format!("{events:?}")),
+                _ => Ok(last),
             }
-        });
-        server.signal(Signal::SIGSTOP);
-        let (before, since) = (heartbeats(&site), clock::now());
-        site.wait_for_unready(Daemon::Agent, "has no connection to the message broker");
-        let rounds = u64::try_from(since.elapsed().as_millis() / 500).unwrap();
-        wait_until("UDP to go on", || {
-            let received = heartbeats(&site) - before;
-            (received + 2 >= rounds)
-                .then_some(())
-                .ok_or(format!("{received} of {rounds}"))
-        });
-        for pollster in ["storage_connectivity", "heartbeat"] {
-            let series =
-                format!("rounds_missed_total{{pollster=\"{pollster}\",source=\"ha_source\"}}");
-            assert_eq!(site.metric(Daemon::Agent, &series), 0);
-        }
-        let of_path =
-            |name: &str| site.metric(Daemon::Agent, &format!("{name}{{publisher=\"{PATH}\"}}"));
-        assert_eq!(of_path("publisher_connected"), 0);
-        assert!(of_path("publisher_backlog_rounds") > 0);
-        agent.wait_for_log("lost the connection to RabbitMQ");
-        let warnings = agent
-            .log()
-            .matches("lost the connection to RabbitMQ")
-            .count();
-        assert_eq!(warnings, 1, "{}", agent.log());
-        let begin = since.elapsed();
-        assert!(agent.terminate().success());
-        let took = since.elapsed() - begin;
-        assert!(took < Duration::from_secs(8), "{took:?}");
-        server.signal(Signal::SIGCONT);
+        })
+    });
+    publishing.wait("all to be sent", |events| {
+        events.backlog == 0 && events.confirmed >= 6
+    });
+    let (events, _) = publishing.end();
+    let all = consume(&server.url());
+    assert_eq!(assert_complete(&all, last), 0, "{events:?}");
+    let (live, backlog) = (seqs(&all, true), seqs(&all, false));
+    assert!(
+        all[0].is_live && is_sorted(&live) && is_sorted(&backlog),
+        "{all:?}"
+    );
+    assert!(
+        backlog.starts_with(&(1..=old).collect::<Vec<_>>()),
+        "{backlog:?}"
+    );
+    assert_eq!((events.lost, events.members.len()), (0, 1));
+    assert!(!events.disconnected.is_empty());
+}
+
+#[test]
+fn hung_broker_times_out_and_receives_all_readings_on_recovery() {
+    let server = Server::start();
+    let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
+    publishing.push(1);
+    publishing.wait("a connection", |events| events.confirmed == 1);
+    let threads = threads();
+    server.signal(Signal::SIGSTOP);
+    publishing.push(3);
+    let events = publishing.wait("the disconnection to be reported", |events| {
+        !events.disconnected.is_empty()
+    });
+    assert!(
+        events.disconnected[0].contains("sent no publisher confirm for 5 s"),
+        "{events:?}"
+    );
+    assert_eq!(events.undelivered[&Undeliverable::Late], 3);
+    // The stopped broker's kernel still accepts TCP connections, but they get no reply.
+    publishing.wait("three attempts", |events| events.disconnected.len() >= 3);
+    let left = threads_left(threads);
+    let last = publishing.push(2);
+    server.signal(Signal::SIGCONT);
+    publishing.wait("all to be sent", |events| {
+        events.backlog == 0 && events.confirmed >= 6
+    });
+    let (events, _) = publishing.end();
+    assert_complete(&consume(&server.url()), last);
+    assert_eq!(events.lost, 0, "{events:?}");
+    // One extra thread may belong to the current connection attempt.
+    assert!(left <= 1, "{left} threads more than with a connection");
+}
+
+/// The number of threads in this process, including those of any other tests that share it.
+fn threads() -> usize {
+    fs::read_dir("/proc/self/task").unwrap().count()
+}
+
+fn threads_left(before: usize) -> usize {
+    threads().saturating_sub(before)
+}
+
+#[test]
+fn drop_retry_and_queue_policies_apply_during_a_broker_outage() {
+    let mut server = Server::start();
+    server.stop();
+    let url = server.url();
+    let start = |policy| Publishing::start(&url, "", policy);
+    let mut dropping = start(DeliveryPolicy::Drop);
+    let mut retrying = start(DeliveryPolicy::Retry(3));
+    let mut queueing = start(DeliveryPolicy::Queue(3));
+    for publishing in [&mut dropping, &mut retrying, &mut queueing] {
+        publishing.push(5);
     }
+    let events = dropping.wait("all to be lost", |events| events.lost == 5);
+    assert_eq!(
+        events.undelivered,
+        BTreeMap::from([(Undeliverable::Late, 5)])
+    );
+    let events = queueing.wait("the oldest to make room", |events| events.lost == 2);
+    assert_eq!(events.backlog, 3);
+    let waited = retrying.wait("rounds that wait", |events| {
+        events.backlog == 5 || events.lost == 5
+    });
+    let events = retrying.wait("three attempts more", |events| {
+        events.lost == 5 && events.backlog == 0
+    });
+    assert_eq!(waited.lost, 0);
+    assert!(
+        events.disconnected.len() >= waited.disconnected.len() + 2,
+        "{waited:?} {events:?}"
+    );
+    server.start_again();
+    queueing.wait("the rest to be sent", |events| events.confirmed == 3);
+    let all = consume(&url);
+    assert_eq!(
+        (seqs(&all, false), seqs(&all, true)),
+        (vec![3, 4, 5], vec![])
+    );
+    for publishing in [dropping, retrying, queueing] {
+        publishing.end();
+    }
+}
+
+// --- in the agent
+
+fn heartbeats(site: &Loopback) -> u64 {
+    site.number("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'compute.heartbeat'")
+}
+
+#[test]
+fn hung_broker_is_logged_and_does_not_delay_polling_udp_or_shutdown() {
+    let (site, server) = (Loopback::new(), Server::start());
+    let _collector = site.collector();
+    let config = agent_files(&site, &server, &[&site.url(), "notifier://?policy=queue"]);
+    let agent = start_agent(&site, &config);
+    wait_until("readings over both transports", || {
+        match server.queue_length(QUEUE) {
+            Some(1..) if heartbeats(&site) > 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    server.signal(Signal::SIGSTOP);
+    let (before, since) = (heartbeats(&site), clock::now());
+    site.wait_for_unready(Daemon::Agent, "has no connection to the message broker");
+    let rounds = u64::try_from(since.elapsed().as_millis() / 500).unwrap();
+    wait_until("UDP to go on", || {
+        let received = heartbeats(&site) - before;
+        (received + 2 >= rounds)
+            .then_some(())
+            .ok_or(format!("{received} of {rounds}"))
+    });
+    for pollster in ["storage_connectivity", "heartbeat"] {
+        let series = format!("rounds_missed_total{{pollster=\"{pollster}\",source=\"ha_source\"}}");
+        assert_eq!(site.metric(Daemon::Agent, &series), 0);
+    }
+    let of_path =
+        |name: &str| site.metric(Daemon::Agent, &format!("{name}{{publisher=\"{PATH}\"}}"));
+    assert_eq!(of_path("publisher_connected"), 0);
+    assert!(of_path("publisher_backlog_rounds") > 0);
+    agent.wait_for_log("lost the connection to RabbitMQ");
+    let warnings = agent
+        .log()
+        .matches("lost the connection to RabbitMQ")
+        .count();
+    assert_eq!(warnings, 1, "{}", agent.log());
+    let begin = since.elapsed();
+    assert!(agent.terminate().success());
+    let took = since.elapsed() - begin;
+    assert!(took < Duration::from_secs(8), "{took:?}");
+    server.signal(Signal::SIGCONT);
 }

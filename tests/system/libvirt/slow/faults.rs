@@ -361,145 +361,141 @@ fn statistics_match_virsh_domstats() {
     assert_eq!(node.state("memory.usage", &guest.uuid), None);
 }
 
-mod slow {
-    use super::*;
-
-    /// Waits until each guest has `more` additional `cpu` samples.
-    #[track_caller]
-    fn wait_for_more_of_each(node: &Node, guests: &[&Guest], more: usize) {
-        let before = node.counts("cpu");
-        let count = |counts: &BTreeMap<String, usize>, guest: &Guest| {
-            counts.get(&guest.uuid).copied().unwrap_or(0)
-        };
-        wait_until("samples of each guest", || {
-            let now = node.counts("cpu");
-            let late: Vec<&str> = guests
-                .iter()
-                .filter(|guest| count(&now, guest) < count(&before, guest) + more)
-                .map(|guest| guest.name.as_str())
-                .collect();
-            let is_done = late.is_empty();
-            is_done
-                .then_some(())
-                .ok_or_else(|| format!("missing for {late:?}"))
-        });
-    }
-
-    #[test]
-    fn frozen_guests_lose_only_their_statistics_and_threads_stay_bounded() {
-        let hypervisor = Hypervisor::new();
-        let guests: Vec<Guest> = (1..=20)
-            .map(|number| Guest::new(&format!("guest-{number}")))
+/// Waits until each guest has `more` additional `cpu` samples.
+#[track_caller]
+fn wait_for_more_of_each(node: &Node, guests: &[&Guest], more: usize) {
+    let before = node.counts("cpu");
+    let count = |counts: &BTreeMap<String, usize>, guest: &Guest| {
+        counts.get(&guest.uuid).copied().unwrap_or(0)
+    };
+    wait_until("samples of each guest", || {
+        let now = node.counts("cpu");
+        let late: Vec<&str> = guests
+            .iter()
+            .filter(|guest| count(&now, guest) < count(&before, guest) + more)
+            .map(|guest| guest.name.as_str())
             .collect();
-        guests.iter().for_each(|guest| hypervisor.run(guest));
-        let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, 1.0).source(
-            "statistics",
-            1.0,
-            "cpu",
-        );
-        let agent = node.agent();
-        let all: Vec<&Guest> = guests.iter().collect();
-        wait_for_more_of_each(&node, &all, 2);
-        let before = threads(&agent);
+        let is_done = late.is_empty();
+        is_done
+            .then_some(())
+            .ok_or_else(|| format!("missing for {late:?}"))
+    });
+}
 
-        let (frozen, others) = all.split_first().unwrap();
-        let silent = format!("{STATISTICS}/{}", frozen.uuid);
-        hypervisor.freeze_qemu(&frozen.name);
-        node.wait_for_failures(&silent, FailReason::InstanceSilent, 2);
-        let counted = node.history("cpu", &frozen.uuid);
-        let rounds = node.wait_for_more(ROUND, HOST, 3);
-        assert!(rounds.iter().all(|count| *count == 20.0), "{rounds:?}");
-        wait_for_more_of_each(&node, others, 2);
-        assert_eq!(node.history("cpu", &frozen.uuid), counted, "unknown");
-        assert!(threads(&agent) <= before + 1);
+#[test]
+fn frozen_guests_lose_only_their_statistics_and_threads_stay_bounded() {
+    let hypervisor = Hypervisor::new();
+    let guests: Vec<Guest> = (1..=20)
+        .map(|number| Guest::new(&format!("guest-{number}")))
+        .collect();
+    guests.iter().for_each(|guest| hypervisor.run(guest));
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, 1.0).source(
+        "statistics",
+        1.0,
+        "cpu",
+    );
+    let agent = node.agent();
+    let all: Vec<&Guest> = guests.iter().collect();
+    wait_for_more_of_each(&node, &all, 2);
+    let before = threads(&agent);
 
-        // Freeze enough guests to exhaust the statistics threads. Instance states must still be reported.
-        let many = &guests[..THREADS_MAX + 2];
-        for guest in &many[1..] {
-            hypervisor.freeze_qemu(&guest.name);
-        }
-        node.wait_for_failures(STATISTICS, FailReason::InstanceSilent, 2);
-        let rounds = node.wait_for_more(ROUND, HOST, 3);
-        assert!(rounds.iter().all(|count| *count == 20.0), "{rounds:?}");
-        assert!(threads(&agent) <= before + THREADS_MAX);
-        node.assert_other_pollsters_unaffected();
+    let (frozen, others) = all.split_first().unwrap();
+    let silent = format!("{STATISTICS}/{}", frozen.uuid);
+    hypervisor.freeze_qemu(&frozen.name);
+    node.wait_for_failures(&silent, FailReason::InstanceSilent, 2);
+    let counted = node.history("cpu", &frozen.uuid);
+    let rounds = node.wait_for_more(ROUND, HOST, 3);
+    assert!(rounds.iter().all(|count| *count == 20.0), "{rounds:?}");
+    wait_for_more_of_each(&node, others, 2);
+    assert_eq!(node.history("cpu", &frozen.uuid), counted, "unknown");
+    assert!(threads(&agent) <= before + 1);
 
-        for guest in many {
-            hypervisor.thaw_qemu(&guest.name);
-        }
-        wait_for_more_of_each(&node, &all, 2);
-        wait_for("threads to end", || {
-            (threads(&agent) <= before).then_some(())
+    // Freeze enough guests to exhaust the statistics threads. Instance states must still be reported.
+    let many = &guests[..THREADS_MAX + 2];
+    for guest in &many[1..] {
+        hypervisor.freeze_qemu(&guest.name);
+    }
+    node.wait_for_failures(STATISTICS, FailReason::InstanceSilent, 2);
+    let rounds = node.wait_for_more(ROUND, HOST, 3);
+    assert!(rounds.iter().all(|count| *count == 20.0), "{rounds:?}");
+    assert!(threads(&agent) <= before + THREADS_MAX);
+    node.assert_other_pollsters_unaffected();
+
+    for guest in many {
+        hypervisor.thaw_qemu(&guest.name);
+    }
+    wait_for_more_of_each(&node, &all, 2);
+    wait_for("threads to end", || {
+        (threads(&agent) <= before).then_some(())
+    });
+    node.end(agent);
+    let connectivity = node.connectivity();
+    assert!(!connectivity.contains(&0.0), "{connectivity:?}");
+    assert_eq!(node.failures(ROUND), NOTHING);
+    for guest in &guests {
+        let states = node.history("instance.state", &guest.uuid);
+        assert!(states.iter().all(|state| *state == RUNNING), "{states:?}");
+    }
+}
+
+#[test]
+fn frozen_guest_does_not_block_other_guests_with_a_short_timeout() {
+    let hypervisor = Hypervisor::new();
+    let guests = ["frozen", "other"].map(Guest::new);
+    guests.iter().for_each(|guest| hypervisor.run(guest));
+    let [frozen, other] = &guests;
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR).source(
+        "statistics",
+        1.0,
+        "cpu",
+    );
+    let agent = node.agent();
+    node.wait_for_history("cpu", &other.uuid, |history| history.len() >= 2);
+    hypervisor.freeze_qemu(&frozen.name);
+    let silent = format!("{STATISTICS}/{}", frozen.uuid);
+    node.wait_for_failures(&silent, FailReason::InstanceSilent, THREADS_MAX + 2);
+    node.wait_for_more("cpu", &other.uuid, 2);
+    hypervisor.thaw_qemu(&frozen.name);
+    node.wait_for_more("cpu", &frozen.uuid, 2);
+    node.end(agent);
+}
+
+/// Number of times that the test freezes libvirtd.
+const HANGS: usize = 3;
+
+#[test]
+fn repeated_libvirtd_hangs_leak_nothing_and_do_not_delay_shutdown() {
+    let hypervisor = Hypervisor::new();
+    let guest = Guest::new("guest");
+    hypervisor.run(&guest);
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR).source(
+        "statistics",
+        1.0,
+        "cpu",
+    );
+    let agent = node.agent();
+    let mut first = None;
+    let (mut rounds, mut failures) = (0, 0);
+    for hang in 1..=HANGS {
+        rounds = node.wait_for_rounds(rounds + 1).len();
+        node.wait_for_connectivity(1.0);
+        node.wait_for_more("cpu", &guest.uuid, 1);
+        let (threads_max, descriptors_max) =
+            *first.get_or_insert_with(|| (threads(&agent), descriptors(&agent)));
+        wait_until("the hung threads to exit", || {
+            let now = (threads(&agent), descriptors(&agent));
+            let is_over = now.0 <= threads_max && now.1 <= descriptors_max;
+            is_over.then_some(()).ok_or_else(|| format!("{now:?}"))
         });
-        node.end(agent);
-        let connectivity = node.connectivity();
-        assert!(!connectivity.contains(&0.0), "{connectivity:?}");
-        assert_eq!(node.failures(ROUND), NOTHING);
-        for guest in &guests {
-            let states = node.history("instance.state", &guest.uuid);
-            assert!(states.iter().all(|state| *state == RUNNING), "{states:?}");
+        failures = node.failures(ROUND).len().max(failures) + 1;
+        hypervisor.freeze();
+        node.wait_for_connectivity(0.0);
+        node.wait_for_failures(ROUND, FailReason::HypervisorSilent, failures);
+        node.wait_for_failures(STATISTICS, FailReason::HypervisorSilent, hang);
+        if hang < HANGS {
+            hypervisor.thaw();
         }
     }
-
-    #[test]
-    fn frozen_guest_does_not_block_other_guests_with_a_short_timeout() {
-        let hypervisor = Hypervisor::new();
-        let guests = ["frozen", "other"].map(Guest::new);
-        guests.iter().for_each(|guest| hypervisor.run(guest));
-        let [frozen, other] = &guests;
-        let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR).source(
-            "statistics",
-            1.0,
-            "cpu",
-        );
-        let agent = node.agent();
-        node.wait_for_history("cpu", &other.uuid, |history| history.len() >= 2);
-        hypervisor.freeze_qemu(&frozen.name);
-        let silent = format!("{STATISTICS}/{}", frozen.uuid);
-        node.wait_for_failures(&silent, FailReason::InstanceSilent, THREADS_MAX + 2);
-        node.wait_for_more("cpu", &other.uuid, 2);
-        hypervisor.thaw_qemu(&frozen.name);
-        node.wait_for_more("cpu", &frozen.uuid, 2);
-        node.end(agent);
-    }
-
-    /// Number of times that the test freezes libvirtd.
-    const HANGS: usize = 3;
-
-    #[test]
-    fn repeated_libvirtd_hangs_leak_nothing_and_do_not_delay_shutdown() {
-        let hypervisor = Hypervisor::new();
-        let guest = Guest::new("guest");
-        hypervisor.run(&guest);
-        let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR).source(
-            "statistics",
-            1.0,
-            "cpu",
-        );
-        let agent = node.agent();
-        let mut first = None;
-        let (mut rounds, mut failures) = (0, 0);
-        for hang in 1..=HANGS {
-            rounds = node.wait_for_rounds(rounds + 1).len();
-            node.wait_for_connectivity(1.0);
-            node.wait_for_more("cpu", &guest.uuid, 1);
-            let (threads_max, descriptors_max) =
-                *first.get_or_insert_with(|| (threads(&agent), descriptors(&agent)));
-            wait_until("the hung threads to exit", || {
-                let now = (threads(&agent), descriptors(&agent));
-                let is_over = now.0 <= threads_max && now.1 <= descriptors_max;
-                is_over.then_some(()).ok_or_else(|| format!("{now:?}"))
-            });
-            failures = node.failures(ROUND).len().max(failures) + 1;
-            hypervisor.freeze();
-            node.wait_for_connectivity(0.0);
-            node.wait_for_failures(ROUND, FailReason::HypervisorSilent, failures);
-            node.wait_for_failures(STATISTICS, FailReason::HypervisorSilent, hang);
-            if hang < HANGS {
-                hypervisor.thaw();
-            }
-        }
-        node.end(agent);
-        assert!(node.rounds().iter().all(|count| *count == 1.0));
-    }
+    node.end(agent);
+    assert!(node.rounds().iter().all(|count| *count == 1.0));
 }

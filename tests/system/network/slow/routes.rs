@@ -319,165 +319,161 @@ fn outage_during_an_upgrade_is_reported_with_an_older_state_file() {
     }
 }
 
-mod slow {
-    use super::*;
+/// Each case has one wrong or new setting or name, while the real state of the storage is unchanged.
+#[test]
+fn misconfiguration_causes_no_false_storage_verdict() {
+    let lab = OneNode::new();
+    add_routed_storage(&lab);
+    let etc = lab.private_etc("node");
+    let hosts = "127.0.0.1 localhost\n10.77.1.99 moved.example\nfd77:1::99 two.example\n\
+        10.77.1.11 two.example\n10.77.1.11 first.example\n";
+    fs::write(etc.join("hosts"), hosts).unwrap();
+    let set = |gateways: &[&str], compute: &str| {
+        // Use short timeouts, because all targets are local and most are silent.
+        let quick = "ping_interval = 0.02\nping_timeout = 0.2\n";
+        AgentConfig::new(gateways).compute(&format!("{quick}{compute}"))
+    };
+    let silent = "never_answered never_answered";
 
-    /// Each case has one wrong or new setting or name, while the real state of the storage is unchanged.
-    #[test]
-    fn misconfiguration_causes_no_false_storage_verdict() {
-        let lab = OneNode::new();
-        add_routed_storage(&lab);
-        let etc = lab.private_etc("node");
-        let hosts = "127.0.0.1 localhost\n10.77.1.99 moved.example\nfd77:1::99 two.example\n\
-            10.77.1.11 two.example\n10.77.1.11 first.example\n";
-        fs::write(etc.join("hosts"), hosts).unwrap();
-        let set = |gateways: &[&str], compute: &str| {
-            // Use short timeouts, because all targets are local and most are silent.
-            let quick = "ping_interval = 0.02\nping_timeout = 0.2\n";
-            AgentConfig::new(gateways).compute(&format!("{quick}{compute}"))
-        };
-        let silent = "never_answered never_answered";
+    // A first install: with dead storage, and then with a broken local path.
+    silence(&lab, true);
+    let both = [FIRST, SECOND];
+    assert_eq!(
+        one_round(&lab, &set(&both, "")),
+        format!("never_answered {silent}")
+    );
+    for (namespace, cut, restore) in [
+        ("node", "ip link set st0 down", RESTORE_LINK),
+        ("switch", "ip link set node down", "ip link set node up"),
+        ("node", "ip addr flush dev st0 scope global", RESTORE_LINK),
+        ("node", "ip route del 10.77.1.0/24 dev st0", RESTORE_LINK),
+    ] {
+        lab.inside(namespace, cut);
+        let summary = one_round(&lab, &set(&[FIRST], ""));
+        assert_eq!(summary, "path_never_seen path_never_seen", "{cut}");
+        lab.inside(namespace, restore);
+    }
+    silence(&lab, false);
+    learn(&lab, &set(&both, ""));
 
-        // A first install: with dead storage, and then with a broken local path.
-        silence(&lab, true);
-        let both = [FIRST, SECOND];
-        assert_eq!(
-            one_round(&lab, &set(&both, "")),
-            format!("never_answered {silent}")
-        );
-        for (namespace, cut, restore) in [
-            ("node", "ip link set st0 down", RESTORE_LINK),
-            ("switch", "ip link set node down", "ip link set node up"),
-            ("node", "ip addr flush dev st0 scope global", RESTORE_LINK),
-            ("node", "ip route del 10.77.1.0/24 dev st0", RESTORE_LINK),
+    let several =
+        "ip route add 10.9.0.0/24 nexthop via 10.77.1.11 dev st0 nexthop via 10.77.2.1 dev mg0";
+    lab.inside("node", several);
+    let mistyped = [FIRST, MISTYPED];
+    for is_dead in [false, true] {
+        silence(&lab, is_dead);
+        for (gateways, compute, alive, dead) in [
+            (&both[..], "", "1 answered answered", "0 silent silent"),
+            (
+                &[MISTYPED],
+                "",
+                "never_answered never_answered",
+                "never_answered never_answered",
+            ),
+            (
+                &mistyped,
+                "",
+                "1 answered never_answered",
+                "0 silent never_answered",
+            ),
+            (
+                &mistyped,
+                "storage_quorum = majority",
+                "1 answered never_answered",
+                "0 silent never_answered",
+            ),
+            (
+                &mistyped,
+                "storage_quorum = all",
+                "1 answered never_answered",
+                "0 silent never_answered",
+            ),
+            (
+                &mistyped,
+                "storage_quorum = 2",
+                "no_quorum answered never_answered",
+                "no_quorum silent never_answered",
+            ),
+            (
+                &[FIRST],
+                "storage_interface = st9",
+                "path_never_seen path_never_seen",
+                "path_never_seen path_never_seen",
+            ),
+            (
+                &[FIRST],
+                "storage_interface = st0",
+                "1 answered",
+                "never_answered never_answered",
+            ),
+            (
+                &[FIRST],
+                "storage_source_address = 10.77.1.98",
+                "path_never_seen path_never_seen",
+                "path_never_seen path_never_seen",
+            ),
+            (
+                &[ROUTED],
+                "storage_interface = st0",
+                "1 answered",
+                "never_answered never_answered",
+            ),
+            // Three gateway names: one resolves to a new, unassigned address, one has an additional dead address,
+            // and one resolves to a known address.
+            (
+                &["moved.example"],
+                "",
+                "never_answered never_answered",
+                "never_answered never_answered",
+            ),
+            (&["two.example"], "", "1 answered", "0 silent"),
+            (&["first.example"], "", "1 answered", "0 silent"),
         ] {
-            lab.inside(namespace, cut);
-            let summary = one_round(&lab, &set(&[FIRST], ""));
-            assert_eq!(summary, "path_never_seen path_never_seen", "{cut}");
-            lab.inside(namespace, restore);
+            let summary = one_round(&lab, &set(gateways, compute));
+            let expected = if is_dead { dead } else { alive };
+            assert_eq!(summary, expected, "{gateways:?} {compute}, dead: {is_dead}");
         }
-        silence(&lab, false);
-        learn(&lab, &set(&both, ""));
-
-        let several =
-            "ip route add 10.9.0.0/24 nexthop via 10.77.1.11 dev st0 nexthop via 10.77.2.1 dev mg0";
-        lab.inside("node", several);
-        let mistyped = [FIRST, MISTYPED];
-        for is_dead in [false, true] {
-            silence(&lab, is_dead);
-            for (gateways, compute, alive, dead) in [
-                (&both[..], "", "1 answered answered", "0 silent silent"),
-                (
-                    &[MISTYPED],
-                    "",
-                    "never_answered never_answered",
-                    "never_answered never_answered",
-                ),
-                (
-                    &mistyped,
-                    "",
-                    "1 answered never_answered",
-                    "0 silent never_answered",
-                ),
-                (
-                    &mistyped,
-                    "storage_quorum = majority",
-                    "1 answered never_answered",
-                    "0 silent never_answered",
-                ),
-                (
-                    &mistyped,
-                    "storage_quorum = all",
-                    "1 answered never_answered",
-                    "0 silent never_answered",
-                ),
-                (
-                    &mistyped,
-                    "storage_quorum = 2",
-                    "no_quorum answered never_answered",
-                    "no_quorum silent never_answered",
-                ),
-                (
-                    &[FIRST],
-                    "storage_interface = st9",
-                    "path_never_seen path_never_seen",
-                    "path_never_seen path_never_seen",
-                ),
-                (
-                    &[FIRST],
-                    "storage_interface = st0",
-                    "1 answered",
-                    "never_answered never_answered",
-                ),
-                (
-                    &[FIRST],
-                    "storage_source_address = 10.77.1.98",
-                    "path_never_seen path_never_seen",
-                    "path_never_seen path_never_seen",
-                ),
-                (
-                    &[ROUTED],
-                    "storage_interface = st0",
-                    "1 answered",
-                    "never_answered never_answered",
-                ),
-                // Three gateway names: one resolves to a new, unassigned address, one has an additional dead address,
-                // and one resolves to a known address.
-                (
-                    &["moved.example"],
-                    "",
-                    "never_answered never_answered",
-                    "never_answered never_answered",
-                ),
-                (&["two.example"], "", "1 answered", "0 silent"),
-                (&["first.example"], "", "1 answered", "0 silent"),
-            ] {
-                let summary = one_round(&lab, &set(gateways, compute));
-                let expected = if is_dead { dead } else { alive };
-                assert_eq!(summary, expected, "{gateways:?} {compute}, dead: {is_dead}");
-            }
-        }
-
-        // The storage link is down, and a management router answers for the gateway by proxy ARP.
-        silence(&lab, false);
-        lab.inside("gw1", "ip route add 10.77.3.0/24 via 10.77.1.254");
-        lab.inside(
-            "ctl",
-            "sysctl -qw net.ipv4.conf.mg0.proxy_arp=1 net.ipv4.neigh.mg0.proxy_delay=0; ip route add 10.77.3.0/24 dev mg0",
-        );
-        lab.inside(
-            "node",
-            "ip link set st0 down; ip addr add 10.77.3.2/16 dev mg0",
-        );
-        assert_eq!(
-            one_round(&lab, &set(&[FIRST], "")),
-            "path_changed path_changed"
-        );
-        lab.inside(
-            "node",
-            &format!("ip addr del 10.77.3.2/16 dev mg0; {RESTORE_LINK}"),
-        );
-        assert_eq!(one_round(&lab, &set(&[FIRST], "")), "1 answered");
-
-        // The node takes over the gateway's address, as an isolated node may, and would only ping itself.
-        lab.inside("node", &format!("ip addr add {FIRST}/32 dev lo"));
-        for compute in ["", "storage_interface = st0"] {
-            let summary = one_round(&lab, &set(&[FIRST], compute));
-            assert_eq!(summary, "own_address own_address", "{compute}");
-        }
-        lab.inside("node", &format!("ip addr del {FIRST}/32 dev lo"));
-
-        // The state file is lost.
-        silence(&lab, true);
-        fs::remove_file(lab.path("agent/agent.json")).unwrap();
-        assert_eq!(
-            one_round(&lab, &set(&both, "")),
-            format!("never_answered {silent}")
-        );
     }
 
-    #[test]
-    fn local_path_failure_is_a_storage_loss_v6() {
-        assert_local_path_failure_is_a_loss(Family::V6);
+    // The storage link is down, and a management router answers for the gateway by proxy ARP.
+    silence(&lab, false);
+    lab.inside("gw1", "ip route add 10.77.3.0/24 via 10.77.1.254");
+    lab.inside(
+        "ctl",
+        "sysctl -qw net.ipv4.conf.mg0.proxy_arp=1 net.ipv4.neigh.mg0.proxy_delay=0; ip route add 10.77.3.0/24 dev mg0",
+    );
+    lab.inside(
+        "node",
+        "ip link set st0 down; ip addr add 10.77.3.2/16 dev mg0",
+    );
+    assert_eq!(
+        one_round(&lab, &set(&[FIRST], "")),
+        "path_changed path_changed"
+    );
+    lab.inside(
+        "node",
+        &format!("ip addr del 10.77.3.2/16 dev mg0; {RESTORE_LINK}"),
+    );
+    assert_eq!(one_round(&lab, &set(&[FIRST], "")), "1 answered");
+
+    // The node takes over the gateway's address, as an isolated node may, and would only ping itself.
+    lab.inside("node", &format!("ip addr add {FIRST}/32 dev lo"));
+    for compute in ["", "storage_interface = st0"] {
+        let summary = one_round(&lab, &set(&[FIRST], compute));
+        assert_eq!(summary, "own_address own_address", "{compute}");
     }
+    lab.inside("node", &format!("ip addr del {FIRST}/32 dev lo"));
+
+    // The state file is lost.
+    silence(&lab, true);
+    fs::remove_file(lab.path("agent/agent.json")).unwrap();
+    assert_eq!(
+        one_round(&lab, &set(&both, "")),
+        format!("never_answered {silent}")
+    );
+}
+
+#[test]
+fn local_path_failure_is_a_storage_loss_v6() {
+    assert_local_path_failure_is_a_loss(Family::V6);
 }
