@@ -14,7 +14,8 @@ def remove_domain(lab: Lab, host: str, domain: str) -> str:
 
 def refresh_attachments(lab: Lab, volume: str) -> str:
     """Refreshes all attachments of the instance that has this volume."""
-    client = Client()
+    # Not the owner's user, or the stop would count as the owner's wish and excuse a guest that stays down.
+    client = Client("service", "service")
     server = next(server for server in client.servers()
                   if volume in (attached["id"] for attached in server["os-extended-volumes:volumes_attached"]))
     uuid = server["id"]
