@@ -49,7 +49,9 @@ pub(crate) fn reset_stuck_evacuations(
         };
         let is_overdue = turn.timer.observed_for(instance.last_progress()) >= LOST_AFTER;
         if instance.state == State::Moving && is_overdue {
-            if let Some(why) = reason_to_wait(&turn.case, server, instance, host_instances) {
+            if let Some(why) =
+                reason_to_wait(&turn.case, incident.id, server, instance, host_instances)
+            {
                 let change = Change::with_detail(State::Moving, why);
                 instances::apply_change(turn, id, instance, Some(change));
             } else if server.is_rebuilding() {
@@ -215,6 +217,7 @@ fn recent_arrivals(turn: &Turn<'_>, incident: &Incident) -> Vec<(String, UtcTime
 /// fail, or no safe repeat could follow the reset.
 fn reason_to_wait(
     case: &Case,
+    incident_id: u64,
     server: &Server,
     instance: &Instance,
     host_instances: HostInstances<'_>,
@@ -235,7 +238,9 @@ fn reason_to_wait(
     } else if let Some(copy) = active_copy(server, host_instances) {
         Some(describe_leftover_domain(copy))
     } else if instance.is_repeat {
-        Some("two requests may be waiting in Nova, and a third needs an approval".to_owned())
+        Some(format!(
+            "two requests may be waiting in Nova; once its services have stopped working on both, run `compute-ha approve {incident_id}`"
+        ))
     } else if is_rebuilt_from_image && has_target_begun(id, host_instances) {
         Some("its target may still be downloading its image".to_owned())
     } else if case.nova.targets == 0 {
