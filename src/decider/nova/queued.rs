@@ -35,9 +35,8 @@ const HARMFUL_ACTIONS: [&str; 12] = [
     "detach_volume",
 ];
 
-/// The actions that move an instance to another host while it is shut down. Their last step runs on the destination
-/// host, which binds the instance's ports to itself before it checks the instance's task state. That step is therefore
-/// harmful too if it runs late.
+/// The actions that move an instance to another host while it is shut down. They run in steps on two hosts, and two of
+/// those steps are harmful if they run late.
 const RESIZE_ACTIONS: [&str; 2] = ["resize", "migrate"];
 
 /// Maximum number of resizes that are read for one instance, newest first. Older ones are ignored.
@@ -162,13 +161,14 @@ impl History<'_> {
         Ok(is_pending.then_some(newest.action.name.as_str()))
     }
 
-    /// Returns the name of a resize or cold migration to this host whose last step is pending.
+    /// Returns the name of a resize or cold migration whose next step is pending on this host.
     ///
     /// A resize has three steps, each of which requests the next:
     ///
     /// 1. `compute_prep_resize` on the destination host.
-    /// 2. `compute_resize_instance` on the source host.
-    /// 3. `compute_finish_resize` on the destination host. This is the harmful one.
+    /// 2. `compute_resize_instance` on the source host. If it runs late, it puts the instance in error and moves its
+    ///    allocation back to the source.
+    /// 3. `compute_finish_resize` on the destination host. If it runs late, it binds the ports to that host.
     async fn find_pending_resize(&self) -> Result<Option<&str>, Failure> {
         let mut resizes = self.candidates(&RESIZE_ACTIONS);
         resizes.truncate(RESIZES_MAX);
@@ -177,13 +177,20 @@ impl History<'_> {
                 // The steps are hidden from the decider, so no resize can be examined.
                 return Ok(None);
             };
+            let prepare_events = events_named(&details, "compute_prep_resize")?;
+            if prepare_events.is_empty() {
+                continue;
+            }
             let source_events = events_named(&details, "compute_resize_instance")?;
             let has_source_finished = source_events.iter().any(|event| event.is_finished);
             if !has_source_finished {
+                // If another host was the source, the instance has come here since, through a later action.
+                if self.is_pending(resize, &source_events).await? {
+                    return Ok(Some(&resize.action.name));
+                }
                 // The last step of this resize was never requested, but that of an older one may have been.
                 continue;
             }
-            let prepare_events = events_named(&details, "compute_prep_resize")?;
             if !self.may_be_destination(&prepare_events) {
                 return Ok(None);
             }

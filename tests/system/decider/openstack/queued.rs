@@ -236,13 +236,44 @@ async fn a_resize_counts_while_it_waits_for_this_host_to_finish_it() {
             ("with hidden hosts", vec![hidden], true),
             ("executing since the return", vec![finishing], true),
             ("before another one", vec![waiting(), sent(name, 25)], true),
-            ("prepared", vec![moved(name, "source", "old", 1)], false),
             ("still on its source", vec![copying], false),
             ("finished", vec![moved(name, "source", "old", 3)], false),
             ("to another host", vec![moved(name, "old", "b", 2)], false),
             (
                 "lost earlier",
                 vec![waiting(), executed("reboot", 25, "old")],
+                false,
+            ),
+        ];
+        for (case, history, is_harmful) in cases {
+            let expected = if is_harmful {
+                request(name)
+            } else {
+                Queued::Nothing
+            };
+            let found = Records::of(&history).queued().await;
+            assert_eq!(found, Ok(expected), "{name}: {case}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_resize_counts_while_it_waits_for_this_host_to_hand_the_instance_over() {
+    for name in ["resize", "migrate"] {
+        let prepared = |source, destination| moved(name, source, destination, 1);
+        let mut interrupted = moved(name, "old", "b", 2);
+        interrupted["events"][0]["finish_time"] = Json::Null;
+        let mut failed = prepared("old", "b");
+        failed["message"] = json!("Error");
+        let arrival = executed("evacuate", 25, "old");
+        let cases = [
+            ("to another host", vec![prepared("old", "b")], true),
+            ("to the same host", vec![prepared("old", "old")], true),
+            ("cut short by the failure", vec![interrupted], false),
+            ("failed", vec![failed], false),
+            (
+                "from a former host",
+                vec![prepared("a", "b"), arrival],
                 false,
             ),
         ];
