@@ -153,7 +153,7 @@ pub enum Action {
     /// Binds an instance's ports to its host, by that host's name in Nova. It fails if the instance is elsewhere by
     /// now, or has a task.
     BindPorts { instance: String, host: String },
-    /// Sets an instance's state to `error` and clears its task, unless it has stopped rebuilding by now.
+    /// Sets an instance's state to `error` and clears its task, if it is still rebuilding or its task is stale.
     ResetState { instance: String },
     /// Starts or ends the host's maintenance.
     SetMaintenance { is_on: bool },

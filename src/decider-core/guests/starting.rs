@@ -62,8 +62,17 @@ pub(super) fn start(
         return progress;
     }
     let guest = DownGuest::new(incident, server, host_instances, entry);
+    if server.has_stale_task() {
+        return clear_stale_task(turn, server, host_instances, entry, &guest);
+    }
     if let Some(why) = guard::objection(turn, incident, server, host_instances, guest.since) {
         return Progress::Blocked(why);
+    }
+    // This may advise a reboot, so the guard comes first.
+    if !host_instances.is_here(server)
+        && let Some(progress) = move_objection(incident, server, host_instances)
+    {
+        return progress;
     }
     if server.task_state.is_some() || guest.may_be_launching(entry, turn.timer) {
         return Progress::Waiting("Nova is working on an instance");
@@ -91,6 +100,32 @@ pub(super) fn start(
         Ok(action) => send_start(turn, action, server, entry, &guest),
         Err(progress) => progress,
     }
+}
+
+/// Resets an instance whose stale task prevents its reboot. That starts nothing, so the guard is not asked yet.
+///
+/// For example, an owner resizes an instance just as its host fails. The host reboots, clears the task, and then takes
+/// the old request, which fails and sets a task again.
+fn clear_stale_task(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    entry: &Entry,
+    guest: &DownGuest<'_>,
+) -> Progress {
+    if !entry.is_approved
+        && let Some(progress) =
+            objection_unless_approved(turn, server, host_instances, entry, guest)
+    {
+        return progress;
+    }
+    let action = Action::ResetState {
+        instance: server.id.clone(),
+    };
+    let task = server.task();
+    let what = format!("clearing the stale task {task} of {}", server.label());
+    turn.send_effect_with_retries(action, &what);
+    Progress::Blocked(format!("a failed request has left its task at {task}"))
 }
 
 /// Since when a host has reported reachable storage without a gap.
@@ -164,9 +199,6 @@ fn host_objection(
         if is_started_by_new_host {
             return Some(Progress::Waiting("its new host's trouble comes first"));
         }
-        if let Some(progress) = move_objection(incident, server, host_instances) {
-            return Some(progress);
-        }
     }
 
     let Some((agent, history)) = home_service else {
@@ -215,8 +247,10 @@ fn move_objection(
         // After a failed migration, the disks and ports on that host may be the outdated ones.
         None => {
             let home = server.host.as_deref().unwrap_or_default();
-            let why = format!("Nova has it on {home}, where it does not run");
-            Some(Progress::Blocked(why))
+            let id = &server.id;
+            Some(Progress::Disconnected(format!(
+                "Nova has it on {home}, where it does not run; check that its disks and ports there are current, then run `openstack server reboot --hard {id}`"
+            )))
         }
     }
 }

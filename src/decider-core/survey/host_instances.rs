@@ -489,6 +489,16 @@ impl Server {
         self.task().starts_with("rebuild")
     }
 
+    /// Whether a failed request has left its task on the instance. Nova refuses a reboot until that task is cleared.
+    pub fn has_stale_task(&self) -> bool {
+        self.is_busy_in_error() && self.has_last_request_failed
+    }
+
+    /// Whether the instance is in error and has a task. Only its action history shows whether Nova is at work on it.
+    pub(crate) fn is_busy_in_error(&self) -> bool {
+        self.vm_state == "error" && self.task_state.is_some()
+    }
+
     pub(crate) fn is_deleting(&self) -> bool {
         self.task().ends_with("deleting")
     }

@@ -360,7 +360,7 @@ impl Cloud {
                 is_running,
             } => self.remove_leftovers(instance, *is_running),
             Action::BindPorts { instance, host } => self.bind_ports(instance, host),
-            Action::ResetState { instance } => self.reset_if_rebuilding(instance),
+            Action::ResetState { instance } => self.reset_task(instance),
             Action::MeasureRoom => succeeded(self.measure_room()),
             Action::Stop { instance } => {
                 done_or_failed(self.nova.stop(instance, &mut self.machines))
@@ -390,12 +390,10 @@ impl Cloud {
         done_or_failed(self.nova.bind_ports(id, host))
     }
 
-    fn reset_if_rebuilding(&mut self, id: &str) -> Performed {
-        let instance = self.nova.instances.get(id);
-        let task = instance.and_then(|instance| instance.server.task_state.as_ref());
-        let is_rebuilding = task.is_some_and(|task| task.starts_with("rebuild"));
-        if !is_rebuilding {
-            return failed(FailureKind::NotSent, "the instance is no longer rebuilding");
+    fn reset_task(&mut self, id: &str) -> Performed {
+        let server = self.nova.instances.get(id).map(|instance| &instance.server);
+        if !server.is_some_and(|server| server.is_rebuilding() || server.has_stale_task()) {
+            return failed(FailureKind::NotSent, "the instance no longer has that task");
         }
         done_or_failed(self.nova.reset_state(id))
     }

@@ -109,6 +109,7 @@ impl Nova {
         instance.owner.drop_pending_request(now);
         instance.server.task_state = Some(REBUILDING.to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
+        instance.server.has_last_request_failed = false;
         instance.server.evacuation_error = None;
         instance.server.evacuation_log = None;
         self.add_migration(id, "evacuation", "accepted");
@@ -533,6 +534,7 @@ impl Instance {
     }
 
     fn set_error(&mut self) {
+        self.server.has_last_request_failed = false;
         self.server.vm_state = "error".to_owned();
         self.server.task_state = None;
     }

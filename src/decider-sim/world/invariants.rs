@@ -348,6 +348,8 @@ impl Auditor {
                     format!("{request:?} without approval")
                 });
             }
+            // No request is at work on such an instance, so its host need not be fenced.
+            Action::ResetState { instance } if cloud.nova.has_stale_task(instance) => {}
             Action::ForceDown { is_down: true, .. }
             | Action::ResetState { .. }
             | Action::RemoveLeftovers {

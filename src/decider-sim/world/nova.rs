@@ -138,6 +138,7 @@ impl Instance {
         server.evacuation_error = None;
         server.evacuation_log = None;
         server.is_stopped_by_user = None;
+        server.has_last_request_failed = false;
         server
     }
 

@@ -29,6 +29,10 @@ const DAMAGING_ACTIONS: [&str; 5] = [
     "detach_volume",
 ];
 
+/// The requests with which a source hands its instance over to another host. If the instance has left meanwhile, they
+/// put it in error.
+const MOVING_ACTIONS: [&str; 2] = ["resize", "migrate"];
+
 /// Who has made a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Requester {
@@ -57,6 +61,10 @@ impl QueuedRequest {
     fn damages_disk(&self) -> bool {
         DAMAGING_ACTIONS.contains(&self.action.as_str())
     }
+
+    fn moves_instance(&self) -> bool {
+        MOVING_ACTIONS.contains(&self.action.as_str())
+    }
 }
 
 impl Nova {
@@ -75,6 +83,11 @@ impl Nova {
             requester,
             is_purged: false,
         });
+    }
+
+    pub(super) fn has_stale_task(&self, id: &str) -> bool {
+        let instance = self.instances.get(id);
+        instance.is_some_and(|instance| instance.server.has_stale_task())
     }
 
     pub(super) fn purge_queue(&mut self, host: &str) {
@@ -96,7 +109,7 @@ impl Nova {
             if request.host != host || request.instance != id {
                 continue;
             }
-            if request.launches_guest() || request.damages_disk() {
+            if request.launches_guest() || request.damages_disk() || request.moves_instance() {
                 return Queued::Request(request.action.clone());
             }
             if request.action == "stop" {
@@ -151,6 +164,10 @@ impl Nova {
             instance.finish_pending_detach();
         } else if action == "stop" {
             instance.stop_guest(machines);
+        } else if request.moves_instance() && !machines[&request.host].may_run(&request.instance) {
+            // The host has rebooted, and nova-compute has cleared the task before it took the request.
+            instance.fail_late_move();
+            instance.server.has_last_request_failed = true;
         }
     }
 
@@ -166,6 +183,8 @@ impl Nova {
             self.has_launched_late = true;
         } else if request.damages_disk() && has_left {
             self.damaged.insert(id.clone());
+        } else if request.moves_instance() && has_left {
+            instance.fail_late_move();
         } else if request.action == "detach_volume" {
             instance.finish_pending_detach();
         } else if request.action == "stop" && instance.server.task_state.is_none() {
@@ -176,6 +195,12 @@ impl Nova {
 }
 
 impl Instance {
+    /// The request sets its next task, fails at its check of the previous one, and saves both with the error.
+    fn fail_late_move(&mut self) {
+        self.server.vm_state = "error".to_owned();
+        self.server.task_state = Some("resize_migrating".to_owned());
+    }
+
     fn finish_pending_detach(&mut self) {
         if self.records.is_detaching {
             self.records.is_detaching = false;
@@ -200,6 +225,7 @@ fn task_of(action: &str) -> &str {
         "stop" => "powering-off",
         "reboot" => "rebooting_hard",
         "delete" => "deleting",
+        "resize" | "migrate" => "resize_prep",
         other => other,
     }
 }

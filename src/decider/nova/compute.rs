@@ -439,7 +439,7 @@ impl Nova {
     }
 
     /// Fills in the fields of `server` that come from its action history.
-    async fn add_action_history(
+    pub(super) async fn add_action_history(
         &self,
         server: &mut Server,
         deadline: Instant,
@@ -452,6 +452,7 @@ impl Nova {
             Ok(actions) => actions,
         };
         server.is_stopped_by_user = Some(is_stopped_by_user(&actions));
+        server.has_last_request_failed = has_last_request_failed(&actions);
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
@@ -570,6 +571,12 @@ fn is_stopped_by_user(actions: &[InstanceAction]) -> bool {
     last_power_action.is_some_and(|action| action.name == "stop" && action.has_user)
 }
 
+/// Returns [`Server::has_last_request_failed`] for an action history, newest first.
+fn has_last_request_failed(actions: &[InstanceAction]) -> bool {
+    let newest = actions.first();
+    newest.is_some_and(|action| action.has_failed && action.name != "evacuate")
+}
+
 fn newest_action<'a>(actions: &'a [InstanceAction], name: &str) -> Option<&'a InstanceAction> {
     actions
         .iter()
@@ -599,4 +606,33 @@ pub(super) fn checked_uuid(id: &str) -> Result<&str, Failure> {
         kind: FailureKind::NotSent,
         message: format!("{:?} is not a UUID", format!("{id:.64}")),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn action(name: &str, message: Option<&str>) -> InstanceAction {
+        let row = json!({"action": name, "start_time": "2030-01-01T00:00:00", "message": message});
+        records::parse_action(&row).unwrap()
+    }
+
+    #[test]
+    fn only_the_newest_request_can_have_left_a_stale_task() {
+        let failed = |name| action(name, Some("Error"));
+        let running = |name| action(name, None);
+        assert!(has_last_request_failed(&[
+            failed("resize"),
+            running("start")
+        ]));
+        assert!(!has_last_request_failed(&[
+            running("rebuild"),
+            failed("resize")
+        ]));
+        assert!(!has_last_request_failed(&[
+            failed("evacuate"),
+            running("evacuate")
+        ]));
+        assert!(!has_last_request_failed(&[]));
+    }
 }

@@ -17,21 +17,29 @@ use super::records::{self, ComputeEvent, InstanceAction};
 const UNFINISHED_MAX: usize = 8;
 
 impl Nova {
-    /// Ends a lost evacuation by setting the rebuilding instance to `error`. The evacuation may just have finished, so
-    /// the instance is read first.
+    /// Ends a lost evacuation or a stale task by setting the instance to `error`. The evacuation may just have
+    /// finished, or a new request may have begun, so the instance is read first.
     pub(crate) async fn reset_state(&self, instance: &str) -> Result<(), Failure> {
-        let server = self
-            .read_server(checked_uuid(instance)?, self.client.deadline())
-            .await?;
-        let is_rebuilding = server.is_some_and(|server| server.is_rebuilding());
-        if !is_rebuilding {
+        if !self.has_task_to_reset(instance).await? {
             return Err(Failure {
                 kind: FailureKind::NotSent,
-                message: "the instance is no longer rebuilding".to_owned(),
+                message: "the instance no longer has that task".to_owned(),
             });
         }
         self.post_action(instance, &json!({"os-resetState": {"state": "error"}}))
             .await
+    }
+
+    async fn has_task_to_reset(&self, instance: &str) -> Result<bool, Failure> {
+        let deadline = self.client.deadline();
+        let Some(mut server) = self.read_server(checked_uuid(instance)?, deadline).await? else {
+            return Ok(false);
+        };
+        if server.is_rebuilding() {
+            return Ok(true);
+        }
+        self.add_action_history(&mut server, deadline).await?;
+        Ok(server.has_stale_task())
     }
 
     /// Finds the hosts that may still be rebuilding the instance for an evacuation, each with the time at which it

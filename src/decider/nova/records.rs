@@ -163,6 +163,7 @@ impl ServerFields {
             evacuation_log: None,
             open_rebuilds: None,
             is_stopped_by_user: None,
+            has_last_request_failed: false,
             fault: fault.map(|message| one_line(&message)),
             project: self.tenant_id,
             image: match self.image {
