@@ -124,8 +124,7 @@ def show(label: str, times: dict[str, float], programs: Path | None) -> None:
 
 
 def make_room(client: Client, count: int) -> None:
-    """Lifts the default limits of ten volumes, and of eight guests on two cores."""
-    client.request("PUT", "block-storage", "/os-quota-class-sets/default", {"quota_class_set": {"volumes": -1}})
+    """Lifts the default limit of eight guests on two cores."""
     for provider in client.get("placement", "/resource_providers")["resource_providers"]:
         path = f"/resource_providers/{provider['uuid']}/inventories/VCPU"
         inventory = client.get("placement", path)

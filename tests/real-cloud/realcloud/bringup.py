@@ -231,6 +231,8 @@ def volumes(lab: Lab) -> None:
     wait_for_apis("block-storage")
     client = Client()
     wait_for("Cinder's pool", lambda: client.get("block-storage", "/scheduler-stats/get_pools")["pools"], period=3)
+    # The soak and the benchmark need more than a project's default of ten volumes.
+    client.request("PUT", "block-storage", "/os-quota-class-sets/default", {"quota_class_set": {"volumes": -1}})
 
 
 def networks(lab: Lab) -> None:
