@@ -121,6 +121,18 @@ class Oracles(unittest.TestCase):
         self.assertFalse(self.is_allocation_held_by("resize", "migrating", source="node-3"))
         self.assertFalse(self.is_allocation_held_by("evacuation", "pre-migrating"))
 
+    def test_only_a_failed_rebuild_without_a_move_explains_a_lost_allocation(self):
+        def is_explained(action, message, allocations):
+            client = SimpleNamespace(get=lambda service, path: {"allocations": allocations})
+            return damage.has_rebuild_lost_allocation(self.stage, client, WEB, [{"action": action, "message": message}])
+
+        self.assertTrue(is_explained("rebuild", "Error", {}))
+        self.assertFalse(is_explained("rebuild", "Error", {"provider": {}}))
+        self.assertFalse(is_explained("rebuild", None, {}))
+        self.assertFalse(is_explained("reboot", "Error", {}))
+        self.watch.nova.migrations[1] = Migration("record", "web", "evacuation", "node-1", "node-2", "done")
+        self.assertFalse(is_explained("rebuild", "Error", {}))
+
     def test_openstack_is_never_blamed_for_a_guest_that_is_down_after_its_host_failed(self):
         power_loss = Disruption("node-1", "power-loss", 105, 120)
         self.assertFalse(self.is_blamed_on_openstack(power_loss, is_downtime=True))
@@ -155,6 +167,10 @@ class Person(unittest.TestCase):
         need = ("web: not running as it should (web: its volume v1 is not attached to n1; stop it, and start it only "
                 "after `nova-manage volume_attachment refresh`); check the guest, then run `compute-ha approve 1`")
         self.assertEqual(person.commands_in(need), ["refresh volume v1"])
+
+    def test_a_guest_on_a_failed_migrations_destination_is_rebooted(self):
+        message = "web: not usable (web: Nova has it on n2; check it, then run `openstack server reboot --hard 1f`)"
+        self.assertEqual(person.commands_in(message), ["openstack server reboot --hard 1f"])
 
     def test_only_a_delete_that_ceph_has_refused_is_repeated(self):
         def failed_with(message):

@@ -38,7 +38,7 @@ def attachment_problems(client: Client, server: Json) -> list[str]:
     return problems
 
 
-def allocation_problems(client: Client, server: Json, is_migrating: bool) -> list[str]:
+def allocation_problems(client: Client, server: Json, may_lack_allocation: bool) -> list[str]:
     providers = client.get("placement", "/resource_providers")["resource_providers"]
     names = {provider["uuid"]: provider["name"].partition(".")[0] for provider in providers}
     hosts = {names[provider] for provider in client.get("placement", f"/allocations/{server['id']}")["allocations"]}
@@ -50,14 +50,13 @@ def allocation_problems(client: Client, server: Json, is_migrating: bool) -> lis
             # The source's nova-compute frees it at its next start.
             allowed.add(migration["source_compute"])
     problems = [f"it has a leftover allocation on {host}" for host in sorted(hosts - allowed)]
-    # During a migration, the allocation on the source belongs to the migration's record.
-    if server[HOST] not in hosts and not is_migrating:
+    if server[HOST] not in hosts and not may_lack_allocation:
         problems.append(f"it has no allocation on {server[HOST]}")
     return problems
 
 
-def problems(client: Client, server: Json, has_open_migration: bool = False) -> list[str]:
-    """`has_open_migration` is for one from the instance's host that its status no longer shows."""
-    is_migrating = has_open_migration or server["status"] in ("MIGRATING", "RESIZE")
+def problems(client: Client, server: Json, may_lack_allocation: bool = False) -> list[str]:
+    """`may_lack_allocation` is for a caller that reports the cause of a missing allocation itself."""
+    may_lack_allocation = may_lack_allocation or server["status"] in ("MIGRATING", "RESIZE")
     return [*binding_problems(client, server), *attachment_problems(client, server),
-            *allocation_problems(client, server, is_migrating)]
+            *allocation_problems(client, server, may_lack_allocation)]

@@ -27,7 +27,7 @@ class Damage:
     text: str
     server: str | None = None
     is_downtime: bool = False
-    # Whether only an owner's request can have left it: a migration's record, or the state after a failed action.
+    # Whether only an owner's request can have left it: a migration's record, or what a failed action leaves.
     is_owners_leftover: bool = False
     # Why this is OpenStack's doing, if it is.
     evidence: str | None = None
@@ -63,6 +63,15 @@ def owners_actions(stage: Stage, client: Client, server: Json) -> list[Json]:
             and product.seconds_of(action["start_time"]) > stage.watch.began]
 
 
+def has_rebuild_lost_allocation(stage: Stage, client: Client, server: Json, actions: list[Json]) -> bool:
+    """nova-compute cleans up after an owner's failed rebuild as after an evacuation, and so frees its own host."""
+    has_failed_rebuild = any(action["action"] == "rebuild" and action["message"] for action in actions)
+    has_moved = any(migration.server == server["id"] for migration in new_migrations(stage).values())
+    if not has_failed_rebuild or has_moved:
+        return False
+    return not client.get("placement", f"/allocations/{server['id']}")["allocations"]
+
+
 def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     def damage(text: str, is_downtime: bool = False) -> Damage:
         return Damage(f"{server['name']}: {text}", server["id"], is_downtime)
@@ -73,7 +82,11 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
         return [damage(f"its owner has deleted it, but it is {server['status']}", is_downtime=True)]
     # Such a record holds the instance's allocation, which `migration_damage` reports.
     has_open_migration = is_owner_moving(stage, server["id"], server[HOST])
-    found = [damage(problem) for problem in resources.problems(client, server, has_open_migration)]
+    has_lost_allocation = has_rebuild_lost_allocation(stage, client, server, actions)
+    is_allocation_reported = has_open_migration or has_lost_allocation
+    found = [damage(problem) for problem in resources.problems(client, server, is_allocation_reported)]
+    if has_lost_allocation:
+        found.append(replace(damage("its failed rebuild has removed its allocation"), is_owners_leftover=True))
     if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):
         state = damage(f"it is {server['OS-EXT-STS:vm_state']}, with the task {server['OS-EXT-STS:task_state']}")
         found.append(replace(state, is_owners_leftover=any(action["message"] for action in actions)))

@@ -6,7 +6,7 @@ import time
 from .. import machines, product, services
 from ..api import Client, Json
 from ..layout import CONTROL_PLANE, Failed, Lab
-from . import damage, runbook
+from . import damage, owners, runbook
 from .stage import Intervention, Stage
 
 # The decider retries every two minutes, so an earlier command would hide that it needs none.
@@ -17,15 +17,18 @@ RESTART = "restart nova-compute"
 COMMAND = re.compile(r"`((?:compute-ha (?:approve|confirm-off|recover)|rabbitmqctl) [^`]*)`")
 RABBITMQCTL = "/usr/lib/rabbitmq/bin/rabbitmqctl"
 LEFTOVER_DOMAIN = re.compile(r"(?P<host>\S+) has a \S+ domain of it;[^`]*`virsh destroy (?P<domain>[^\s;]+)")
+HARD_REBOOT = re.compile(r"`(openstack server reboot --hard \S+)`")
 DISCONNECTED_VOLUME = re.compile(r"its volume (?P<volume>\S+) is not attached to [^`]*`nova-manage volume_attachment")
 
 
 def commands_in(message: str) -> list[str]:
-    # After either of these repairs, the decider continues without an approval.
+    # After any of these repairs, the decider continues without an approval.
     if leftover := LEFTOVER_DOMAIN.search(message):
         return [f"remove domain {leftover['domain']} on {leftover['host']}"]
     if disconnected := DISCONNECTED_VOLUME.search(message):
         return [f"refresh volume {disconnected['volume']}"]
+    if reboot := HARD_REBOOT.search(message):
+        return [reboot[1]]
     commands = COMMAND.findall(message)
     # "… and the same for `compute-alt.HOST`"
     further_queues = [f"rabbitmqctl delete_queue {queue}" for queue in re.findall(r"`(compute-alt\.\S+)`", message)]
@@ -52,6 +55,9 @@ def execute(lab: Lab, host: str, command: str) -> str:
             return runbook.remove_domain(lab, target, domain)
         case ["refresh", "volume", volume]:
             return runbook.refresh_attachments(lab, volume)
+        case ["openstack", "server", "reboot", "--hard", server]:
+            owners.perform(Client("service", "service"), "hard-reboot", server, None)
+            return "accepted"
         case ["rabbitmqctl", *arguments]:
             words = [RABBITMQCTL, *arguments]
         case ["compute-ha", "confirm-off", *_]:
