@@ -77,10 +77,7 @@ pub(super) fn start(
     if server.task_state.is_some() || guest.may_be_launching(entry, turn.timer) {
         return Progress::Waiting("Nova is working on an instance");
     }
-    if !entry.is_approved
-        && let Some(progress) =
-            objection_unless_approved(turn, server, host_instances, entry, &guest)
-    {
+    if let Some(progress) = objection_unless_approved(turn, server, host_instances, entry, &guest) {
         return progress;
     }
     if entry.is_stop_unexplained(server) {
@@ -113,10 +110,7 @@ fn clear_stale_task(
     entry: &Entry,
     guest: &DownGuest<'_>,
 ) -> Progress {
-    if !entry.is_approved
-        && let Some(progress) =
-            objection_unless_approved(turn, server, host_instances, entry, guest)
-    {
+    if let Some(progress) = objection_unless_approved(turn, server, host_instances, entry, guest) {
         return progress;
     }
     let action = Action::ResetState {
@@ -271,7 +265,7 @@ fn reports_while_forced_down(turn: &Turn<'_>, incident: Option<&Incident>) -> bo
     incident.is_some_and(|incident| incident.has_forced_down) && has_reported && !is_stale
 }
 
-/// Returns the first objection to a start that an operator's approval would lift.
+/// Returns the first objection to a start that an operator can overrule, or None if one has approved the start.
 fn objection_unless_approved(
     turn: &Turn<'_>,
     server: &Server,
@@ -279,6 +273,9 @@ fn objection_unless_approved(
     entry: &Entry,
     guest: &DownGuest<'_>,
 ) -> Option<Progress> {
+    if entry.is_approved {
+        return None;
+    }
     let is_here = host_instances.is_here(server);
 
     // If an evacuated guest has stopped and is in error, a migration from its new host may have failed, and have left
