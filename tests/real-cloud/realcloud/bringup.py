@@ -238,7 +238,7 @@ def volumes(lab: Lab) -> None:
 def networks(lab: Lab) -> None:
     services.start(lab, CONTROL_PLANE, "neutron-maintenance" if lab.ovn.exists() else "neutron-rpc-server")
     for node in NODES:
-        services.start(lab, node, "ovsdb", "vswitchd", services.network_agent(lab))
+        services.start(lab, node, "ovsdb", "vswitchd", "raise-taps", services.network_agent(lab))
     client = Client()
     wait_for("Neutron's agents", lambda: len(client.get("network", "/v2.0/agents")["agents"]) == len(NODES), period=3)
     provider = {"provider:network_type": "flat", "provider:physical_network": "physical"}

@@ -19,6 +19,16 @@ ovs-vsctl --retry --no-wait -- init -- --may-exist add-br br-tenant -- set bridg
     -- --may-exist add-port br-tenant tenant
 exec ovs-vswitchd
 """
+# The userspace datapath makes a new port promiscuous by writing back cached flags, which can undo libvirt's raising
+# of the tap device. The kernel's datapath, which real clouds use, has no such race.
+RAISE_TAPS = """
+ip -oneline monitor link | while read -r _ name flags _; do
+    case $name$flags in
+        *,UP*) ;;
+        tap*PROMISC*) ip link set "${name%:}" up || true ;;
+    esac
+done
+"""
 OVN_DATABASE = """
 mkdir -p /run/ovn /var/lib/ovn
 database=/var/lib/ovn/{name}.db
@@ -77,6 +87,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         "libvirtd": "exec libvirtd --listen",
         "ovsdb": OVSDB,
         "vswitchd": VSWITCHD,
+        "raise-taps": RAISE_TAPS,
         "neutron-agent": "exec neutron-openvswitch-agent --config-file /etc/neutron/neutron.conf",
         "ovn-nb": OVN_DATABASE.format(name="nb", port=6641),
         "ovn-sb": OVN_DATABASE.format(name="sb", port=6642),
