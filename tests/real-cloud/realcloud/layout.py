@@ -120,8 +120,8 @@ def write(path: Path, text: str, mode: int = 0o644) -> None:
     draft.replace(path)
 
 
-def wait_for(what: str, is_ready: Callable[[], object], period: float = 1.0) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def wait_for(what: str, is_ready: Callable[[], object], period: float = 1.0, timeout: float = TIMEOUT_SECONDS) -> None:
+    deadline = time.monotonic() + timeout
     while True:
         problem = ""
         try:

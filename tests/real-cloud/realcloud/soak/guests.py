@@ -3,7 +3,7 @@ import contextlib
 import random
 from dataclasses import dataclass
 
-from .. import instances, machines, verify
+from .. import instances, machines, services, verify
 from ..api import IMAGE, SPARE, Client
 from ..layout import NODES, Failed, Lab, wait_for
 from . import owners, plan
@@ -14,6 +14,8 @@ FEATURES = [{"boot-volume", "data-volume"}, {"data-volume"}, {"boot-volume"}, se
 GUESTS_ON_A_FAILING_NODE = 2
 # Two cores carry no more beside the cloud.
 GUESTS_MAX = 6
+# A delete that takes longer waits for the lock of a request that hangs in nova-compute.
+DELETE_SECONDS = 60
 
 
 @dataclass(frozen=True)
@@ -31,10 +33,21 @@ def guests_by_node(lab: Lab) -> dict[str, list[str]]:
 
 def delete(lab: Lab, client: Client, server: str) -> None:
     """Resets the instance first, since Nova ignores a second request while a lost one has left its task."""
-    if read_nova(lab).servers[server].task:
+
+    def is_deleted() -> bool:
+        return server not in read_nova(lab).servers
+
+    before = read_nova(lab).servers[server]
+    if before.task:
         owners.act(client, server, {"os-resetState": {"state": "error"}})
     client.request("DELETE", "compute", f"/servers/{server}")
-    wait_for(f"{server} to be deleted", lambda: server not in read_nova(lab).servers)
+    try:
+        wait_for(f"{server} to be deleted", is_deleted, timeout=DELETE_SECONDS)
+    except Failed:
+        print(f"  restarting nova-compute on {before.host}, which has not deleted {before.name}", flush=True)
+        # It completes the delete when it starts.
+        services.send_signal(lab, before.host, "nova-compute", "KILL")
+        wait_for(f"{server} to be deleted", is_deleted)
 
 
 def has_data_volume(client: Client, server: str) -> bool:
