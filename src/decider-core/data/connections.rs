@@ -50,6 +50,9 @@ pub struct Attachment {
     pub state: AttachmentState,
     /// Whether Cinder has further attachments of the volume to this instance.
     pub has_unused_siblings: bool,
+    /// The ID of such an attachment that a host has connected. While it exists, Cinder connects no other host, unless
+    /// the volume is multi-attach.
+    pub conflicting_sibling: Option<String>,
 }
 
 /// How far an attachment has come.

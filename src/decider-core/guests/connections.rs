@@ -17,8 +17,8 @@ use crate::memory::attempts::Attempt;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Lookup,
-    Port, Server, backoff, seconds,
+    Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Instance,
+    InstanceState, Lookup, Phase, Port, Server, backoff, seconds,
 };
 
 /// Maximum age of a reading on which a request may be based.
@@ -64,7 +64,7 @@ pub(crate) fn prepare_evacuation(
     host_instances: HostInstances<'_>,
 ) -> Preparation {
     let clean_up = clean_up_before_evacuation(server);
-    let what = format!("cleaning up after an unfinished move of {}", server.label());
+    let what = describe_clean_up(server);
     // It does not matter whether the clean-up has succeeded. After a failed one, the evacuation is still tried.
     let has_clean_up_ended = turn.finished_attempt(&clean_up).is_some();
     let has_unfinished_move = host_instances.unfinished_moves(&server.id).next().is_some();
@@ -81,13 +81,14 @@ pub(crate) fn prepare_evacuation(
         return Preparation::InProgress;
     };
     let attachments = connections.attachments.items();
-    // The clean-up completes an attachment that is `attaching`. The evacuation cannot go on before that, so in this
-    // case the clean-up is repeated until it works.
+    // The clean-up completes an attachment that is `attaching`, and deletes a conflicting one. The evacuation cannot go
+    // on before that, so in these cases the clean-up is repeated until it works.
     let is_attaching = attachments.iter().any(Attachment::is_attaching);
+    let must_clean_up = is_attaching || connections.conflicting_attachment().is_some();
     // The check above can miss an unfinished move, because the survey lists only the migrations from and to this host.
     // An attachment that an older move between two other hosts has left behind shows only in Cinder.
     let has_unused_attachments = attachments.iter().any(|volume| volume.has_unused_siblings);
-    let needs_clean_up = is_attaching || (has_unused_attachments && !has_clean_up_ended);
+    let needs_clean_up = must_clean_up || (has_unused_attachments && !has_clean_up_ended);
     if needs_clean_up {
         let is_sent = turn.send_effect_with_retries(clean_up, &what);
         if is_sent {
@@ -96,7 +97,7 @@ pub(crate) fn prepare_evacuation(
     }
 
     let cinder_accepts = connections.volume_statuses.is_ok() && connections.busy_volume().is_none();
-    if is_attaching || !cinder_accepts {
+    if must_clean_up || !cinder_accepts {
         turn.note_wait("Cinder has not shown that it accepts an instance's volumes");
         return Preparation::Blocked;
     }
@@ -104,7 +105,16 @@ pub(crate) fn prepare_evacuation(
 }
 
 /// Returns why Cinder would refuse an evacuation, and the remedy. Nova asks Cinder only after it has moved the ports.
-pub(crate) fn volume_obstacle(turn: &Turn<'_>, server: &Server) -> Option<String> {
+pub(crate) fn volume_obstacle(
+    turn: &Turn<'_>,
+    server: &Server,
+    instance: Option<&Instance>,
+) -> Option<String> {
+    if let Some((volume, attachment)) = lasting_conflict(turn, server, instance) {
+        return Some(format!(
+            "a failed move has left its volume {volume} attached twice; it is evacuated after `openstack volume attachment delete {attachment}`"
+        ));
+    }
     let (volume, status) = latest_connections(turn, &server.id)?.busy_volume()?;
     // The volume may have been detached since the reading.
     if !server.volumes.contains(volume) {
@@ -113,6 +123,24 @@ pub(crate) fn volume_obstacle(turn: &Turn<'_>, server: &Server) -> Option<String
     Some(format!(
         "its volume is {status}; it is evacuated once that has ended, or after `openstack volume set --state in-use --attached {volume}`"
     ))
+}
+
+/// Returns a volume and its conflicting attachment, if the clean-up has not deleted that at its first attempt. Cinder
+/// lets only the role `service` or an administrator's password login delete it.
+fn lasting_conflict<'a>(
+    turn: &'a Turn<'_>,
+    server: &Server,
+    instance: Option<&Instance>,
+) -> Option<(&'a String, &'a String)> {
+    let clean_up = clean_up_before_evacuation(server);
+    let is_repeated = turn.memory.attempts.count(&clean_up) > 1;
+    // Each phase counts the attempts from zero, so the instance's state has to keep the finding.
+    let is_ineligible =
+        instance.is_some_and(|instance| instance.state == InstanceState::Ineligible);
+    if !is_repeated && !is_ineligible {
+        return None;
+    }
+    latest_connections(turn, &server.id)?.conflicting_attachment()
 }
 
 /// Checks an instance that is about to be started, and binds its ports to its host again.
@@ -222,6 +250,7 @@ fn remove_unused_attachments(
 }
 
 /// Keeps reading the volumes that decide whether a waiting instance can leave its fenced host, or could run there.
+/// Also repeats a clean-up that has left a conflicting attachment, since Cinder may only have had an outage.
 pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
     let Some(host_instances) = turn.host_instances() else {
         return;
@@ -236,9 +265,17 @@ pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
             && !can_start_at_home(turn, id);
         let read_at = turn.memory.reads.connections(id).map(|reading| reading.at);
         let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
-        let waits_for_volumes = may_be_stranded || volume_obstacle(turn, server).is_some();
+        let waits_for_volumes =
+            may_be_stranded || volume_obstacle(turn, server, Some(instance)).is_some();
         if waits_for_volumes && turn.timer.is_due(read_at, interval) {
             queue_query(turn, server);
+        }
+        let is_held_by_conflict = instance.state == InstanceState::Ineligible
+            && host_instances.exclusion(server).is_none()
+            && lasting_conflict(turn, server, Some(instance)).is_some();
+        if is_held_by_conflict && incident.phase == Phase::Evacuating {
+            let what = describe_clean_up(server);
+            turn.send_effect_with_retries(clean_up_before_evacuation(server), &what);
         }
     }
 }
@@ -385,6 +422,10 @@ fn clean_up_before_evacuation(server: &Server) -> Action {
     }
 }
 
+fn describe_clean_up(server: &Server) -> String {
+    format!("cleaning up after an unfinished move of {}", server.label())
+}
+
 /// The action that removes the unused attachments of an instance whose guest is running. It deletes only reserved ones,
 /// since deleting another could disconnect the guest.
 fn clean_up_while_running(server: &Server) -> Action {
@@ -420,6 +461,12 @@ impl Connections {
         statuses.find(|(volume, status)| {
             !ATTACHABLE.contains(&status.as_str()) && !can_be_completed(volume)
         })
+    }
+
+    /// Returns a volume and the unused attachment because of which Cinder would not connect it to another host.
+    fn conflicting_attachment(&self) -> Option<(&String, &String)> {
+        let mut attachments = self.attachments.items().iter();
+        attachments.find_map(|used| Some((&used.volume, used.conflicting_sibling.as_ref()?)))
     }
 
     /// Describes what keeps a guest on this host from being usable, or from being checked for now.

@@ -513,7 +513,7 @@ impl Instance {
                 Some(Change::with_detail(State::Unanswered, detail.to_owned()))
             }
             State::Planned | State::Ineligible | State::OptedOut => {
-                Some(state_by_eligibility(turn, server, host_instances))
+                Some(state_by_eligibility(turn, server, self, host_instances))
             }
             _ => None,
         }
@@ -575,6 +575,7 @@ fn is_open_on_fenced_target(
 fn state_by_eligibility(
     turn: &Turn<'_>,
     server: &Server,
+    instance: &Instance,
     host_instances: HostInstances<'_>,
 ) -> Change {
     match host_instances.exclusion(server) {
@@ -583,7 +584,7 @@ fn state_by_eligibility(
             State::Ineligible,
             format!("{obstacle}; {}", obstacle.remedy()),
         ),
-        None => match connections::volume_obstacle(turn, server) {
+        None => match connections::volume_obstacle(turn, server, Some(instance)) {
             Some(why) => Change::with_detail(State::Ineligible, why),
             None => Change::to(State::Planned),
         },

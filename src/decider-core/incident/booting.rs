@@ -193,15 +193,16 @@ fn poll_movability(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> bool {
+    let instance = incident.instances.get(&server.id);
     let is_eligible = host_instances.exclusion(server).is_none()
-        && connections::volume_obstacle(turn, server).is_none();
+        && connections::volume_obstacle(turn, server, instance).is_none();
     if !is_eligible || !placement::has_target(turn, &server.id, host_instances) {
         return false;
     }
     if guard::objection_after_fence(turn, incident, server, host_instances).is_some() {
         return false;
     }
-    let Some(instance) = incident.instances.get(&server.id) else {
+    let Some(instance) = instance else {
         // The incident does not track this instance yet, so no earlier attempt speaks against it.
         return true;
     };

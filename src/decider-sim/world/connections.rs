@@ -130,6 +130,9 @@ impl Instance {
             volume: volume.clone(),
             state: records.attachment.clone(),
             has_unused_siblings: records.reservations > 0 || records.has_second_host,
+            conflicting_sibling: records
+                .has_second_host
+                .then(|| format!("leftover-of-{volume}")),
         });
         Lookup::Found(attachments.collect())
     }

@@ -6,6 +6,7 @@
 
 use ha_decider_core::{AttachmentState, Failure, GuestState, Migration};
 
+use super::connections::attached_to;
 use super::faults::InstanceFault;
 use super::machine::Machine;
 use super::nova::{Nova, not_found, refused};
@@ -258,6 +259,10 @@ impl Nova {
             && let Some(instance) = self.instances.get_mut(id)
         {
             instance.records.has_second_host = true;
+            // Nova uses the target's attachments from the start of the copy, and only the source restores its own.
+            if !health.is_source_alive {
+                instance.records.attachment = attached_to(record.destination.as_ref().unwrap());
+            }
         }
         // Only the source can end the migration, so its record stays open without it.
         if !health.is_source_alive {

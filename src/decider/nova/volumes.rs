@@ -234,7 +234,21 @@ impl VolumeAttachments {
             volume: self.volume.clone(),
             state,
             has_unused_siblings: self.statuses.keys().any(|id| *id != self.used_id),
+            conflicting_sibling: self.conflicting_id(volumes).map(str::to_owned),
         }
+    }
+
+    /// Returns an unused attachment because of which Cinder would refuse to connect another host, with the error
+    /// "duplicate connectors detected".
+    fn conflicting_id(&self, volumes: &[Value]) -> Option<&str> {
+        if is_multiattach(&self.volume, volumes) {
+            return None;
+        }
+        let is_connected = |id: &&str| {
+            let status = self.statuses.get(*id).map(String::as_str);
+            matches!(status, Some("attaching" | "attached"))
+        };
+        self.unused_ids().into_iter().find(is_connected)
     }
 
     /// Returns the IDs of the attachments that Nova does not use.
@@ -303,6 +317,13 @@ fn volume_status(record: &Value) -> Result<String, RecordError> {
     }
 }
 
+fn is_multiattach(volume: &str, volumes: &[Value]) -> bool {
+    volumes
+        .iter()
+        .filter_map(|record| record.get("volume"))
+        .any(|record| string_field(record, "id") == Some(volume) && record["multiattach"] == true)
+}
+
 /// Finds the host of an attachment in Cinder's records of the volumes.
 fn attachment_host(attachment: &str, volumes: &[Value]) -> Option<String> {
     let record = volumes
@@ -361,6 +382,19 @@ mod tests {
             volume.describe_used(&[]).state,
             AttachmentState::Disconnected
         );
+    }
+
+    #[test]
+    fn only_a_connected_attachment_of_a_single_attach_volume_conflicts() {
+        let conflict = |status, multiattach: bool| {
+            let volume = attachments(&[("web", "source", status), ("web", "used", "attached")]);
+            let shown = json!({"volume": {"id": "data", "multiattach": multiattach}});
+            volume.describe_used(&[shown]).conflicting_sibling
+        };
+        assert_eq!(conflict("attached", false).as_deref(), Some("source"));
+        assert_eq!(conflict("attaching", false).as_deref(), Some("source"));
+        assert_eq!(conflict("reserved", false), None);
+        assert_eq!(conflict("attached", true), None);
     }
 
     #[test]

@@ -39,6 +39,11 @@ fn begin_slow_drain(lab: &Lab, id: &str) -> String {
         "ctl-1",
         "compute-ha drain node-1 > /var/log/drain.log 2>&1 &",
     );
+    wait_for_copy(lab, id)
+}
+
+/// Returns the target of the instance's live migration, once its memory is being copied.
+pub(super) fn wait_for_copy(lab: &Lab, id: &str) -> String {
     wait_for("the copy to begin", || {
         let listed = lab.api(
             &format!("GET compute /servers/{id}/migrations"),

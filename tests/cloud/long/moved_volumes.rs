@@ -1,9 +1,58 @@
-//! Tests a guest whose evacuation has failed after it had taken the volumes from their host.
+//! Tests a guest whose evacuation or live migration has failed after it had taken the volumes from their host.
 
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
-use super::tenant::{host_of, protected_cloud, volume_of, wait_until_back};
-use crate::lab::{CINDER, items, wait_for};
+use super::drain::wait_for_copy;
+use super::tenant::{evacuations, host_of, port_of, protected_cloud, volume_of, wait_until_back};
+use crate::lab::{CINDER, Lab, items, wait_for};
+
+/// Follows the runbook for an instance on node-1.
+fn refresh_attachment(lab: &Lab, id: &str, volume: &str) {
+    let needs_stop = lab.server(id)["status"] != "SHUTOFF";
+    if needs_stop {
+        lab.act(id, &json!({"os-stop": null}));
+        lab.wait_for_status(id, "SHUTOFF");
+    }
+    let manage = ["nova-manage", "volume_attachment"];
+    let connector =
+        lab.run(&[&["on", "node-1"], &manage[..], &["get_connector", "--json"]].concat());
+    let path = "/var/tmp/connector.json";
+    let copy = r#"printf %s "$1" > "$2""#;
+    lab.run(&["on", "ctl-1", "sh", "-c", copy, "sh", &connector, path]);
+    let arguments = ["refresh", id, volume, path];
+    lab.run(&[&["on", "ctl-1"], &manage[..], &arguments].concat());
+    if needs_stop {
+        lab.act(id, &json!({"os-start": null}));
+    }
+}
+
+/// Starts a slow live migration from node-1, and returns its target and the source's attachment.
+fn begin_live_migration(lab: &Lab, id: &str) -> (String, String) {
+    let listed = lab.api(
+        &format!("GET compute /servers/{id}/os-volume_attachments"),
+        &Json::Null,
+    );
+    let attachment = listed["volumeAttachments"][0]["attachment_id"]
+        .as_str()
+        .unwrap();
+    lab.run(&["on", "node-1", "virsh", "migrate-setspeed", id, "1"]);
+    lab.act(
+        id,
+        &json!({"os-migrateLive": {"host": null, "block_migration": "auto"}}),
+    );
+    (wait_for_copy(lab, id), attachment.to_owned())
+}
+
+/// Follows the runbook.
+fn remove_leftovers(lab: &Lab, id: &str, attachment: &str, target: &str) {
+    lab.api(
+        &format!("DELETE block-storage /attachments/{attachment}"),
+        &Json::Null,
+    );
+    let port = port_of(lab, id)["id"].take();
+    let binding = format!("/v2.0/ports/{}/bindings/{target}", port.as_str().unwrap());
+    lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
+}
 
 #[test]
 fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
@@ -36,19 +85,46 @@ fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
 
     // The steps of the runbook.
     lab.set_api_faults(CINDER, "");
-    lab.act(&web, &json!({"os-stop": null}));
-    lab.wait_for_status(&web, "SHUTOFF");
-    let manage = ["nova-manage", "volume_attachment"];
-    let connector =
-        lab.run(&[&["on", "node-1"], &manage[..], &["get_connector", "--json"]].concat());
-    let path = "/var/tmp/connector.json";
-    let copy = r#"printf %s "$1" > "$2""#;
-    lab.run(&["on", "ctl-1", "sh", "-c", copy, "sh", &connector, path]);
-    let arguments = ["refresh", &web, &volume, path];
-    lab.run(&[&["on", "ctl-1"], &manage[..], &arguments].concat());
-    lab.act(&web, &json!({"os-start": null}));
+    refresh_attachment(&lab, &web, &volume);
 
     wait_until_back(&lab);
+    assert_eq!(host_of(&lab, &web), "node-1");
+    lab.verify(&["web"]);
+}
+
+#[test]
+fn a_live_migrations_attachment_delays_the_evacuation_until_it_is_deleted() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    let (target, attachment) = begin_live_migration(&lab, &web);
+    lab.run(&["fault", "power-loss", "node-1"]);
+    let needs = lab.wait_for_state("instances_left")["needs"].to_string();
+    let command = format!("openstack volume attachment delete {attachment}");
+    assert!(needs.contains(&command), "{needs}");
+    assert_eq!(evacuations(&lab).len(), 0);
+
+    remove_leftovers(&lab, &web, &attachment, &target);
+    lab.recover();
+    assert_eq!(evacuations(&lab).len(), 1);
+    lab.verify(&["web"]);
+}
+
+#[test]
+fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    let (target, attachment) = begin_live_migration(&lab, &web);
+    // Without its BMC, the host is back before it can be fenced.
+    lab.run(&["fault", "bmc-loss", "node-1"]);
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.run(&["power-on", "node-1"]);
+    let needs = lab.wait_for_state("not_running")["needs"].to_string();
+    assert!(
+        needs.contains("nova-manage volume_attachment refresh"),
+        "{needs}"
+    );
+
+    remove_leftovers(&lab, &web, &attachment, &target);
+    refresh_attachment(&lab, &web, &volume_of(&lab, &web));
+    lab.wait_for_state("cancelled");
     assert_eq!(host_of(&lab, &web), "node-1");
     lab.verify(&["web"]);
 }

@@ -93,6 +93,7 @@ def parser() -> argparse.ArgumentParser:
     add("kolla-ansible", "with --kolla, run it in DIR/run/kolla").add_argument("words", nargs=argparse.REMAINDER)
     add("reconfigure", "with --kolla, apply the overrides in DIR/run/kolla/config to OpenStack and MariaDB")
     api = add("api", "send a request to OpenStack as the administrator")
+    api.add_argument("--as-service", action="store_true", help="log in with the role service, as Nova does")
     api.add_argument("method")
     api.add_argument("service", choices=CATALOG)
     api.add_argument("path")
@@ -203,7 +204,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "reconfigure":
             bringup.reconfigure(lab)
         case "api":
-            answer = Client(project=TENANT).request(options.method, options.service, options.path, options.body)
+            client = Client("service", "service") if options.as_service else Client(project=TENANT)
+            answer = client.request(options.method, options.service, options.path, options.body)
             print(json.dumps(answer, indent=1))
 
 
