@@ -168,6 +168,11 @@ class Person(unittest.TestCase):
                 "after `nova-manage volume_attachment refresh`); check the guest, then run `compute-ha approve 1`")
         self.assertEqual(person.commands_in(need), ["refresh volume v1"])
 
+    def test_a_live_migrations_leftovers_are_removed(self):
+        need = ("web: not evacuated (web: a failed move has left its volume v1 attached twice; it is evacuated after "
+                "`openstack volume attachment delete a1`)")
+        self.assertEqual(person.commands_in(need), ["remove leftovers of v1"])
+
     def test_a_guest_on_a_failed_migrations_destination_is_rebooted(self):
         message = "web: not usable (web: Nova has it on n2; check it, then run `openstack server reboot --hard 1f`)"
         self.assertEqual(person.commands_in(message), ["openstack server reboot --hard 1f"])

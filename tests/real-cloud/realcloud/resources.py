@@ -11,14 +11,18 @@ def ports_of(client: Client, server: Json) -> list[Json]:
 def binding_problems(client: Client, server: Json) -> list[str]:
     problems = []
     for port in ports_of(client, server):
-        bindings = client.get("network", f"/v2.0/ports/{port['id']}/bindings")["bindings"]
         if port["binding:host_id"] != server[HOST]:
             problems.append(f"port {port['id']} is bound to {port['binding:host_id'] or 'no host'}")
         elif port["binding:vif_type"] in ("binding_failed", "unbound"):
             problems.append(f"port {port['id']} is {port['binding:vif_type']}")
-        problems += [f"port {port['id']} has an inactive binding to {binding['host']}"
-                     for binding in bindings if binding["status"] != "ACTIVE"]
-    return problems
+    return problems + inactive_binding_problems(client, server)
+
+
+def inactive_binding_problems(client: Client, server: Json) -> list[str]:
+    """Only a live migration creates an inactive binding."""
+    return [f"port {port['id']} has an inactive binding to {binding['host']}" for port in ports_of(client, server)
+            for binding in client.get("network", f"/v2.0/ports/{port['id']}/bindings")["bindings"]
+            if binding["status"] != "ACTIVE"]
 
 
 def attachment_problems(client: Client, server: Json) -> list[str]:

@@ -27,7 +27,7 @@ class Damage:
     text: str
     server: str | None = None
     is_downtime: bool = False
-    # Whether only an owner's request can have left it: a migration's record, or what a failed action leaves.
+    # Whether only an owner's request can have left it: a migration's record or binding, or what a failed action leaves.
     is_owners_leftover: bool = False
     # Why this is OpenStack's doing, if it is.
     evidence: str | None = None
@@ -84,7 +84,9 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     has_open_migration = is_owner_moving(stage, server["id"], server[HOST])
     has_lost_allocation = has_rebuild_lost_allocation(stage, client, server, actions)
     is_allocation_reported = has_open_migration or has_lost_allocation
-    found = [damage(problem) for problem in resources.problems(client, server, is_allocation_reported)]
+    inactive_bindings = resources.inactive_binding_problems(client, server)
+    found = [replace(damage(problem), is_owners_leftover=problem in inactive_bindings)
+             for problem in resources.problems(client, server, is_allocation_reported)]
     if has_lost_allocation:
         found.append(replace(damage("its failed rebuild has removed its allocation"), is_owners_leftover=True))
     if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):

@@ -19,6 +19,7 @@ RABBITMQCTL = "/usr/lib/rabbitmq/bin/rabbitmqctl"
 LEFTOVER_DOMAIN = re.compile(r"(?P<host>\S+) has a \S+ domain of it;[^`]*`virsh destroy (?P<domain>[^\s;]+)")
 HARD_REBOOT = re.compile(r"`(openstack server reboot --hard \S+)`")
 DISCONNECTED_VOLUME = re.compile(r"its volume (?P<volume>\S+) is not attached to [^`]*`nova-manage volume_attachment")
+CONFLICTING_ATTACHMENT = re.compile(r"its volume (?P<volume>\S+) attached twice;")
 
 
 def commands_in(message: str) -> list[str]:
@@ -27,6 +28,8 @@ def commands_in(message: str) -> list[str]:
         return [f"remove domain {leftover['domain']} on {leftover['host']}"]
     if disconnected := DISCONNECTED_VOLUME.search(message):
         return [f"refresh volume {disconnected['volume']}"]
+    if conflict := CONFLICTING_ATTACHMENT.search(message):
+        return [f"remove leftovers of {conflict['volume']}"]
     if reboot := HARD_REBOOT.search(message):
         return [reboot[1]]
     commands = COMMAND.findall(message)
@@ -53,6 +56,8 @@ def execute(lab: Lab, host: str, command: str) -> str:
             return f"on {host}"
         case ["remove", "domain", domain, "on", target]:
             return runbook.remove_domain(lab, target, domain)
+        case ["remove", "leftovers", "of", volume]:
+            return runbook.remove_leftovers(volume)
         case ["refresh", "volume", volume]:
             return runbook.refresh_attachments(lab, volume)
         case ["openstack", "server", "reboot", "--hard", server]:

@@ -1,6 +1,6 @@
 """The steps of docs/guide/runbooks.md that an incident's message names, but does not spell out."""
-from .. import machines
-from ..api import HOST, Client
+from .. import machines, resources
+from ..api import HOST, Client, Json
 from ..layout import CONTROL_PLANE, Lab, wait_for
 from . import owners
 
@@ -12,20 +12,47 @@ def remove_domain(lab: Lab, host: str, domain: str) -> str:
     return machines.run_on(lab, host, "sh", "-c", f"{ports}; virsh destroy {domain}; virsh undefine --nvram {domain}")
 
 
+def server_with(client: Client, volume: str) -> Json:
+    return next(server for server in client.servers()
+                if volume in (attached["id"] for attached in server["os-extended-volumes:volumes_attached"]))
+
+
+def remove_leftovers(volume: str) -> str:
+    """Removes the unused attachments and inactive bindings of the instance that has this volume."""
+    client = Client("service", "service")
+    server = server_with(client, volume)
+    uuid = server["id"]
+    # Cinder is read first, so that an attachment which a retried evacuation creates meanwhile does not look unused.
+    attachments = client.get("block-storage", f"/attachments?all_tenants=1&instance_id={uuid}")["attachments"]
+    used = {record["attachment_id"]
+            for record in client.get("compute", f"/servers/{uuid}/os-volume_attachments")["volumeAttachments"]}
+    paths = [("block-storage", f"/attachments/{attachment['id']}")
+             for attachment in attachments if attachment["id"] not in used]
+    for port in resources.ports_of(client, server):
+        bindings = f"/v2.0/ports/{port['id']}/bindings"
+        paths += [("network", f"{bindings}/{binding['host']}")
+                  for binding in client.get("network", bindings)["bindings"] if binding["status"] == "INACTIVE"]
+    for service, path in paths:
+        client.request("DELETE", service, path)
+    return f"deleted {len(paths)} attachments and bindings"
+
+
 def refresh_attachments(lab: Lab, volume: str) -> str:
     """Refreshes all attachments of the instance that has this volume."""
     # Not the owner's user, or the stop would count as the owner's wish and excuse a guest that stays down.
     client = Client("service", "service")
-    server = next(server for server in client.servers()
-                  if volume in (attached["id"] for attached in server["os-extended-volumes:volumes_attached"]))
+    server = server_with(client, volume)
     uuid = server["id"]
-    if server["status"] != "SHUTOFF":
+    needs_stop = server["status"] != "SHUTOFF"
+    if needs_stop:
         owners.perform(client, "stop", uuid, None)
         wait_for(f"{uuid} to stop", lambda: client.get("compute", f"/servers/{uuid}")["server"]["status"] == "SHUTOFF")
+    remove_leftovers(volume)
     manage = ["nova-manage", "volume_attachment"]
     connector = machines.run_on(lab, server[HOST], *manage, "get_connector", "--json")
     machines.run_on(lab, CONTROL_PLANE, "tee", CONNECTOR, stdin=connector)
     outputs = [machines.run_on(lab, CONTROL_PLANE, *manage, "refresh", uuid, attached["id"], CONNECTOR)
                for attached in server["os-extended-volumes:volumes_attached"]]
-    owners.perform(client, "start", uuid, None)
+    if needs_stop:
+        owners.perform(client, "start", uuid, None)
     return "".join(outputs)
