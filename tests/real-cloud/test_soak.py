@@ -5,7 +5,7 @@ import unittest
 from pathlib import Path
 from types import SimpleNamespace
 
-from realcloud import faults, verify
+from realcloud import faults, resources, verify
 from realcloud.layout import NODES, STORAGE, Lab
 from realcloud.soak import damage, person, plan, safety
 from realcloud.soak.stage import Disruption, SentRequest, Stage
@@ -145,6 +145,22 @@ class Oracles(unittest.TestCase):
         self.assertEqual(verify.judge_disks(old + new, {"disk": journal}).problems, [])
         self.assertIn("1 lost", verify.judge_disks(old + new, {"disk": journal | {2: "other"}}).summary)
         self.assertIn("1 double", verify.judge_disks(old + new, {"disk": journal | {4: "old"}}).summary)
+
+
+class Leftovers(unittest.TestCase):
+    def problems(self, volumes, binding_status):
+        answer = {"volumeAttachments": [{"volumeId": "root"}], "ports": [{"id": "p1"}],
+                  "bindings": [{"host": "n2", "status": binding_status}]}
+        client = SimpleNamespace(get=lambda service, path: answer)
+        server = {"id": "web", "os-extended-volumes:volumes_attached": [{"id": volume} for volume in volumes]}
+        return resources.owners_leftovers(client, server)
+
+    def test_a_volume_without_an_attachment_is_found(self):
+        self.assertEqual(self.problems(["root"], "ACTIVE"), [])
+        self.assertEqual(self.problems(["root", "spare"], "ACTIVE"), ["volume spare is listed, but has no attachment"])
+
+    def test_an_inactive_binding_is_found(self):
+        self.assertEqual(self.problems(["root"], "INACTIVE"), ["port p1 has an inactive binding to n2"])
 
 
 class Person(unittest.TestCase):

@@ -15,7 +15,7 @@ def binding_problems(client: Client, server: Json) -> list[str]:
             problems.append(f"port {port['id']} is bound to {port['binding:host_id'] or 'no host'}")
         elif port["binding:vif_type"] in ("binding_failed", "unbound"):
             problems.append(f"port {port['id']} is {port['binding:vif_type']}")
-    return problems + inactive_binding_problems(client, server)
+    return problems
 
 
 def inactive_binding_problems(client: Client, server: Json) -> list[str]:
@@ -23,6 +23,19 @@ def inactive_binding_problems(client: Client, server: Json) -> list[str]:
     return [f"port {port['id']} has an inactive binding to {binding['host']}" for port in ports_of(client, server)
             for binding in client.get("network", f"/v2.0/ports/{port['id']}/bindings")["bindings"]
             if binding["status"] != "ACTIVE"]
+
+
+def unattached_volume_problems(client: Client, server: Json) -> list[str]:
+    """An attach that has timed out leaves such a volume if the host executes it later."""
+    mappings = client.get("compute", f"/servers/{server['id']}/os-volume_attachments")["volumeAttachments"]
+    attached = {mapping["volumeId"] for mapping in mappings}
+    return [f"volume {volume['id']} is listed, but has no attachment"
+            for volume in server["os-extended-volumes:volumes_attached"] if volume["id"] not in attached]
+
+
+def owners_leftovers(client: Client, server: Json) -> list[str]:
+    """The problems that no request of the decider can cause."""
+    return inactive_binding_problems(client, server) + unattached_volume_problems(client, server)
 
 
 def attachment_problems(client: Client, server: Json) -> list[str]:
@@ -62,5 +75,5 @@ def allocation_problems(client: Client, server: Json, may_lack_allocation: bool)
 def problems(client: Client, server: Json, may_lack_allocation: bool = False) -> list[str]:
     """`may_lack_allocation` is for a caller that reports the cause of a missing allocation itself."""
     may_lack_allocation = may_lack_allocation or server["status"] in ("MIGRATING", "RESIZE")
-    return [*binding_problems(client, server), *attachment_problems(client, server),
+    return [*binding_problems(client, server), *attachment_problems(client, server), *owners_leftovers(client, server),
             *allocation_problems(client, server, may_lack_allocation)]

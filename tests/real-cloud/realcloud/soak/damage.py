@@ -84,8 +84,8 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     has_open_migration = is_owner_moving(stage, server["id"], server[HOST])
     has_lost_allocation = has_rebuild_lost_allocation(stage, client, server, actions)
     is_allocation_reported = has_open_migration or has_lost_allocation
-    inactive_bindings = resources.inactive_binding_problems(client, server)
-    found = [replace(damage(problem), is_owners_leftover=problem in inactive_bindings)
+    leftovers = resources.owners_leftovers(client, server)
+    found = [replace(damage(problem), is_owners_leftover=problem in leftovers)
              for problem in resources.problems(client, server, is_allocation_reported)]
     if has_lost_allocation:
         found.append(replace(damage("its failed rebuild has removed its allocation"), is_owners_leftover=True))
