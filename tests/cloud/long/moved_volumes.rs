@@ -125,6 +125,8 @@ fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
     remove_leftovers(&lab, &web, &attachment, &target);
     refresh_attachment(&lab, &web, &volume_of(&lab, &web));
     lab.wait_for_state("cancelled");
+    let heal = format!("nova-manage placement heal_allocations --instance {web} --force");
+    lab.run(&["on", "ctl-1", "sh", "-c", &heal]);
     assert_eq!(host_of(&lab, &web), "node-1");
     lab.verify(&["web"]);
 }
