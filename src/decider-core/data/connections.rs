@@ -22,6 +22,11 @@ pub struct Connections {
     pub volume_statuses: Result<BTreeMap<String, String>, String>,
 }
 
+impl Connections {
+    /// Stands for the status of a volume that Nova lists, but cannot find in Cinder.
+    pub const MISSING_VOLUME: &str = "missing";
+}
+
 /// The answer of Neutron or Cinder.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

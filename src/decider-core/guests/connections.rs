@@ -120,6 +120,11 @@ pub(crate) fn volume_obstacle(
     if !server.volumes.contains(volume) {
         return None;
     }
+    if status == Connections::MISSING_VOLUME {
+        return Some(format!(
+            "Nova cannot find its volume {volume} in Cinder, so it can only be started on its own host"
+        ));
+    }
     Some(format!(
         "its volume is {status}; it is evacuated once that has ended, or after `openstack volume set --state in-use --attached {volume}`"
     ))

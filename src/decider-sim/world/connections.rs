@@ -78,6 +78,9 @@ impl Instance {
         if self.records.is_detaching {
             return "detaching";
         }
+        if self.faults.has(InstanceFault::ListsDeletedVolume) {
+            return Connections::MISSING_VOLUME;
+        }
         match self.records.attachment {
             AttachmentState::Attached { .. } if self.faults.has(InstanceFault::BackingUp) => {
                 "backing-up"
@@ -124,6 +127,9 @@ impl Instance {
     fn look_up_attachments(&self, faults: &Faults<CloudFault>) -> Lookup<Vec<Attachment>> {
         if self.has_volumes() && faults.has(CloudFault::OldAccessRules) {
             return Lookup::Hidden(UNAUTHORIZED.to_owned());
+        }
+        if self.faults.has(InstanceFault::ListsDeletedVolume) {
+            return Lookup::Hidden("404 Volume could not be found".to_owned());
         }
         let records = &self.records;
         let attachments = self.server.volumes.iter().map(|volume| Attachment {

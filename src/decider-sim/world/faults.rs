@@ -198,6 +198,8 @@ faults! {
         SpawnStalls = "spawn-stalls",
         /// The volumes have the status `backing-up`.
         BackingUp = "backing-up",
+        /// Nova also lists a volume that was never attached, and that Cinder has deleted.
+        ListsDeletedVolume = "lists-deleted-volume",
         /// The port is a function of a PCI device.
         Passthrough = "passthrough-port",
         /// nova-conductor fails. The error appears only in the instance's action history, and the migration stays

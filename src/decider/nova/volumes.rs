@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use futures_util::future::try_join_all;
-use ha_decider_core::{Attachment, AttachmentState, ConnectionQuery, Failure};
+use ha_decider_core::{Attachment, AttachmentState, ConnectionQuery, Connections, Failure};
 use ha_openstack::Error;
 use ha_openstack::client::Call;
 use reqwest::Method;
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::compute::{Nova, checked_uuid};
 use super::direct::{CallError, DirectClient};
-use super::failure::request_failure;
+use super::failure::{is_not_found, request_failure};
 use super::records::{RecordError, items, string_field};
 use super::rights::PROXY_MICROVERSION;
 
@@ -78,12 +78,13 @@ impl Nova {
         for id in volumes {
             let path = ["os-volumes", checked_uuid(id)?];
             let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
-            let record = self
-                .client
-                .call(&call, deadline)
-                .await
-                .map_err(request_failure)?;
-            statuses.insert(id.clone(), volume_status(&record)?);
+            let status = match self.client.call(&call, deadline).await {
+                Ok(record) => volume_status(&record)?,
+                // An attach that has timed out can leave Nova listing a volume that its owner is free to delete.
+                Err(error) if is_not_found(&error) => Connections::MISSING_VOLUME.to_owned(),
+                Err(error) => return Err(request_failure(error)),
+            };
+            statuses.insert(id.clone(), status);
         }
         Ok(statuses)
     }

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use ha_support::clock;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::tenant::{
     THREE_MINUTES, assert_answers_within, host_of, port_of, protected_cloud, set_volume_status,
@@ -141,4 +141,36 @@ fn a_guest_gets_its_port_back_after_evacuations_that_moved_only_the_port() {
     lab.set_api_faults(CINDER, "");
     wait_until_back(&lab);
     lab.verify(&["web"]);
+}
+
+#[test]
+fn a_guest_that_nova_lists_with_a_deleted_volume_restarts_on_its_own_host() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    let created = lab.api(
+        "POST block-storage /volumes",
+        &json!({"volume": {"size": 1}}),
+    );
+    let volume = created["volume"]["id"].as_str().unwrap();
+    // The request times out, and nova-compute then executes its first half.
+    lab.run(&["service", "pause", "node-1", "nova-compute"]);
+    let path = format!("/servers/{web}/os-volume_attachments");
+    let attach = json!({"volumeAttachment": {"volumeId": volume}}).to_string();
+    let output = lab.attempt(&["api", "POST", "compute", &path, &attach]);
+    assert!(!output.status.success());
+    lab.run(&["service", "resume", "node-1", "nova-compute"]);
+    wait_for("Nova to list the volume", || {
+        let listed = lab.server(&web)["os-extended-volumes:volumes_attached"].to_string();
+        listed.contains(volume).then_some(()).ok_or(listed)
+    });
+    lab.api(
+        &format!("DELETE block-storage /volumes/{volume}"),
+        &Json::Null,
+    );
+    lab.wait_until_protected("node-1");
+
+    lab.run(&["fault", "freeze", "node-1"]);
+    assert_restarted_in_place(&lab, &web);
+    wait_until_back(&lab);
+    // `verify` would reject the volume, which Nova still lists.
+    lab.run(&["wait", "web"]);
 }
