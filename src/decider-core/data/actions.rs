@@ -150,8 +150,8 @@ pub enum Action {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_running: bool,
     },
-    /// Binds an instance's ports to its host, by that host's name in Nova. It fails if the instance is elsewhere by
-    /// now, or has a task.
+    /// Binds an instance's ports to its host, by that host's name in Nova, and removes what a live migration has left
+    /// on them. It fails if the instance is elsewhere by now, or has a task.
     BindPorts { instance: String, host: String },
     /// Sets an instance's state to `error` and clears its task, if it is still rebuilding or its task is stale.
     ResetState { instance: String },

@@ -224,14 +224,26 @@ pub(crate) fn check_running_guest(
     // enough, however old it is.
     let host = server.host.as_deref().unwrap_or_default();
     let good_reading = latest_connections(turn, &server.id)
-        .filter(|connections| connections.fault(host).is_none());
+        .filter(|connections| connections.fault(host).is_none())
+        .filter(|connections| connections.migration_mark(host).is_none());
     if let Some(connections) = good_reading.cloned() {
         return remove_unused_attachments(turn, server, &connections);
     }
-    match poll_reading(turn, server) {
-        Some(reading) => check_and_rebind(turn, server, &reading, host_instances),
-        None => Check::Pending,
+    let Some(reading) = poll_reading(turn, server) else {
+        return Check::Pending;
+    };
+    // A marked port does not delay a start, since it endangers no data, and some network backends connect it anyway.
+    let has_other_fault = reading.connections.fault(host).is_some();
+    let mark = reading.connections.migration_mark(host);
+    let Some((port, target)) = mark.filter(|_| !has_other_fault) else {
+        return check_and_rebind(turn, server, &reading, host_instances);
+    };
+    if !rebind_ports(turn, server, &reading, host_instances) {
+        return Check::Pending;
     }
+    Check::Disconnected(format!(
+        "its port is still marked as migrating to {target}; with the role service, delete its binding to that host, and run `openstack port unset --binding-profile migrating_to {port}`"
+    ))
 }
 
 /// Finishes the check of a running guest whose reading shows no fault.
@@ -319,28 +331,36 @@ fn check_and_rebind(
 ) -> Check {
     let host = server.host.as_deref().unwrap_or_default();
     let connections = &reading.connections;
-    let has_no_task_or_migration =
-        server.task_state.is_none() && host_instances.open_migrations(server).next().is_none();
     let mut ports = connections.ports.items().iter();
     // A passthrough port also needs the profile of its device on the new host, so it is left to an operator.
     let can_rebind = ports.any(|port| !port.is_bound_to(host) && !port.is_passthrough);
-    if can_rebind {
-        let action = bind_ports_action(server);
-        let is_first_attempt = turn.finished_attempt(&action).is_none();
-        if reading.is_current && has_no_task_or_migration {
-            let what = format!("binding the ports of {} to {host}", server.label());
-            turn.send_effect_with_retries(action, &what);
-        }
-        // A port that is bound to another host can usually be repaired here. So it is reported as a fault only if it is
-        // still wrong after an attempt to bind it has ended.
-        if is_first_attempt {
-            return Check::Pending;
-        }
+    if can_rebind && !rebind_ports(turn, server, reading, host_instances) {
+        return Check::Pending;
     }
     match connections.fault(host) {
         Some(fault) => Check::Disconnected(fault),
         None => connections.connected_unless_hidden(),
     }
+}
+
+/// Keeps trying to bind the ports to the instance's host, and returns whether an attempt has ended. That usually
+/// repairs them, so a port is reported as a fault only if it is still wrong afterwards.
+fn rebind_ports(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    reading: &Reading,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let action = bind_ports_action(server);
+    let has_attempt_ended = turn.finished_attempt(&action).is_some();
+    let has_no_task_or_migration =
+        server.task_state.is_none() && host_instances.open_migrations(server).next().is_none();
+    if reading.is_current && has_no_task_or_migration {
+        let host = server.host.as_deref().unwrap_or_default();
+        let what = format!("binding the ports of {} to {host}", server.label());
+        turn.send_effect_with_retries(action, &what);
+    }
+    has_attempt_ended
 }
 
 /// Whether an evacuation has failed on a target, and the decider cannot see where that has left the volumes.
@@ -474,6 +494,12 @@ impl Connections {
         attachments.find_map(|used| Some((&used.volume, used.conflicting_sibling.as_ref()?)))
     }
 
+    /// Returns a port that a live migration has marked for another host, together with that host.
+    fn migration_mark(&self, host: &str) -> Option<(&str, &str)> {
+        let mut ports = self.ports.items().iter();
+        ports.find_map(|port| Some((port.id.as_str(), port.other_target(host)?)))
+    }
+
     /// Describes what keeps a guest on this host from being usable, or from being checked for now.
     fn fault(&self, host: &str) -> Option<String> {
         let mut attachments = self.attachments.items().iter();
@@ -526,6 +552,12 @@ impl Port {
     pub fn is_bound_to(&self, host: &str) -> bool {
         let bound = self.host.as_ref();
         bound.is_some_and(|bound| bound.eq_ignore_ascii_case(host))
+    }
+
+    /// The host for which a live migration has marked the port, unless that is `host`.
+    pub fn other_target(&self, host: &str) -> Option<&str> {
+        let target = self.migrating_to.as_deref()?;
+        (!target.eq_ignore_ascii_case(host)).then_some(target)
     }
 }
 

@@ -387,7 +387,8 @@ impl Cloud {
         if is_network_agent_dead {
             return failed(FailureKind::Refused, "the binding has failed");
         }
-        done_or_failed(self.nova.bind_ports(id, host))
+        let has_service_role = !self.faults.has(CloudFault::NoServiceRole);
+        done_or_failed(self.nova.bind_ports(id, host, has_service_role))
     }
 
     fn reset_task(&mut self, id: &str) -> Performed {

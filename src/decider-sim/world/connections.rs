@@ -29,6 +29,8 @@ pub struct Records {
     /// Whether a live migration has attached the volumes and bound the ports to a second host. An evacuation then
     /// fails.
     pub has_second_host: bool,
+    /// The target for which an interrupted live migration has marked the ports. No other host connects them.
+    pub migrating_to: Option<String>,
     /// Whether the API has accepted a detach that the host has not executed.
     pub is_detaching: bool,
     /// The hosts on which Placement has an allocation.
@@ -43,6 +45,7 @@ impl Records {
             attachment: attached_to(host),
             reservations: 0,
             has_second_host: false,
+            migrating_to: None,
             is_detaching: false,
             allocations: BTreeSet::from([host.to_owned()]),
         }
@@ -51,6 +54,7 @@ impl Records {
     /// Applies a migration that has succeeded, or an administrator's repair.
     pub(super) fn move_to(&mut self, host: &str) {
         self.bound_to = Some(host.to_owned());
+        self.migrating_to = None;
         self.attachment = attached_to(host);
         self.allocations = BTreeSet::from([host.to_owned()]);
     }
@@ -65,7 +69,10 @@ pub(super) fn attached_to(host: &str) -> AttachmentState {
 impl Instance {
     /// Whether a guest on this host would have its network.
     pub fn has_network_on(&self, host: &str) -> bool {
-        !self.server.has_ports || self.records.bound_to.as_deref() == Some(host)
+        let is_bound = self.records.bound_to.as_deref() == Some(host);
+        let target = self.records.migrating_to.as_deref();
+        let is_marked_for_another = target.is_some_and(|target| target != host);
+        !self.server.has_ports || (is_bound && !is_marked_for_another)
     }
 
     /// Whether a guest on this host could use its volumes.
@@ -120,6 +127,7 @@ impl Instance {
             id: format!("port-of-{}", query.instance),
             host: self.records.bound_to.clone(),
             is_passthrough: self.faults.has(InstanceFault::Passthrough),
+            migrating_to: self.records.migrating_to.clone(),
         }])
     }
 
@@ -174,13 +182,27 @@ impl Nova {
         }
     }
 
-    /// Binds the instance's ports to `host`, unless Nova has the instance elsewhere or is working on it.
-    pub fn bind_ports(&mut self, id: &str, host: &str) -> Result<(), Failure> {
+    /// Binds the instance's ports to `host` and removes a live migration's mark, unless Nova has the instance elsewhere
+    /// or is working on it.
+    pub fn bind_ports(
+        &mut self,
+        id: &str,
+        host: &str,
+        has_service_role: bool,
+    ) -> Result<(), Failure> {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         if instance.host() != host || instance.server.task_state.is_some() {
             return Err(refused("the instance is moving".to_owned()));
         }
-        instance.records.bound_to = Some(host.to_owned());
+        let records = &mut instance.records;
+        if records.bound_to.as_deref() != Some(host) {
+            records.bound_to = Some(host.to_owned());
+        } else if records.migrating_to.is_some() {
+            if !has_service_role {
+                return Err(refused("403 Forbidden".to_owned()));
+            }
+            records.migrating_to = None;
+        }
         Ok(())
     }
 

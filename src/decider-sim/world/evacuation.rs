@@ -332,6 +332,7 @@ impl Nova {
             return Progress::Failed;
         }
         instance.records.bound_to = Some(job.target().to_owned());
+        instance.records.migrating_to = None;
         // The rebuild fails on the ports and volumes that an interrupted live migration has left on a second host.
         if instance.records.has_second_host {
             return Progress::Failed;

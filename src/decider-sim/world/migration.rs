@@ -262,6 +262,7 @@ impl Nova {
             // Nova uses the target's attachments from the start of the copy, and only the source restores its own.
             if !health.is_source_alive {
                 instance.records.attachment = attached_to(record.destination.as_ref().unwrap());
+                instance.records.migrating_to = record.destination.clone();
             }
         }
         // Only the source can end the migration, so its record stays open without it.

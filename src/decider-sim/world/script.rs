@@ -450,7 +450,10 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         ["project", project] => server.project = project.to_owned(),
         ["unwanted"] => instance.owner.intent = Intent::Off,
         ["has-leftovers"] => instance.records.has_second_host = true,
-        ["admin-removes-leftovers"] => instance.records.has_second_host = false,
+        ["admin-removes-leftovers"] => {
+            instance.records.has_second_host = false;
+            instance.records.migrating_to = None;
+        }
         // The administrator binds the ports and refreshes the attachments, as the runbook says.
         ["admin-reconnects"] => {
             let host = instance.host().to_owned();

@@ -1,6 +1,7 @@
 //! Reads and repairs an instance's port bindings in Neutron.
 //!
-//! A binding connects a port to one host. A live migration adds an inactive binding for its target host.
+//! A binding connects a port to one host. A live migration adds an inactive binding for its target host, and names
+//! that host in the profile of the active one.
 
 use std::time::Instant;
 
@@ -17,6 +18,12 @@ use super::records::{items, string_field};
 /// The values of `binding:vif_type` of a port that no host can plug.
 const UNBOUND_VIF_TYPES: [&str; 2] = ["unbound", "binding_failed"];
 
+/// The key of `binding:profile` under which Nova names the target of a live migration.
+const MIGRATING_TO: &str = "migrating_to";
+
+/// A port's `binding:profile`.
+type Profile = serde_json::Map<String, Value>;
+
 impl Nova {
     /// Lists an instance's ports. Call this only for an instance that is known to have ports, because an empty listing
     /// is taken to mean that Neutron hides them.
@@ -25,13 +32,25 @@ impl Nova {
         instance: &str,
         deadline: Instant,
     ) -> Result<Vec<Port>, CallError> {
+        let ports = self.list_ports_with_profiles(instance, deadline).await?;
+        Ok(ports.into_iter().map(|(port, _profile)| port).collect())
+    }
+
+    async fn list_ports_with_profiles(
+        &self,
+        instance: &str,
+        deadline: Instant,
+    ) -> Result<Vec<(Port, Profile)>, CallError> {
         let query = [("device_id", checked_uuid(instance)?)];
         let call = Call::get(&["ports"], &query);
         let listing = self.neutron.read(&call, deadline).await?;
         let records = items(&listing, "ports")?;
 
         // Neutron does not refuse a listing, but omits the ports and fields that the user may not see.
-        let ports: Vec<Port> = records.iter().filter_map(parse_port).collect();
+        let ports: Vec<(Port, Profile)> = records
+            .iter()
+            .filter_map(|record| Some((parse_port(record)?, profile_of(record))))
+            .collect();
         let has_hidden_fields = ports.len() < records.len();
         if records.is_empty() || has_hidden_fields {
             return Err(CallError::hidden(
@@ -41,13 +60,14 @@ impl Nova {
         Ok(ports)
     }
 
-    /// Binds the instance's ports to `host`. Passthrough ports, whose VNIC type is not `normal`, are left alone.
+    /// Binds the instance's ports to `host`, and removes the marks and bindings of an interrupted live migration.
+    /// Passthrough ports, whose VNIC type is not `normal`, are left alone.
     ///
     /// A migration binds the ports to its target before Nova shows the new host. To avoid undoing that, the instance is
     /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
-        let ports = self.list_ports(instance, deadline).await;
+        let ports = self.list_ports_with_profiles(instance, deadline).await;
         let ports = ports.map_err(CallError::into_failure)?;
         let server = self.read_server(instance, deadline).await?;
         let is_idle_on_host = server.is_some_and(|server| {
@@ -59,11 +79,18 @@ impl Nova {
                 message: "the instance has moved, or has a task".to_owned(),
             });
         }
-        let change = json!({"port": {"binding:host_id": host}});
-        for port in ports {
-            if port.is_passthrough || port.is_bound_to(host) {
+        // The bindings go first, because only a change of the port makes the host's agent look at it again.
+        if ports
+            .iter()
+            .any(|(port, _)| port.other_target(host).is_some())
+        {
+            let result = self.remove_inactive_bindings(instance, deadline).await;
+            result.map_err(CallError::into_failure)?;
+        }
+        for (port, profile) in ports {
+            let Some(change) = binding_change(&port, profile, host) else {
                 continue;
-            }
+            };
             let path = ["ports", checked_uuid(&port.id)?];
             let call = Call::with_body(Method::PUT, &path, &change);
             let result = self.neutron.change(&call, deadline).await;
@@ -113,6 +140,25 @@ impl Nova {
     }
 }
 
+/// Returns the next update that the port needs to work on `host`, if any. The mark is removed in an update of its own,
+/// because current releases of Neutron let only the role `service` change a profile.
+fn binding_change(port: &Port, mut profile: Profile, host: &str) -> Option<Value> {
+    if port.is_passthrough {
+        return None;
+    }
+    if !port.is_bound_to(host) {
+        return Some(json!({"port": {"binding:host_id": host}}));
+    }
+    port.other_target(host)?;
+    profile.remove(MIGRATING_TO);
+    Some(json!({"port": {"binding:profile": profile}}))
+}
+
+fn profile_of(record: &Value) -> Profile {
+    let profile = record["binding:profile"].as_object();
+    profile.cloned().unwrap_or_default()
+}
+
 /// Converts Neutron's record of a port. Returns None if Neutron hides the binding.
 fn parse_port(record: &Value) -> Option<Port> {
     let vif_type = string_field(record, "binding:vif_type")?;
@@ -126,6 +172,7 @@ fn parse_port(record: &Value) -> Option<Port> {
         host,
         is_passthrough: string_field(record, "binding:vnic_type")
             .is_some_and(|kind| kind != "normal"),
+        migrating_to: string_field(&record["binding:profile"], MIGRATING_TO).map(str::to_owned),
     })
 }
 
@@ -143,6 +190,22 @@ mod tests {
             let record = json!({"id": "1", "binding:host_id": "n2", "binding:vif_type": vif_type});
             assert_eq!(parse_port(&record).unwrap().host.as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn only_the_mark_for_another_host_is_removed_from_a_profile() {
+        let change = |target: &str| {
+            let record = json!({
+                "id": "1",
+                "binding:host_id": "n1",
+                "binding:vif_type": "ovs",
+                "binding:profile": {"migrating_to": target, "os_vif_delegation": true},
+            });
+            binding_change(&parse_port(&record).unwrap(), profile_of(&record), "n1")
+        };
+        let unmarked = json!({"port": {"binding:profile": {"os_vif_delegation": true}}});
+        assert_eq!(change("n2"), Some(unmarked));
+        assert_eq!(change("n1"), None);
     }
 
     #[test]

@@ -26,32 +26,55 @@ fn refresh_attachment(lab: &Lab, id: &str, volume: &str) {
     }
 }
 
-/// Starts a slow live migration from node-1, and returns its target and the source's attachment.
-fn begin_live_migration(lab: &Lab, id: &str) -> (String, String) {
-    let listed = lab.api(
-        &format!("GET compute /servers/{id}/os-volume_attachments"),
-        &Json::Null,
-    );
-    let attachment = listed["volumeAttachments"][0]["attachment_id"]
-        .as_str()
-        .unwrap();
+/// Starts a slow live migration from node-1, and returns its target.
+fn begin_live_migration(lab: &Lab, id: &str) -> String {
     lab.run(&["on", "node-1", "virsh", "migrate-setspeed", id, "1"]);
     lab.act(
         id,
         &json!({"os-migrateLive": {"host": null, "block_migration": "auto"}}),
     );
-    (wait_for_copy(lab, id), attachment.to_owned())
+    wait_for_copy(lab, id)
+}
+
+/// Returns the ID of the attachment that Nova uses for the instance's only volume.
+fn attachment_of(lab: &Lab, id: &str) -> String {
+    let listed = lab.api(
+        &format!("GET compute /servers/{id}/os-volume_attachments"),
+        &Json::Null,
+    );
+    let attachment = &listed["volumeAttachments"][0]["attachment_id"];
+    attachment.as_str().unwrap().to_owned()
+}
+
+/// Reboots node-1. Without its BMC, it is back before it can be fenced.
+fn reboot_unfenced(lab: &Lab) {
+    lab.run(&["fault", "bmc-loss", "node-1"]);
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.run(&["power-on", "node-1"]);
+}
+
+/// Follows the runbook for the instance's only port.
+fn release_port(lab: &Lab, id: &str, target: &str) {
+    let port = port_of(lab, id)["id"].take();
+    let path = format!("/v2.0/ports/{}", port.as_str().unwrap());
+    let binding = format!("{path}/bindings/{target}");
+    lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
+    let unmarked = json!({"port": {"binding:profile": {}}}).to_string();
+    lab.run(&["api", "--as-service", "PUT", "network", &path, &unmarked]);
 }
 
 /// Follows the runbook.
 fn remove_leftovers(lab: &Lab, id: &str, attachment: &str, target: &str) {
+    release_port(lab, id, target);
     lab.api(
         &format!("DELETE block-storage /attachments/{attachment}"),
         &Json::Null,
     );
-    let port = port_of(lab, id)["id"].take();
-    let binding = format!("/v2.0/ports/{}/bindings/{target}", port.as_str().unwrap());
-    lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
+}
+
+fn heal_allocation(lab: &Lab, id: &str) {
+    let heal = format!("nova-manage placement heal_allocations --instance {id} --force");
+    lab.run(&["on", "ctl-1", "sh", "-c", &heal]);
 }
 
 #[test]
@@ -95,7 +118,8 @@ fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
 #[test]
 fn a_live_migrations_attachment_delays_the_evacuation_until_it_is_deleted() {
     let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
-    let (target, attachment) = begin_live_migration(&lab, &web);
+    let attachment = attachment_of(&lab, &web);
+    let target = begin_live_migration(&lab, &web);
     lab.run(&["fault", "power-loss", "node-1"]);
     let needs = lab.wait_for_state("instances_left")["needs"].to_string();
     let command = format!("openstack volume attachment delete {attachment}");
@@ -111,11 +135,9 @@ fn a_live_migrations_attachment_delays_the_evacuation_until_it_is_deleted() {
 #[test]
 fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
     let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
-    let (target, attachment) = begin_live_migration(&lab, &web);
-    // Without its BMC, the host is back before it can be fenced.
-    lab.run(&["fault", "bmc-loss", "node-1"]);
-    lab.run(&["fault", "power-loss", "node-1"]);
-    lab.run(&["power-on", "node-1"]);
+    let attachment = attachment_of(&lab, &web);
+    let target = begin_live_migration(&lab, &web);
+    reboot_unfenced(&lab);
     let needs = lab.wait_for_state("not_running")["needs"].to_string();
     assert!(
         needs.contains("nova-manage volume_attachment refresh"),
@@ -125,8 +147,22 @@ fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
     remove_leftovers(&lab, &web, &attachment, &target);
     refresh_attachment(&lab, &web, &volume_of(&lab, &web));
     lab.wait_for_state("cancelled");
-    let heal = format!("nova-manage placement heal_allocations --instance {web} --force");
-    lab.run(&["on", "ctl-1", "sh", "-c", &heal]);
+    heal_allocation(&lab, &web);
     assert_eq!(host_of(&lab, &web), "node-1");
+    lab.verify(&["web"]);
+}
+
+#[test]
+fn a_port_that_a_live_migration_has_marked_is_escalated_until_it_can_be_released() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port"]);
+    let target = begin_live_migration(&lab, &web);
+    reboot_unfenced(&lab);
+    let needs = lab.wait_for_state("not_running")["needs"].to_string();
+    let cause = format!("marked as migrating to {target}");
+    assert!(needs.contains(&cause), "{needs}");
+
+    lab.run(&["credential", "restricted", "service"]);
+    lab.wait_for_state("cancelled");
+    heal_allocation(&lab, &web);
     lab.verify(&["web"]);
 }

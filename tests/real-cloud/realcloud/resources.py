@@ -18,11 +18,15 @@ def binding_problems(client: Client, server: Json) -> list[str]:
     return problems
 
 
+def inactive_hosts(client: Client, port: Json) -> list[str]:
+    bindings = client.get("network", f"/v2.0/ports/{port['id']}/bindings")["bindings"]
+    return [binding["host"] for binding in bindings if binding["status"] != "ACTIVE"]
+
+
 def inactive_binding_problems(client: Client, server: Json) -> list[str]:
     """Only a live migration creates an inactive binding."""
-    return [f"port {port['id']} has an inactive binding to {binding['host']}" for port in ports_of(client, server)
-            for binding in client.get("network", f"/v2.0/ports/{port['id']}/bindings")["bindings"]
-            if binding["status"] != "ACTIVE"]
+    return [f"port {port['id']} has an inactive binding to {host}" for port in ports_of(client, server)
+            for host in inactive_hosts(client, port)]
 
 
 def unattached_volume_problems(client: Client, server: Json) -> list[str]:

@@ -20,6 +20,7 @@ LEFTOVER_DOMAIN = re.compile(r"(?P<host>\S+) has a \S+ domain of it;[^`]*`virsh 
 HARD_REBOOT = re.compile(r"`(openstack server reboot --hard \S+)`")
 DISCONNECTED_VOLUME = re.compile(r"its volume (?P<volume>\S+) is not attached to [^`]*`nova-manage volume_attachment")
 CONFLICTING_ATTACHMENT = re.compile(r"its volume (?P<volume>\S+) attached twice;")
+MARKED_PORT = re.compile(r"`openstack port unset --binding-profile migrating_to (?P<port>\S+)`")
 
 
 def commands_in(message: str) -> list[str]:
@@ -30,6 +31,8 @@ def commands_in(message: str) -> list[str]:
         return [f"refresh volume {disconnected['volume']}"]
     if conflict := CONFLICTING_ATTACHMENT.search(message):
         return [f"remove leftovers of {conflict['volume']}"]
+    if marked := MARKED_PORT.search(message):
+        return [f"release port {marked['port']}"]
     if reboot := HARD_REBOOT.search(message):
         return [reboot[1]]
     commands = COMMAND.findall(message)
@@ -58,6 +61,8 @@ def execute(lab: Lab, host: str, command: str) -> str:
             return runbook.remove_domain(lab, target, domain)
         case ["remove", "leftovers", "of", volume]:
             return runbook.remove_leftovers(volume)
+        case ["release", "port", port]:
+            return runbook.release_port(Client("service", "service"), port)
         case ["refresh", "volume", volume]:
             return runbook.refresh_attachments(lab, volume)
         case ["openstack", "server", "reboot", "--hard", server]:

@@ -17,8 +17,21 @@ def server_with(client: Client, volume: str) -> Json:
                 if volume in (attached["id"] for attached in server["os-extended-volumes:volumes_attached"]))
 
 
+def release_port(client: Client, port_id: str) -> str:
+    """Removes the bindings and the mark that a live migration has left on a port."""
+    path = f"/v2.0/ports/{port_id}"
+    port = client.get("network", path)["port"]
+    hosts = resources.inactive_hosts(client, port)
+    for host in hosts:
+        client.request("DELETE", "network", f"{path}/bindings/{host}")
+    profile = port["binding:profile"]
+    if profile.pop("migrating_to", None):
+        client.request("PUT", "network", path, {"port": {"binding:profile": profile}})
+    return f"deleted {len(hosts)} bindings"
+
+
 def remove_leftovers(volume: str) -> str:
-    """Removes the unused attachments and inactive bindings of the instance that has this volume."""
+    """Removes the unused attachments of the instance that has this volume, and releases its ports."""
     client = Client("service", "service")
     server = server_with(client, volume)
     uuid = server["id"]
@@ -26,15 +39,12 @@ def remove_leftovers(volume: str) -> str:
     attachments = client.get("block-storage", f"/attachments?all_tenants=1&instance_id={uuid}")["attachments"]
     used = {record["attachment_id"]
             for record in client.get("compute", f"/servers/{uuid}/os-volume_attachments")["volumeAttachments"]}
-    paths = [("block-storage", f"/attachments/{attachment['id']}")
-             for attachment in attachments if attachment["id"] not in used]
-    for port in resources.ports_of(client, server):
-        bindings = f"/v2.0/ports/{port['id']}/bindings"
-        paths += [("network", f"{bindings}/{binding['host']}")
-                  for binding in client.get("network", bindings)["bindings"] if binding["status"] == "INACTIVE"]
-    for service, path in paths:
-        client.request("DELETE", service, path)
-    return f"deleted {len(paths)} attachments and bindings"
+    unused = [attachment["id"] for attachment in attachments if attachment["id"] not in used]
+    # The ports go first, because the decider evacuates as soon as the attachments are gone.
+    outputs = [release_port(client, port["id"]) for port in resources.ports_of(client, server)]
+    for attachment in unused:
+        client.request("DELETE", "block-storage", f"/attachments/{attachment}")
+    return ", ".join([*outputs, f"deleted {len(unused)} attachments"])
 
 
 def refresh_attachments(lab: Lab, volume: str) -> str:
