@@ -73,8 +73,15 @@ def wait_for_hosts(lab: Lab) -> None:
     wait_for("all hosts to be in service", are_in_service, period=3)
 
 
+def wait_for_scheduler(client: Client) -> None:
+    """A service that was enabled before its first report keeps this trait until its next periodic task."""
+    path = "/resource_providers?required=COMPUTE_STATUS_DISABLED"
+    wait_for("Placement to offer all hosts", lambda: not client.get("placement", path)["resource_providers"], period=3)
+
+
 def prepare(lab: Lab, client: Client, drawn: plan.Plan) -> list[guests.BoundRequest]:
     wait_for_hosts(lab)
+    wait_for_scheduler(Client())
     if is_at_a_limit(lab, drawn.failing_nodes):
         print("  emptying the product's database, which stands for a quiet day", flush=True)
         bringup.reset_product(lab)
