@@ -41,8 +41,34 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         ledger::poll_survey(turn, Some(incident), pace);
     } else if incident.is_on_probation {
         turn.note_wait("the host has to pass its probation");
+    } else if may_have_obsolete_evacuation(turn, incident) {
+        ask_to_close_evacuations(turn, incident);
     } else if may_finish(turn, incident) {
         finish(turn, incident);
+    }
+}
+
+/// Whether a fenced host still has the open record of a lost evacuation. A new leader assumes so until its first survey,
+/// if its predecessor has reported one.
+fn may_have_obsolete_evacuation(turn: &Turn<'_>, incident: &Incident) -> bool {
+    match turn.host_instances() {
+        Some(host_instances) => {
+            incident.has_forced_down && host_instances.has_obsolete_evacuation()
+        }
+        None => incident.has_need(NeedCode::RecoveryStalled),
+    }
+}
+
+/// Keeps the incident of a host that is back in service open, because only a start of nova-compute closes such a record.
+fn ask_to_close_evacuations(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let waited = turn.timer.age(incident.phase_since);
+    ledger::poll_survey(turn, Some(incident), Pace::Urgent(backoff(waited)));
+    // An older survey may predate the start of nova-compute, so only a fresh one raises the need.
+    if turn.fresh_host_instances().is_some() || incident.has_need(NeedCode::RecoveryStalled) {
+        let message = "the host is in service, but a lost evacuation has left an open record; restart its nova-compute";
+        turn.raise_need(NeedCode::RecoveryStalled, message);
+    } else {
+        turn.note_wait("Nova has not listed the host's instances");
     }
 }
 

@@ -118,6 +118,13 @@ impl<'a> HostInstances<'a> {
         has_left && (migration.is_unclaimed() || is_superseded)
     }
 
+    /// Whether a lost evacuation has left an open record, although its instance has since left the host. Should the
+    /// instance come back, the next start of nova-compute would destroy its guest.
+    pub(crate) fn has_obsolete_evacuation(self) -> bool {
+        self.evacuations()
+            .any(|migration| migration.is_open() && self.is_obsolete_evacuation(migration))
+    }
+
     /// Whether nova-compute has destroyed the old guest of every evacuation from the host.
     pub(crate) fn is_cleaned_up(self) -> bool {
         self.open_evacuation().is_none()

@@ -145,6 +145,7 @@ pub(super) fn wait_until_back_with_restarts(lab: &Lab) {
         }
     }
     wait_until_back(lab);
+    assert_eq!(count_awaiting_cleanup(lab), 0, "{:#?}", evacuations(lab));
 }
 
 /// Counts the evacuations that their source's nova-compute completes when it starts.

@@ -43,7 +43,8 @@ def commands_in(message: str) -> list[str]:
 
 def commands_for(stage: Stage, host: str, need: Json) -> list[str]:
     """Each start of nova-compute closes only one record of an instance, and a lost evacuation leaves two."""
-    has_open_record = any(migration.source == host and migration.status == "done"
+    has_open_record = any(migration.source == host and migration.kind == "evacuation"
+                          and migration.status in ("accepted", "pre-migrating", "done")
                           for migration in stage.watch.nova.migrations.values())
     if need["code"] == "recovery_stalled" and has_open_record:
         return [RESTART]
