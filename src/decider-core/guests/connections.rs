@@ -232,11 +232,12 @@ pub(crate) fn check_running_guest(
     let Some(reading) = poll_reading(turn, server) else {
         return Check::Pending;
     };
-    // A marked port does not delay a start, since it endangers no data, and some network backends connect it anyway.
-    let has_other_fault = reading.connections.fault(host).is_some();
-    let mark = reading.connections.migration_mark(host);
-    let Some((port, target)) = mark.filter(|_| !has_other_fault) else {
+    if reading.connections.fault(host).is_some() {
         return check_and_rebind(turn, server, &reading, host_instances);
+    }
+    // Only a running guest is checked for this. A marked port endangers no data, so it must not delay a start.
+    let Some((port, target)) = reading.connections.migration_mark(host) else {
+        return reading.connections.connected_unless_hidden();
     };
     if !rebind_ports(turn, server, &reading, host_instances) {
         return Check::Pending;
