@@ -76,8 +76,12 @@ def allocation_problems(client: Client, server: Json, may_lack_allocation: bool)
     return problems
 
 
-def problems(client: Client, server: Json, may_lack_allocation: bool = False) -> list[str]:
+def host_problems(client: Client, server: Json, may_lack_allocation: bool = False) -> list[str]:
     """`may_lack_allocation` is for a caller that reports the cause of a missing allocation itself."""
     may_lack_allocation = may_lack_allocation or server["status"] in ("MIGRATING", "RESIZE")
-    return [*binding_problems(client, server), *attachment_problems(client, server), *owners_leftovers(client, server),
+    return [*binding_problems(client, server), *attachment_problems(client, server),
             *allocation_problems(client, server, may_lack_allocation)]
+
+
+def problems(client: Client, server: Json) -> list[str]:
+    return host_problems(client, server) + owners_leftovers(client, server)

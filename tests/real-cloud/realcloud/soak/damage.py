@@ -84,9 +84,9 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     has_open_migration = is_owner_moving(stage, server["id"], server[HOST])
     has_lost_allocation = has_rebuild_lost_allocation(stage, client, server, actions)
     is_allocation_reported = has_open_migration or has_lost_allocation
+    found = [damage(problem) for problem in resources.host_problems(client, server, is_allocation_reported)]
     leftovers = resources.owners_leftovers(client, server)
-    found = [replace(damage(problem), is_owners_leftover=problem in leftovers)
-             for problem in resources.problems(client, server, is_allocation_reported)]
+    found += [replace(damage(problem), is_owners_leftover=True) for problem in leftovers]
     if has_lost_allocation:
         found.append(replace(damage("its failed rebuild has removed its allocation"), is_owners_leftover=True))
     if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):
