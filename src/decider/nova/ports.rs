@@ -149,9 +149,11 @@ fn binding_change(port: &Port, mut profile: Profile, host: &str) -> Option<Value
     if !port.is_bound_to(host) {
         return Some(json!({"port": {"binding:host_id": host}}));
     }
-    port.other_target(host)?;
-    profile.remove(MIGRATING_TO);
-    Some(json!({"port": {"binding:profile": profile}}))
+    if port.other_target(host).is_some() {
+        profile.remove(MIGRATING_TO);
+        return Some(json!({"port": {"binding:profile": profile}}));
+    }
+    None
 }
 
 fn profile_of(record: &Value) -> Profile {
