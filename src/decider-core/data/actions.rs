@@ -153,6 +153,9 @@ pub enum Action {
     /// Binds an instance's ports to its host, by that host's name in Nova, and removes what a live migration has left
     /// on them. It fails if the instance is elsewhere by now, or has a task.
     BindPorts { instance: String, host: String },
+    /// Gives an instance an allocation on its own host in Placement, and removes those on other hosts. It leaves an
+    /// instance alone that Nova is working on.
+    RepairAllocation { instance: String },
     /// Sets an instance's state to `error` and clears its task, if it is still rebuilding or its task is stale.
     ResetState { instance: String },
     /// Starts or ends the host's maintenance.

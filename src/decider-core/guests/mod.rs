@@ -3,8 +3,9 @@
 //! `ledger` records the decision, `reconciler` brings each guest to its goal, `starting` decides whether one is started
 //! now, and `guard` clears every request that can start one. `evacuating` moves the instances of a fenced host, `crashes`
 //! enters crashed guests in a ledger, and `duplicates` finds the guests that run on the wrong host as well. `connections`
-//! and `lost` repair what an unfinished evacuation has left.
+//! and `lost` repair what an unfinished evacuation has left, and `allocations` what an interrupted migration has.
 
+pub(super) mod allocations;
 pub(super) mod budget;
 pub(super) mod connections;
 pub(super) mod crashes;

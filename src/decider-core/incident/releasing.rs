@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::drain::{draining, migrating};
-use crate::guests::reconciler;
+use crate::guests::{allocations, reconciler};
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
@@ -44,7 +44,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     } else if may_have_obsolete_evacuation(turn, incident) {
         ask_to_close_evacuations(turn, incident);
     } else if may_finish(turn, incident) {
-        finish(turn, incident);
+        let are_allocations_settled = allocations::repair(turn, incident);
+        if are_allocations_settled {
+            finish(turn, incident);
+        }
     }
 }
 

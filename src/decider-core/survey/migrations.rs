@@ -11,6 +11,8 @@
 //! [`HostInstances`] is one reading of a host's instances and migrations. "Here" and "the host" mean that host, and a
 //! *resident* is an instance that Nova has on it.
 
+use ha_model::UtcTime;
+
 use super::host_instances::HostInstances;
 use crate::{Guest, InstanceState, Migration, Server};
 
@@ -246,6 +248,19 @@ impl<'a> HostInstances<'a> {
             let has_begun =
                 migration.is_live() || (migration.is_evacuation() && migration.status != "error");
             has_begun && migration.is_after(last_success)
+        })
+    }
+
+    /// The migrations and resizes from the host that are still open, or have failed since `since`.
+    pub(crate) fn interrupted_departures(
+        self,
+        since: UtcTime,
+    ) -> impl Iterator<Item = &'a Migration> {
+        self.migrations.iter().filter(move |migration| {
+            let is_departure =
+                !migration.is_evacuation() && self.is_host(migration.source.as_deref());
+            let is_recent = migration.updated_at.is_some_and(|at| at >= since);
+            is_departure && (migration.is_open() || (migration.has_failed() && is_recent))
         })
     }
 

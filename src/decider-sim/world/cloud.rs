@@ -360,6 +360,7 @@ impl Cloud {
                 is_running,
             } => self.remove_leftovers(instance, *is_running),
             Action::BindPorts { instance, host } => self.bind_ports(instance, host),
+            Action::RepairAllocation { instance } => self.repair_allocation(instance),
             Action::ResetState { instance } => self.reset_task(instance),
             Action::MeasureRoom => succeeded(self.measure_room()),
             Action::Stop { instance } => {
@@ -389,6 +390,15 @@ impl Cloud {
         }
         let has_service_role = !self.faults.has(CloudFault::NoServiceRole);
         done_or_failed(self.nova.bind_ports(id, host, has_service_role))
+    }
+
+    fn repair_allocation(&mut self, id: &str) -> Performed {
+        if self.faults.has(CloudFault::OldAccessRules) {
+            let why = format!("the allocation of {id} was not repaired: 401 Unauthorized");
+            return succeeded(Outcome::Skipped(why));
+        }
+        self.nova.repair_allocation(id);
+        succeeded(Outcome::Done)
     }
 
     fn reset_task(&mut self, id: &str) -> Performed {

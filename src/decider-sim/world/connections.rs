@@ -206,6 +206,15 @@ impl Nova {
         Ok(())
     }
 
+    /// Replaces the instance's allocations with one on its own host, unless Nova is working on it.
+    pub fn repair_allocation(&mut self, id: &str) {
+        if let Some(instance) = self.instances.get_mut(id)
+            && instance.server.task_state.is_none()
+        {
+            instance.records.allocations = BTreeSet::from([instance.host().to_owned()]);
+        }
+    }
+
     /// Cleans up after an interrupted evacuation or migration: deletes the unused attachments and the allocations on
     /// other hosts, and completes a half-made attachment.
     pub fn remove_leftovers(

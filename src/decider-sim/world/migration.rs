@@ -164,6 +164,19 @@ impl Nova {
         Ok(())
     }
 
+    /// nova-conductor gives up on the instance's newest live migration, because its source has not answered. It returns
+    /// the allocation to that source, even if the instance has been evacuated meanwhile.
+    pub(super) fn time_out_migration(&mut self, id: &str) {
+        let mut records = self.migrations.iter_mut();
+        let record = records
+            .rfind(|record| record.instance == id && is_live_migration(record))
+            .unwrap();
+        record.status = Ending::NotStarted.status().to_owned();
+        record.updated_at = Some(utc(self.now));
+        let instance = self.instances.get_mut(id).unwrap();
+        instance.records.allocations = record.source.iter().cloned().collect();
+    }
+
     pub(super) fn advance_migrations(&mut self, machines: &mut Machines, now: Seconds) {
         for mut job in std::mem::take(&mut self.migration_jobs) {
             if self.advance_migration(&mut job, machines, now) == Progress::Continues {

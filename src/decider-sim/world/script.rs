@@ -301,6 +301,7 @@ impl World {
                 newest.status = status.to_owned();
                 newest.updated_at = Some(utc(nova.now));
             }
+            ["migration-times-out"] => nova.time_out_migration(id),
             ["crashes"] => {
                 let host = instance.host().to_owned();
                 self.crash_guest(id, &host);

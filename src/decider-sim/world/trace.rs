@@ -163,6 +163,7 @@ impl Trace {
             | Action::ConfirmMigration { instance }
             | Action::RemoveLeftovers { instance, .. }
             | Action::BindPorts { instance, .. }
+            | Action::RepairAllocation { instance }
             | Action::ResetState { instance }
             | Action::Stop { instance }
             | Action::Start { instance }

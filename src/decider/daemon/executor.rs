@@ -161,6 +161,7 @@ impl Executor {
             Action::BindPorts { instance, host } => {
                 self.nova()?.bind_ports(instance, host).await.map(done)
             }
+            Action::RepairAllocation { instance } => self.nova()?.repair_allocation(instance).await,
             Action::ResetState { instance } => self.nova()?.reset_state(instance).await.map(done),
             Action::MeasureRoom => self.nova()?.free_resources().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self

@@ -1,29 +1,33 @@
-//! Frees the capacity that an unfinished evacuation has claimed in Placement.
+//! Corrects what an unfinished evacuation or migration has claimed in Placement.
 //!
 //! Placement tracks capacity. A resource provider, such as a compute node or one of its GPUs, offers resources, and an
 //! allocation is an instance's claim on one provider.
 //!
 //! For an evacuation, the scheduler adds the target host to the instance's allocations. The target removes that claim
 //! if its rebuild fails, but not if it dies or never receives the request. The next evacuation keeps the stale claim,
-//! so the capacity would stay in use for as long as the instance exists.
+//! so the capacity would stay in use for as long as the instance exists. A migration that is rolled back after an
+//! evacuation does the opposite, and removes the claim on the instance's new host.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use ha_decider_core::{Failure, Outcome};
 use ha_openstack::client::{Call, Client};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::compute::Nova;
+use super::compute::{Nova, checked_uuid};
+use super::consumer::Consumer;
 use super::direct::CallError;
+use super::failure::is_not_found;
 use super::records::{items, parse, string_field};
 
 /// The microversion of Rocky, the first release that refuses to overwrite a concurrent change of the allocations.
 const MICROVERSION: &str = "placement 1.28";
 
 /// An instance's allocations, as Placement returns and accepts them.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
 struct InstanceAllocations {
     /// The allocations by provider UUID.
     allocations: BTreeMap<String, Allocation>,
@@ -32,7 +36,7 @@ struct InstanceAllocations {
     user_id: Option<String>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, PartialEq, Deserialize, Serialize)]
 struct Allocation {
     resources: BTreeMap<String, u64>,
 }
@@ -44,51 +48,136 @@ impl Nova {
         instance: &str,
         deadline: Instant,
     ) -> Result<(), CallError> {
-        let placement = self
-            .client
-            .for_service("placement", "")
-            .with_microversion(MICROVERSION);
-        let path = ["allocations", instance];
-        let response = placement.call(&Call::get(&path, &[]), deadline).await?;
-        let mut claims: InstanceAllocations = parse("allocation", &response)?;
-        let node_uuids = claims.compute_node_uuids();
+        let placement = self.placement_client();
+        let mut claims = read_allocations(&placement, instance, deadline).await?;
         // A stale claim exists only if there is a node besides the instance's own.
-        if node_uuids.len() < 2 {
+        if claims.compute_node_uuids().len() < 2 {
             return Ok(());
         }
-
-        let own_node_name = self.read_node_name(instance, deadline).await?;
-        let mut has_claim_on_own_node = false;
-        for node_uuid in node_uuids {
-            let providers = list_provider_tree(&placement, &node_uuid, deadline).await?;
-            let is_own_node = providers
-                .iter()
-                .any(|provider| string_field(provider, "name") == Some(own_node_name.as_str()));
-            if is_own_node {
-                has_claim_on_own_node = true;
-            } else {
-                claims.remove_allocations_on(&providers);
-            }
-        }
+        let Some(consumer) = self.read_consumer(instance, deadline).await? else {
+            return Ok(());
+        };
+        remove_other_nodes(&placement, &mut claims, consumer.node_name()?, deadline).await?;
         // Without a claim on its own node, the update would leave the instance with no node at all.
-        if !has_claim_on_own_node {
+        if claims.compute_node_uuids().is_empty() {
             return Ok(());
         }
-
-        let body = json!(claims);
-        let call = Call::with_body(Method::PUT, &path, &body);
-        placement.call(&call, deadline).await?;
-        Ok(())
+        write_allocations(&placement, instance, &claims, deadline).await
     }
 
-    /// The name of the instance's compute node, which is also that of its provider.
-    async fn read_node_name(&self, instance: &str, deadline: Instant) -> Result<String, CallError> {
+    /// Leaves the instance with a claim on its own node and no other. If the decider may not or cannot do that, the
+    /// outcome names the command that does.
+    pub(crate) async fn repair_allocation(&self, instance: &str) -> Result<Outcome, Failure> {
+        let instance = checked_uuid(instance)?;
+        match self.claim_own_node(instance, self.client.deadline()).await {
+            Ok(()) => Ok(Outcome::Done),
+            Err(CallError::Denied(failure)) => Ok(Outcome::Skipped(format!(
+                "the allocation of {instance} may be wrong ({failure}); run `nova-manage placement heal_allocations --instance {instance} --force`"
+            ))),
+            Err(CallError::Failed(failure)) => Err(failure),
+        }
+    }
+
+    async fn claim_own_node(&self, instance: &str, deadline: Instant) -> Result<(), CallError> {
+        // Placement is read first. It then rejects the update if a move begins after the instance was found idle.
+        let placement = self.placement_client();
+        let found = read_allocations(&placement, instance, deadline).await?;
+        let consumer = self.read_consumer(instance, deadline).await?;
+        let Some(consumer) = consumer.filter(Consumer::is_settled) else {
+            return Ok(());
+        };
+        let node_name = consumer.node_name()?;
+        let mut claims = found.clone();
+        remove_other_nodes(&placement, &mut claims, node_name, deadline).await?;
+        if claims.compute_node_uuids().is_empty() {
+            let node_uuid = find_provider(&placement, node_name, deadline).await?;
+            claims.add(node_uuid, &consumer)?;
+        }
+        if claims == found {
+            return Ok(());
+        }
+        write_allocations(&placement, instance, &claims, deadline).await
+    }
+
+    fn placement_client(&self) -> Client {
+        self.client
+            .for_service("placement", "")
+            .with_microversion(MICROVERSION)
+    }
+
+    /// Returns None if the instance has been deleted.
+    async fn read_consumer(
+        &self,
+        instance: &str,
+        deadline: Instant,
+    ) -> Result<Option<Consumer>, CallError> {
         let path = ["servers", instance];
-        let response = self.client.call(&Call::get(&path, &[]), deadline).await?;
-        let node = response.pointer("/server/OS-EXT-SRV-ATTR:hypervisor_hostname");
-        let node = node.and_then(Value::as_str).map(str::to_owned);
-        node.ok_or_else(|| CallError::hidden("Nova does not show the instance's node".to_owned()))
+        match self.client.call(&Call::get(&path, &[]), deadline).await {
+            Ok(response) => {
+                let server = response.get("server").unwrap_or(&Value::Null);
+                Ok(Some(parse("server", server)?))
+            }
+            Err(error) if is_not_found(&error) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
+}
+
+async fn read_allocations(
+    placement: &Client,
+    instance: &str,
+    deadline: Instant,
+) -> Result<InstanceAllocations, CallError> {
+    let path = ["allocations", instance];
+    let response = placement.call(&Call::get(&path, &[]), deadline).await?;
+    Ok(parse("allocation", &response)?)
+}
+
+async fn write_allocations(
+    placement: &Client,
+    instance: &str,
+    claims: &InstanceAllocations,
+    deadline: Instant,
+) -> Result<(), CallError> {
+    let path = ["allocations", instance];
+    let body = json!(claims);
+    let call = Call::with_body(Method::PUT, &path, &body);
+    placement.call(&call, deadline).await?;
+    Ok(())
+}
+
+/// Drops from `claims` every compute node but the named one, and the providers below those nodes.
+async fn remove_other_nodes(
+    placement: &Client,
+    claims: &mut InstanceAllocations,
+    own_node_name: &str,
+    deadline: Instant,
+) -> Result<(), CallError> {
+    for node_uuid in claims.compute_node_uuids() {
+        let providers = list_provider_tree(placement, &node_uuid, deadline).await?;
+        let is_own_node = providers
+            .iter()
+            .any(|provider| string_field(provider, "name") == Some(own_node_name));
+        if !is_own_node {
+            claims.remove_allocations_on(&providers);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the UUID of the provider with this name.
+async fn find_provider(
+    placement: &Client,
+    name: &str,
+    deadline: Instant,
+) -> Result<String, CallError> {
+    let query = [("name", name)];
+    let call = Call::get(&["resource_providers"], &query);
+    let listing = placement.call(&call, deadline).await?;
+    let provider = items(&listing, "resource_providers")?.first();
+    let uuid = provider.and_then(|provider| string_field(provider, "uuid"));
+    uuid.map(str::to_owned)
+        .ok_or_else(|| CallError::hidden(format!("Placement has no provider {name}")))
 }
 
 /// Lists a compute node's own provider and the providers below it, such as its GPUs.
@@ -104,6 +193,18 @@ async fn list_provider_tree(
 }
 
 impl InstanceAllocations {
+    /// Claims the instance's resources on a node. A class that it already has, such as shared storage, is left out.
+    fn add(&mut self, node_uuid: String, consumer: &Consumer) -> Result<(), CallError> {
+        let mut resources = consumer.resources()?;
+        for allocation in self.allocations.values() {
+            resources.retain(|class, _| !allocation.resources.contains_key(class));
+        }
+        self.allocations.insert(node_uuid, Allocation { resources });
+        self.project_id = Some(consumer.tenant_id.clone());
+        self.user_id = Some(consumer.user_id.clone());
+        Ok(())
+    }
+
     fn remove_allocations_on(&mut self, providers: &[Value]) {
         for provider in providers {
             if let Some(uuid) = string_field(provider, "uuid") {

@@ -5,6 +5,7 @@ mod aggregates;
 mod allocations;
 mod compute;
 mod connections;
+mod consumer;
 mod direct;
 mod failure;
 mod fleet;

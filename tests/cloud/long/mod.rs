@@ -1,6 +1,7 @@
 //! Long cloud tests, each of which takes about ten minutes.
 
 mod access;
+mod allocations;
 mod busy_volumes;
 mod contract;
 mod contract_steps;

@@ -72,11 +72,6 @@ fn remove_leftovers(lab: &Lab, id: &str, attachment: &str, target: &str) {
     );
 }
 
-fn heal_allocation(lab: &Lab, id: &str) {
-    let heal = format!("nova-manage placement heal_allocations --instance {id} --force");
-    lab.run(&["on", "ctl-1", "sh", "-c", &heal]);
-}
-
 #[test]
 fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
     let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
@@ -147,7 +142,6 @@ fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
     remove_leftovers(&lab, &web, &attachment, &target);
     refresh_attachment(&lab, &web, &volume_of(&lab, &web));
     lab.wait_for_state("cancelled");
-    heal_allocation(&lab, &web);
     assert_eq!(host_of(&lab, &web), "node-1");
     lab.verify(&["web"]);
 }
@@ -163,6 +157,5 @@ fn a_port_that_a_live_migration_has_marked_is_escalated_until_it_can_be_released
 
     lab.run(&["credential", "restricted", "service"]);
     lab.wait_for_state("cancelled");
-    heal_allocation(&lab, &web);
     lab.verify(&["web"]);
 }

@@ -1,0 +1,52 @@
+//! Repairs the allocations in Placement that a migration from a failed host has lost.
+//!
+//! During a migration or a resize, its record holds the instance's allocation on the source. When Nova gives up, it
+//! returns that allocation to the instance, and so overwrites the one that an evacuation has made meanwhile. The
+//! scheduler then overcommits the instance's host, and refuses to migrate the instance.
+//!
+//! Nova can keep trying until the source is back, so the repair is the last step of an incident.
+
+use std::collections::BTreeSet;
+
+use crate::turn::Turn;
+use crate::{Action, Incident, Server};
+
+/// No guest waits for the repair, so an outage of Placement may keep the incident open for only a few minutes.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Repairs the allocation of each instance whose migration the failure has interrupted. Returns whether that is over.
+pub(crate) fn repair(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    let Some(host_instances) = turn.host_instances() else {
+        return true;
+    };
+    let departures = host_instances.interrupted_departures(incident.failed_at);
+    let ids: BTreeSet<&String> = departures.map(|migration| &migration.instance).collect();
+    let mut is_over = true;
+    for id in ids {
+        let action = Action::RepairAllocation {
+            instance: id.clone(),
+        };
+        // A drain that was cancelled can leave a migration that is still running.
+        let resident = host_instances.resident(id);
+        let is_still_moving = resident.is_some_and(|server| server.task_state.is_some());
+        if is_still_moving || has_ended(turn, &action) {
+            continue;
+        }
+        // The survey no longer lists an instance that was evacuated long ago.
+        let label = match incident.instances.get(id) {
+            Some(instance) => format!("{} ({id})", instance.name),
+            None => resident.map_or(id.clone(), Server::label),
+        };
+        let what = format!("checking the allocation of {label} after its migration");
+        turn.send_effect_with_retries(action, &what);
+        is_over = false;
+    }
+    is_over
+}
+
+/// Whether a repair has succeeded, or has used up its attempts.
+fn has_ended(turn: &Turn<'_>, action: &Action) -> bool {
+    let is_last_attempt = turn.memory.attempts.count(action) >= ATTEMPTS_MAX;
+    turn.finished_attempt(action)
+        .is_some_and(|finished| finished.result.is_ok() || is_last_attempt)
+}

@@ -1,0 +1,136 @@
+//! Describes an instance as a *consumer* in Placement: its owner, its compute node and the resources that it needs.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::direct::CallError;
+
+/// The beginnings of the extra specs that add to a flavor's resources or replace some.
+const RESOURCE_SPECS: [&str; 6] = [
+    "resources",
+    "accel:",
+    "pci_passthrough:",
+    "hw:cpu_policy",
+    "hw:mem_encryption",
+    "hw:pmem",
+];
+
+/// The fields of an instance that its allocation depends on.
+#[derive(Deserialize)]
+pub(super) struct Consumer {
+    pub(super) tenant_id: String,
+    pub(super) user_id: String,
+    #[serde(rename = "OS-EXT-SRV-ATTR:hypervisor_hostname")]
+    node_name: Option<String>,
+    #[serde(rename = "OS-EXT-STS:vm_state")]
+    vm_state: String,
+    #[serde(rename = "OS-EXT-STS:task_state")]
+    task_state: Option<String>,
+    /// An object, or an empty string if the instance boots from a volume.
+    image: Value,
+    flavor: Flavor,
+}
+
+/// `ram` and `swap` are in MiB, and the disks in GiB.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Flavor {
+    vcpus: u64,
+    ram: u64,
+    disk: u64,
+    ephemeral: u64,
+    swap: u64,
+    /// None if Nova's policy hides them.
+    extra_specs: Option<BTreeMap<String, Value>>,
+}
+
+impl Consumer {
+    /// The name of the instance's compute node, which is also that of its provider.
+    pub(super) fn node_name(&self) -> Result<&str, CallError> {
+        let name = self.node_name.as_deref();
+        name.ok_or_else(|| CallError::hidden("Nova does not show the instance's node".to_owned()))
+    }
+
+    /// Whether the instance belongs on one node, and Nova is not working on it.
+    pub(super) fn is_settled(&self) -> bool {
+        let is_between_nodes = matches!(self.vm_state.as_str(), "resized" | "shelved_offloaded");
+        self.task_state.is_none() && !is_between_nodes
+    }
+
+    /// The amount of each resource class, as Nova's scheduler requests it. A flavor with special resources is refused,
+    /// because only the scheduler knows their classes and providers.
+    pub(super) fn resources(&self) -> Result<BTreeMap<String, u64>, CallError> {
+        let flavor = &self.flavor;
+        let specs = flavor.extra_specs.as_ref();
+        if specs.is_none_or(|specs| specs.keys().any(|key| is_resource_spec(key))) {
+            return Err(CallError::hidden(
+                "its flavor may need special resources".to_owned(),
+            ));
+        }
+        let root_disk = if self.image.is_object() {
+            flavor.disk
+        } else {
+            0
+        };
+        let disks = root_disk + flavor.ephemeral + flavor.swap.div_ceil(1024);
+        let amounts = [
+            ("VCPU", flavor.vcpus),
+            ("MEMORY_MB", flavor.ram),
+            ("DISK_GB", disks),
+        ];
+        // Placement rejects an amount of zero.
+        let needed = amounts.into_iter().filter(|(_, amount)| *amount > 0);
+        Ok(needed
+            .map(|(class, amount)| (class.to_owned(), amount))
+            .collect())
+    }
+}
+
+fn is_resource_spec(key: &str) -> bool {
+    RESOURCE_SPECS.iter().any(|prefix| key.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn resources_of(image: &Value, flavor_changes: &Value) -> Option<Value> {
+        let mut flavor = json!({"vcpus": 2, "ram": 512, "disk": 10, "ephemeral": 0, "swap": 0, "extra_specs": {}});
+        for (key, value) in flavor_changes.as_object().unwrap() {
+            flavor[key] = value.clone();
+        }
+        let server = json!({"tenant_id": "p", "user_id": "u", "OS-EXT-STS:vm_state": "active", "image": image, "flavor": flavor});
+        let consumer: Consumer = serde_json::from_value(server).unwrap();
+        consumer.resources().ok().map(|amounts| json!(amounts))
+    }
+
+    #[test]
+    fn the_disk_claim_sums_the_local_disks_and_rounds_swap_up() {
+        let further_disks = json!({"ephemeral": 5, "swap": 1025});
+        assert_eq!(
+            resources_of(&json!({"id": "image"}), &further_disks),
+            Some(json!({"VCPU": 2, "MEMORY_MB": 512, "DISK_GB": 17}))
+        );
+        assert_eq!(
+            resources_of(&json!(""), &json!({})),
+            Some(json!({"VCPU": 2, "MEMORY_MB": 512}))
+        );
+    }
+
+    #[test]
+    fn a_flavor_with_special_or_hidden_resources_is_refused() {
+        for (specs, is_accepted) in [
+            (json!({"hw:watchdog_action": "reset"}), true),
+            (json!({"hw:cpu_policy": "dedicated"}), false),
+            (json!({"resources1:VGPU": "1"}), false),
+            (Value::Null, false),
+        ] {
+            let resources = resources_of(&json!(""), &json!({"extra_specs": specs}));
+            assert_eq!(resources.is_some(), is_accepted, "{specs}");
+        }
+    }
+}
