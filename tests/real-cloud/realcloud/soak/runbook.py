@@ -47,6 +47,13 @@ def remove_leftovers(volume: str) -> str:
     return ", ".join([*outputs, f"deleted {len(unused)} attachments"])
 
 
+def complete_attachments(client: Client, uuid: str) -> None:
+    """A refresh reserves a new attachment, which Cinder refuses while the volume is `attaching`."""
+    for attachment in client.get("block-storage", f"/attachments?all_tenants=1&instance_id={uuid}")["attachments"]:
+        if attachment["status"] == "attaching":
+            client.request("POST", "block-storage", f"/attachments/{attachment['id']}/action", {"os-complete": None})
+
+
 def refresh_attachments(lab: Lab, volume: str) -> str:
     """Refreshes all attachments of the instance that has this volume."""
     # Not the owner's user, or the stop would count as the owner's wish and excuse a guest that stays down.
@@ -58,6 +65,7 @@ def refresh_attachments(lab: Lab, volume: str) -> str:
         owners.perform(client, "stop", uuid, None)
         wait_for(f"{uuid} to stop", lambda: client.get("compute", f"/servers/{uuid}")["server"]["status"] == "SHUTOFF")
     remove_leftovers(volume)
+    complete_attachments(client, uuid)
     manage = ["nova-manage", "volume_attachment"]
     connector = machines.run_on(lab, server[HOST], *manage, "get_connector", "--json")
     machines.run_on(lab, CONTROL_PLANE, "tee", CONNECTOR, stdin=connector)
