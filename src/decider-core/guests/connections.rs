@@ -178,6 +178,21 @@ pub(crate) fn prepare_start(
     }
 }
 
+/// Checks the volumes of an instance that only an operator may start. It repairs nothing.
+pub(crate) fn check_volumes(turn: &mut Turn<'_>, server: &Server) -> Check {
+    if server.volumes.is_empty() {
+        return Check::Connected;
+    }
+    let Some(reading) = poll_reading(turn, server) else {
+        return Check::Pending;
+    };
+    let host = server.host.as_deref().unwrap_or_default();
+    match reading.connections.attachment_fault(host) {
+        Some(fault) => Check::Disconnected(fault),
+        None => reading.connections.connected_unless_hidden(),
+    }
+}
+
 /// Asks an operator to check the ports or volumes that the decider cannot see, and to approve the start.
 fn describe_doubt(turn: &Turn<'_>, why: &str) -> String {
     let approval = match &turn.case.incident {
@@ -501,14 +516,20 @@ impl Connections {
         ports.find_map(|port| Some((port.id.as_str(), port.other_target(host)?)))
     }
 
+    /// Describes a volume that is not attached to this host, and the remedy.
+    fn attachment_fault(&self, host: &str) -> Option<String> {
+        let mut attachments = self.attachments.items().iter();
+        let attachment = attachments.find(|attachment| !attachment.belongs_to(host))?;
+        Some(format!(
+            "its volume {} is not attached to {host}; stop it, and start it only after `nova-manage volume_attachment refresh`",
+            attachment.volume
+        ))
+    }
+
     /// Describes what keeps a guest on this host from being usable, or from being checked for now.
     fn fault(&self, host: &str) -> Option<String> {
-        let mut attachments = self.attachments.items().iter();
-        if let Some(attachment) = attachments.find(|attachment| !attachment.belongs_to(host)) {
-            return Some(format!(
-                "its volume {} is not attached to {host}; stop it, and start it only after `nova-manage volume_attachment refresh`",
-                attachment.volume
-            ));
+        if let Some(fault) = self.attachment_fault(host) {
+            return Some(fault);
         }
         if let Some(port) = self
             .ports

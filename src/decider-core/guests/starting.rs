@@ -70,7 +70,7 @@ pub(super) fn start(
     }
     // This may advise a reboot, so the guard comes first.
     if !host_instances.is_here(server)
-        && let Some(progress) = move_objection(incident, server, host_instances)
+        && let Some(progress) = move_objection(turn, incident, server, host_instances)
     {
         return progress;
     }
@@ -227,6 +227,7 @@ fn is_in_ledger_of(agent: &str, id: &str, host_instances: HostInstances<'_>) -> 
 /// incident has evacuated it to that host and has found its disks unchanged, or if a completed migration has taken it
 /// there.
 fn move_objection(
+    turn: &mut Turn<'_>,
     incident: Option<&Incident>,
     server: &Server,
     host_instances: HostInstances<'_>,
@@ -238,13 +239,22 @@ fn move_objection(
         Some(instance) if instance.are_disks_accepted => None,
         Some(_) => Some(Progress::Waiting("its disks are not compared yet")),
         None if host_instances.has_migrated(server) => None,
-        // After a failed migration, the disks and ports on that host may be the outdated ones.
-        None => {
+        None => Some(advise_after_failed_move(turn, server)),
+    }
+}
+
+/// After a failed migration, the disks and ports on the instance's recorded host may be the outdated ones, so an operator
+/// has to start it. A reboot is not advised if the volumes are known to be wrong.
+fn advise_after_failed_move(turn: &mut Turn<'_>, server: &Server) -> Progress {
+    match connections::check_volumes(turn, server) {
+        Check::Pending => Progress::Checking,
+        Check::Disconnected(why) => Progress::Disconnected(why),
+        Check::Connected | Check::Unchecked(_) => {
             let home = server.host.as_deref().unwrap_or_default();
             let id = &server.id;
-            Some(Progress::Disconnected(format!(
+            Progress::Disconnected(format!(
                 "Nova has it on {home}, where it does not run; check that its disks and ports there are current, then run `openstack server reboot --hard {id}`"
-            )))
+            ))
         }
     }
 }

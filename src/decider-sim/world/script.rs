@@ -10,8 +10,8 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
-    Command, DrainOrder, DrillOrder, Excuse, Group, GuestDevices, GuestState, Migration, Order,
-    Resources, Server, StorageLevel,
+    AttachmentState, Command, DrainOrder, DrillOrder, Excuse, Group, GuestDevices, GuestState,
+    Migration, Order, Resources, Server, StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -451,6 +451,7 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         ["project", project] => server.project = project.to_owned(),
         ["unwanted"] => instance.owner.intent = Intent::Off,
         ["has-leftovers"] => instance.records.has_second_host = true,
+        ["stays-attaching"] => instance.records.attachment = AttachmentState::Attaching,
         ["admin-removes-leftovers"] => {
             instance.records.has_second_host = false;
             instance.records.migrating_to = None;
