@@ -111,6 +111,11 @@ class Oracles(unittest.TestCase):
         self.assertFalse(self.is_blamed_on_openstack(Disruption("ctl-1", "decider", 105, 120), True))
         self.assertFalse(self.is_blamed_on_openstack(Disruption("node-3", "power-loss", 105, 120), True))
 
+    def test_a_refused_request_explains_no_damage(self):
+        self.stage.requests = [SentRequest("web", "snapshot", 100, is_refused=True)]
+        self.stage.disruptions = [Disruption("ctl-1", "rabbitmq", 105, 120)]
+        self.assertIsNone(damage.openstack_evidence(self.stage, FakeClient(()), damage.Damage("broken", "web")))
+
     def is_allocation_held_by(self, kind, status, source="node-1"):
         self.watch.nova.migrations[1] = Migration("record", "web", kind, source, "node-2", status)
         return damage.is_owner_moving(self.stage, "web", "node-1")

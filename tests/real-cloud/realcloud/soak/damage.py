@@ -174,8 +174,8 @@ def openstack_evidence(stage: Stage, client: Client, damage: Damage) -> str | No
     if damage.server is None or (damage.is_downtime and has_lost_its_host(stage, damage.server)):
         return None
     involved = machines_involved(stage, damage.server)
-    interrupted = [(request, disruption) for request in stage.requests if request.server == damage.server
-                   for disruption in stage.disruptions
+    requests = [request for request in stage.requests if request.server == damage.server and not request.is_refused]
+    interrupted = [(request, disruption) for request in requests for disruption in stage.disruptions
                    if disruption.machine in involved and disruption.kind not in PRODUCT_SERVICES
                    and disruption.overlaps(request.time, request.time + REQUEST_SECONDS)]
     if not interrupted:

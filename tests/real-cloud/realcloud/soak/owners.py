@@ -61,6 +61,7 @@ def send(stage: Stage, client: Client, request: plan.Request, server: str, volum
     try:
         perform(client, request.kind, server, volume)
     except Refused as refusal:
+        sent.is_refused = True
         stage.timeline.add("owner", f"{description} is refused with {refusal.status}: {refusal.body[:200]}")
     except (Failed, OSError) as failure:
         sent.error = str(failure)[:300]

@@ -29,6 +29,7 @@ class SentRequest:
     time: float = field(default_factory=time.time)
     # Why OpenStack may have done only part of the request. A refusal is no such case.
     error: str | None = None
+    is_refused: bool = False
 
 
 @dataclass(frozen=True)
