@@ -14,12 +14,13 @@ use crate::{Action, Incident, Server};
 /// No guest waits for the repair, so an outage of Placement may keep the incident open for only a few minutes.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Repairs the allocation of each instance whose migration the failure has interrupted. Returns whether that is over.
+/// Repairs the allocation of each instance whose last migration from the host has not succeeded. Returns whether that is
+/// over. The time of the migration does not matter, because Nova may end it before the decider notices a reboot.
 pub(crate) fn repair(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return true;
     };
-    let departures = host_instances.interrupted_departures(incident.failed_at);
+    let departures = host_instances.unfinished_departures();
     let ids: BTreeSet<&String> = departures.map(|migration| &migration.instance).collect();
     let mut is_over = true;
     for id in ids {

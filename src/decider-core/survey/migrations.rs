@@ -11,8 +11,6 @@
 //! [`HostInstances`] is one reading of a host's instances and migrations. "Here" and "the host" mean that host, and a
 //! *resident* is an instance that Nova has on it.
 
-use ha_model::UtcTime;
-
 use super::host_instances::HostInstances;
 use crate::{Guest, InstanceState, Migration, Server};
 
@@ -251,16 +249,18 @@ impl<'a> HostInstances<'a> {
         })
     }
 
-    /// The migrations and resizes from the host that are still open, or have failed since `since`.
-    pub(crate) fn interrupted_departures(
-        self,
-        since: UtcTime,
-    ) -> impl Iterator<Item = &'a Migration> {
+    /// The migrations and resizes from the host that have not succeeded, and that no successful one has followed. An
+    /// evacuation does not count, because Nova can roll the migration back afterwards.
+    pub(crate) fn unfinished_departures(self) -> impl Iterator<Item = &'a Migration> {
+        let is_superseded = move |migration: &Migration| {
+            self.migrations_of(&migration.instance).any(|later| {
+                later.id > migration.id && later.has_succeeded() && !later.is_evacuation()
+            })
+        };
         self.migrations.iter().filter(move |migration| {
             let is_departure =
                 !migration.is_evacuation() && self.is_host(migration.source.as_deref());
-            let is_recent = migration.updated_at.is_some_and(|at| at >= since);
-            is_departure && (migration.is_open() || (migration.has_failed() && is_recent))
+            is_departure && !migration.has_succeeded() && !is_superseded(migration)
         })
     }
 
