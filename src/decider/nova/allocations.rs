@@ -20,11 +20,8 @@ use serde_json::{Value, json};
 use super::compute::{Nova, checked_uuid};
 use super::consumer::Consumer;
 use super::direct::CallError;
-use super::failure::is_not_found;
+use super::placement;
 use super::records::{items, parse, string_field};
-
-/// The microversion of Rocky, the first release that refuses to overwrite a concurrent change of the allocations.
-const MICROVERSION: &str = "placement 1.28";
 
 /// An instance's allocations, as Placement returns and accepts them.
 #[derive(Clone, PartialEq, Deserialize, Serialize)]
@@ -48,7 +45,7 @@ impl Nova {
         instance: &str,
         deadline: Instant,
     ) -> Result<(), CallError> {
-        let placement = self.placement_client();
+        let placement = placement::client(&self.client);
         let mut claims = read_allocations(&placement, instance, deadline).await?;
         // A stale claim exists only if there is a node besides the instance's own.
         if claims.compute_node_uuids().len() < 2 {
@@ -80,7 +77,7 @@ impl Nova {
 
     async fn claim_own_node(&self, instance: &str, deadline: Instant) -> Result<(), CallError> {
         // Placement is read first. It then rejects the update if a move begins after the instance was found idle.
-        let placement = self.placement_client();
+        let placement = placement::client(&self.client);
         let found = read_allocations(&placement, instance, deadline).await?;
         let consumer = self.read_consumer(instance, deadline).await?;
         let Some(consumer) = consumer.filter(Consumer::is_settled) else {
@@ -99,26 +96,15 @@ impl Nova {
         write_allocations(&placement, instance, &claims, deadline).await
     }
 
-    fn placement_client(&self) -> Client {
-        self.client
-            .for_service("placement", "")
-            .with_microversion(MICROVERSION)
-    }
-
     /// Returns None if the instance has been deleted.
     async fn read_consumer(
         &self,
         instance: &str,
         deadline: Instant,
     ) -> Result<Option<Consumer>, CallError> {
-        let path = ["servers", instance];
-        match self.client.call(&Call::get(&path, &[]), deadline).await {
-            Ok(response) => {
-                let server = response.get("server").unwrap_or(&Value::Null);
-                Ok(Some(parse("server", server)?))
-            }
-            Err(error) if is_not_found(&error) => Ok(None),
-            Err(error) => Err(error.into()),
+        match self.read_server_record(instance, deadline).await? {
+            Some(record) => Ok(Some(parse("server", &record)?)),
+            None => Ok(None),
         }
     }
 }

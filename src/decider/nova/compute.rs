@@ -427,14 +427,24 @@ impl Nova {
         id: &str,
         deadline: Instant,
     ) -> Result<Option<Server>, Failure> {
+        let record = self.read_server_record(id, deadline).await;
+        match record.map_err(request_failure)? {
+            Some(record) => Ok(Some(records::parse_server(&record)?)),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads one instance without parsing it; returns None if it was deleted.
+    pub(super) async fn read_server_record(
+        &self,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<Option<Value>, Error> {
         let path = ["servers", id];
         match self.client.call(&Call::get(&path, &[]), deadline).await {
-            Ok(body) => {
-                let record = body.get("server").unwrap_or(&body);
-                Ok(Some(records::parse_server(record)?))
-            }
+            Ok(body) => Ok(Some(body.get("server").unwrap_or(&body).clone())),
             Err(error) if is_not_found(&error) => Ok(None),
-            Err(error) => Err(request_failure(error)),
+            Err(error) => Err(error),
         }
     }
 

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::direct::CallError;
+use super::records::Flavor;
 
 /// The beginnings of the extra specs that add to a flavor's resources or replace some.
 const RESOURCE_SPECS: [&str; 6] = [
@@ -33,19 +34,6 @@ pub(super) struct Consumer {
     flavor: Flavor,
 }
 
-/// `ram` and `swap` are in MiB, and the disks in GiB.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Flavor {
-    vcpus: u64,
-    ram: u64,
-    disk: u64,
-    ephemeral: u64,
-    swap: u64,
-    /// None if Nova's policy hides them.
-    extra_specs: Option<BTreeMap<String, Value>>,
-}
-
 impl Consumer {
     /// The name of the instance's compute node, which is also that of its provider.
     pub(super) fn node_name(&self) -> Result<&str, CallError> {
@@ -63,7 +51,7 @@ impl Consumer {
     /// because only the scheduler knows their classes and providers.
     pub(super) fn resources(&self) -> Result<BTreeMap<String, u64>, CallError> {
         let flavor = &self.flavor;
-        let specs = flavor.extra_specs.as_ref();
+        let specs = flavor.extra_specs.as_ref().and_then(Value::as_object);
         if specs.is_none_or(|specs| specs.keys().any(|key| is_resource_spec(key))) {
             return Err(CallError::hidden(
                 "its flavor may need special resources".to_owned(),

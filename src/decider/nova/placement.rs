@@ -10,8 +10,9 @@ use serde::de::DeserializeOwned;
 
 use super::failure::request_failure;
 
-/// The microversion of Rocky, the first release whose provider summaries list all resource classes.
-const MICROVERSION: &str = "placement 1.27";
+/// A microversion of Rocky, the first release whose provider summaries list all resource classes, and that refuses to
+/// overwrite a concurrent change of the allocations.
+const MICROVERSION: &str = "placement 1.28";
 
 #[derive(Deserialize)]
 struct Providers {
@@ -61,13 +62,17 @@ impl ProviderSummary {
     }
 }
 
-/// The free resources by provider name, read with the credentials of Nova's client.
+/// A client for Placement with the credentials of Nova's client.
+pub(super) fn client(nova: &Client) -> Client {
+    nova.for_service("placement", "")
+        .with_microversion(MICROVERSION)
+}
+
+/// The free resources by provider name.
 pub(super) async fn read_free_resources(
     nova: &Client,
 ) -> Result<BTreeMap<String, Resources>, Failure> {
-    let client = nova
-        .for_service("placement", "")
-        .with_microversion(MICROVERSION);
+    let client = client(nova);
     let providers: Providers = get(&client, "resource_providers", &[]).await?;
     // Reading inventories and usages directly would take requests for each provider. This single query returns both for
     // all providers that have free memory.

@@ -96,13 +96,17 @@ impl<'de> Deserialize<'de> for HostAttribute {
     }
 }
 
-/// An instance's flavor; empty if Nova no longer has it.
+/// An instance's flavor; empty if Nova no longer has it. `ram` and `swap` are in MiB, and the disks in GiB.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Flavor {
-    vcpus: u64,
-    ram: u64,
-    extra_specs: Option<Value>,
+    pub(super) vcpus: u64,
+    pub(super) ram: u64,
+    pub(super) disk: u64,
+    pub(super) ephemeral: u64,
+    pub(super) swap: u64,
+    /// None if Nova's policy hides them.
+    pub(super) extra_specs: Option<Value>,
 }
 
 /// An instance's image. Nova sends an empty string for an instance that boots from a volume.
