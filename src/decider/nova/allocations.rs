@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ha_decider_core::{Failure, Outcome};
+use ha_openstack::Error;
 use ha_openstack::client::{Call, Client};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ use serde_json::{Value, json};
 use super::compute::{Nova, checked_uuid};
 use super::consumer::Consumer;
 use super::direct::CallError;
+use super::failure::request_failure;
 use super::placement;
 use super::records::{items, parse, string_field};
 
@@ -128,8 +130,20 @@ async fn write_allocations(
     let path = ["allocations", instance];
     let body = json!(claims);
     let call = Call::with_body(Method::PUT, &path, &body);
-    placement.call(&call, deadline).await?;
+    placement.call(&call, deadline).await.map_err(write_error)?;
     Ok(())
+}
+
+/// Placement answers 409 both to a concurrent change and to a claim that does not fit. Only the first is worth a retry.
+fn write_error(error: Error) -> CallError {
+    let code = match &error {
+        Error::Status { body, .. } => body.pointer("/errors/0/code"),
+        _ => None,
+    };
+    if code.is_some_and(|code| code == "placement.concurrent_update") {
+        return CallError::Failed(request_failure(error));
+    }
+    error.into()
 }
 
 /// Drops from `claims` every compute node but the named one, and the providers below those nodes.
@@ -206,5 +220,28 @@ impl InstanceAllocations {
             .filter(|(_, allocation)| allocation.resources.contains_key("MEMORY_MB"))
             .map(|(provider, _)| provider.clone())
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ha_openstack::StatusCode;
+
+    use super::*;
+
+    fn conflict(code: &str) -> CallError {
+        write_error(Error::Status {
+            url: "http://placement/allocations/1".to_owned(),
+            status: StatusCode::CONFLICT,
+            body: json!({"errors": [{"status": 409, "code": code}]}),
+        })
+    }
+
+    #[test]
+    fn a_concurrent_change_is_retried_but_a_full_node_is_not() {
+        let concurrent_change = conflict("placement.concurrent_update");
+        assert!(matches!(concurrent_change, CallError::Failed(_)));
+        let full_node = conflict("placement.undefined_code");
+        assert!(matches!(full_node, CallError::Denied(_)));
     }
 }
