@@ -194,6 +194,11 @@ class Person(unittest.TestCase):
                 "`openstack volume attachment delete a1`)")
         self.assertEqual(person.commands_in(need), ["remove leftovers of v1"])
 
+    def test_a_port_with_a_leftover_binding_is_released(self):
+        need = ("web: the evacuation is not progressing (web: its port is down, and a live migration has left it a "
+                "binding to n2; with the role service, delete that binding, and run `openstack port set --host n3 p1`)")
+        self.assertEqual(person.commands_in(need), ["release port p1"])
+
     def test_a_guest_on_a_failed_migrations_destination_is_rebooted(self):
         message = "web: not usable (web: Nova has it on n2; check it, then run `openstack server reboot --hard 1f`)"
         self.assertEqual(person.commands_in(message), ["openstack server reboot --hard 1f"])

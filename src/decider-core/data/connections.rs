@@ -50,6 +50,10 @@ pub struct Port {
     /// a marked port, and only the end of that migration or a move to another host removes the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrating_to: Option<String>,
+    /// The host of an inactive binding, if the port is down. Since Neutron 29, Open vSwitch's agent treats that binding
+    /// like the mark. An evacuation does not remove it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inactive_binding: Option<String>,
 }
 
 /// The attachment that Nova uses for one volume.

@@ -18,7 +18,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
     Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Instance,
-    InstanceState, Lookup, Phase, Port, Server, backoff, seconds,
+    InstanceState, Lookup, Migration, Phase, Port, Server, backoff, seconds,
 };
 
 /// Maximum age of a reading on which a request may be based.
@@ -146,6 +146,29 @@ fn lasting_conflict<'a>(
         return None;
     }
     latest_connections(turn, &server.id)?.conflicting_attachment()
+}
+
+/// Returns the remedy if a live migration's binding may keep an evacuation waiting for its port.
+///
+/// The evacuation is requested in spite of that binding, because OVN and earlier releases of Neutron ignore it.
+pub(crate) fn leftover_binding(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    let mut moves = host_instances.unfinished_moves(&server.id);
+    if !server.has_ports || !moves.any(Migration::is_live) {
+        return None;
+    }
+    let reading = poll_reading(turn, server)?;
+    reading.connections.ports.items().iter().find_map(|port| {
+        let id = &port.id;
+        let host = port.host.as_ref()?;
+        let target = port.inactive_binding.as_ref()?;
+        Some(format!(
+            "its port is down, and a live migration has left it a binding to {target}; with the role service, delete that binding, and run `openstack port set --host {host} {id}`"
+        ))
+    })
 }
 
 /// Checks an instance that is about to be started, and binds its ports to its host again.

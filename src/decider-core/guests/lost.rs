@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 
 use ha_model::{UtcTime, is_same_host};
 
-use super::instances;
 use super::instances::{Change, LOST_AFTER};
+use super::{connections, instances};
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -47,12 +47,19 @@ pub(crate) fn reset_stuck_evacuations(
         let Some(server) = host_instances.resident(id) else {
             continue;
         };
-        let is_overdue = turn.timer.observed_for(instance.last_progress()) >= LOST_AFTER;
+        let stalled_for = turn.timer.observed_for(instance.last_progress());
+        let is_overdue = stalled_for >= LOST_AFTER;
+        // The ports are read early, so that the first notification already has the cause.
+        let leftover_binding = if instance.state == State::Moving && stalled_for >= LOST_AFTER / 2 {
+            connections::leftover_binding(turn, server, host_instances)
+        } else {
+            None
+        };
         if instance.state == State::Moving && is_overdue {
             if let Some(why) =
                 reason_to_wait(&turn.case, incident.id, server, instance, host_instances)
             {
-                let change = Change::with_detail(State::Moving, why);
+                let change = Change::with_detail(State::Moving, leftover_binding.unwrap_or(why));
                 instances::apply_change(turn, id, instance, Some(change));
             } else if server.is_rebuilding() {
                 reset_state(turn, server, instance);

@@ -26,9 +26,9 @@ pub struct Records {
     pub attachment: AttachmentState,
     /// The number of attachments that are reserved, and that Nova does not use.
     pub reservations: usize,
-    /// Whether a live migration has attached the volumes and bound the ports to a second host. An evacuation then
-    /// fails.
-    pub has_second_host: bool,
+    /// The second host to which a live migration has attached the volumes and bound the ports. No evacuation succeeds
+    /// while there is one.
+    pub second_host: Option<String>,
     /// The target for which an interrupted live migration has marked the ports. No other host connects them.
     pub migrating_to: Option<String>,
     /// Whether the API has accepted a detach that the host has not executed.
@@ -44,7 +44,7 @@ impl Records {
             bound_to: Some(host.to_owned()),
             attachment: attached_to(host),
             reservations: 0,
-            has_second_host: false,
+            second_host: None,
             migrating_to: None,
             is_detaching: false,
             allocations: BTreeSet::from([host.to_owned()]),
@@ -104,7 +104,7 @@ impl Instance {
         self.has_volumes() && !accepts_attachment
     }
 
-    fn has_volumes(&self) -> bool {
+    pub(super) fn has_volumes(&self) -> bool {
         !self.server.volumes.is_empty()
     }
 
@@ -123,11 +123,18 @@ impl Instance {
         if faults.has(CloudFault::NeutronDown) {
             return Lookup::Unavailable(SERVICE_UNAVAILABLE.to_owned());
         }
+        let is_down = self.records.bound_to.as_deref() != Some(self.host());
+        let inactive_binding = if is_down {
+            self.records.second_host.clone()
+        } else {
+            None
+        };
         Lookup::Found(vec![Port {
             id: format!("port-of-{}", query.instance),
             host: self.records.bound_to.clone(),
             is_passthrough: self.faults.has(InstanceFault::Passthrough),
             migrating_to: self.records.migrating_to.clone(),
+            inactive_binding,
         }])
     }
 
@@ -143,9 +150,10 @@ impl Instance {
         let attachments = self.server.volumes.iter().map(|volume| Attachment {
             volume: volume.clone(),
             state: records.attachment.clone(),
-            has_unused_siblings: records.reservations > 0 || records.has_second_host,
+            has_unused_siblings: records.reservations > 0 || records.second_host.is_some(),
             conflicting_sibling: records
-                .has_second_host
+                .second_host
+                .is_some()
                 .then(|| format!("leftover-of-{volume}")),
         });
         Lookup::Found(attachments.collect())
@@ -233,7 +241,7 @@ impl Nova {
         }
         // Only a credential with the role `service` may undo what a live migration has set up on its target.
         if has_service_role {
-            records.has_second_host = false;
+            records.second_host = None;
         }
         if records.attachment == AttachmentState::Attaching {
             // An evacuation binds the ports before it attaches the volumes, so the ports show which host was attaching.

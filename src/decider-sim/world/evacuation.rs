@@ -21,6 +21,9 @@ const REBUILDING: &str = "rebuilding";
 const MAPPING_DEVICES: &str = "rebuild_block_device_mapping";
 const SPAWNING: &str = "rebuild_spawning";
 
+/// How long a target waits for Neutron to report a guest's ports.
+const VIF_PLUGGING_TIMEOUT: Seconds = 300;
+
 /// One request that Nova is working on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Evacuation {
@@ -33,6 +36,7 @@ pub(super) struct Evacuation {
     /// The host that the scheduler has chosen; None in the stage `Accepted`.
     chosen_host: Option<String>,
     stage: Stage,
+    waited_for_ports: Seconds,
 }
 
 impl Evacuation {
@@ -123,6 +127,7 @@ impl Nova {
             record_index,
             chosen_host: None,
             stage: Stage::Accepted,
+            waited_for_ports: 0,
         });
         Ok(())
     }
@@ -333,9 +338,13 @@ impl Nova {
         }
         instance.records.bound_to = Some(job.target().to_owned());
         instance.records.migrating_to = None;
-        // The rebuild fails on the ports and volumes that an interrupted live migration has left on a second host.
-        if instance.records.has_second_host {
-            return Progress::Failed;
+        if let Some(second_host) = &instance.records.second_host {
+            // Cinder refuses a third attachment, and Neutron a second binding to one host.
+            let only_waits_for_ports =
+                instance.server.has_ports && !instance.has_volumes() && second_host != job.target();
+            if !only_waits_for_ports {
+                return Progress::Failed;
+            }
         }
         job.stage = Stage::PortsBound;
         Progress::Continues
@@ -390,6 +399,9 @@ impl Nova {
             return Progress::Continues;
         }
         let id = job.instance.clone();
+        if instance.records.second_host.is_some() {
+            return wait_for_ports(job, machine);
+        }
         if instance.faults.has(InstanceFault::LostAfterLaunch) {
             // The guest is paused until Neutron reports its ports.
             machine.guests.insert(id, GuestState::Paused);
@@ -512,6 +524,19 @@ impl Nova {
         record.status = status.to_owned();
         record.updated_at = Some(utc(self.now));
     }
+}
+
+/// Open vSwitch's agent skips a port that has a binding to a second host, so the guest stays paused until Nova gives up.
+fn wait_for_ports(job: &mut Evacuation, machine: &mut Machine) -> Progress {
+    job.waited_for_ports += 1;
+    if job.waited_for_ports > VIF_PLUGGING_TIMEOUT {
+        machine.guests.remove(&job.instance);
+        return Progress::Failed;
+    }
+    machine
+        .guests
+        .insert(job.instance.clone(), GuestState::Paused);
+    Progress::Continues
 }
 
 impl Instance {

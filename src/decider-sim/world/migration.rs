@@ -271,7 +271,7 @@ impl Nova {
             && !health.are_both_hosts_alive()
             && let Some(instance) = self.instances.get_mut(id)
         {
-            instance.records.has_second_host = true;
+            instance.records.second_host = record.destination.clone();
             // Nova uses the target's attachments from the start of the copy, and only the source restores its own.
             if !health.is_source_alive {
                 instance.records.attachment = attached_to(record.destination.as_ref().unwrap());

@@ -450,16 +450,16 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         ["sync-stops"] => server.task_state = Some("powering-off".to_owned()),
         ["project", project] => server.project = project.to_owned(),
         ["unwanted"] => instance.owner.intent = Intent::Off,
-        ["has-leftovers"] => instance.records.has_second_host = true,
+        ["has-leftovers"] => instance.records.second_host = Some("a former target".to_owned()),
         ["stays-attaching"] => instance.records.attachment = AttachmentState::Attaching,
         ["admin-removes-leftovers"] => {
-            instance.records.has_second_host = false;
+            instance.records.second_host = None;
             instance.records.migrating_to = None;
         }
         // The administrator binds the ports and refreshes the attachments, as the runbook says.
         ["admin-reconnects"] => {
             let host = instance.host().to_owned();
-            instance.records.has_second_host = false;
+            instance.records.second_host = None;
             instance.records.move_to(&host);
         }
         ["admin-resets-volume"] => instance.records.is_detaching = false,

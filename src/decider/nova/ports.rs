@@ -32,24 +32,32 @@ impl Nova {
         instance: &str,
         deadline: Instant,
     ) -> Result<Vec<Port>, CallError> {
-        let ports = self.list_ports_with_profiles(instance, deadline).await?;
-        Ok(ports.into_iter().map(|(port, _profile)| port).collect())
+        let mut ports = Vec::new();
+        for (mut port, record) in self.list_ports_with_records(instance, deadline).await? {
+            if string_field(&record, "status") == Some("DOWN") {
+                // This only explains a fault, so a failure must not hide the ports.
+                let hosts = self.list_inactive_bindings(&port.id, deadline).await;
+                port.inactive_binding = hosts.unwrap_or_default().pop();
+            }
+            ports.push(port);
+        }
+        Ok(ports)
     }
 
-    async fn list_ports_with_profiles(
+    async fn list_ports_with_records(
         &self,
         instance: &str,
         deadline: Instant,
-    ) -> Result<Vec<(Port, Profile)>, CallError> {
+    ) -> Result<Vec<(Port, Value)>, CallError> {
         let query = [("device_id", checked_uuid(instance)?)];
         let call = Call::get(&["ports"], &query);
         let listing = self.neutron.read(&call, deadline).await?;
         let records = items(&listing, "ports")?;
 
         // Neutron does not refuse a listing, but omits the ports and fields that the user may not see.
-        let ports: Vec<(Port, Profile)> = records
+        let ports: Vec<(Port, Value)> = records
             .iter()
-            .filter_map(|record| Some((parse_port(record)?, profile_of(record))))
+            .filter_map(|record| Some((parse_port(record)?, record.clone())))
             .collect();
         let has_hidden_fields = ports.len() < records.len();
         if records.is_empty() || has_hidden_fields {
@@ -67,7 +75,7 @@ impl Nova {
     /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
-        let ports = self.list_ports_with_profiles(instance, deadline).await;
+        let ports = self.list_ports_with_records(instance, deadline).await;
         let ports = ports.map_err(CallError::into_failure)?;
         let server = self.read_server(instance, deadline).await?;
         let is_idle_on_host = server.is_some_and(|server| {
@@ -87,8 +95,8 @@ impl Nova {
             let result = self.remove_inactive_bindings(instance, deadline).await;
             result.map_err(CallError::into_failure)?;
         }
-        for (port, profile) in ports {
-            let Some(change) = binding_change(&port, profile, host) else {
+        for (port, record) in ports {
+            let Some(change) = binding_change(&port, profile_of(&record), host) else {
                 continue;
             };
             let path = ["ports", checked_uuid(&port.id)?];
@@ -125,18 +133,27 @@ impl Nova {
         port: &str,
         deadline: Instant,
     ) -> Result<(), CallError> {
-        let path = ["ports", checked_uuid(port)?, "bindings"];
-        let bindings = self.neutron.read(&Call::get(&path, &[]), deadline).await?;
-        for binding in items(&bindings, "bindings")? {
-            if string_field(binding, "status") == Some("INACTIVE")
-                && let Some(host) = string_field(binding, "host")
-            {
-                let path = ["ports", port, "bindings", host];
-                let microversion = None;
-                self.neutron.delete(&path, microversion, deadline).await?;
-            }
+        for host in self.list_inactive_bindings(port, deadline).await? {
+            let path = ["ports", port, "bindings", &host];
+            let microversion = None;
+            self.neutron.delete(&path, microversion, deadline).await?;
         }
         Ok(())
+    }
+
+    /// Returns the hosts to which the port has an inactive binding.
+    async fn list_inactive_bindings(
+        &self,
+        port: &str,
+        deadline: Instant,
+    ) -> Result<Vec<String>, CallError> {
+        let path = ["ports", checked_uuid(port)?, "bindings"];
+        let listing = self.neutron.read(&Call::get(&path, &[]), deadline).await?;
+        let bindings = items(&listing, "bindings")?.iter();
+        Ok(bindings
+            .filter(|binding| string_field(binding, "status") == Some("INACTIVE"))
+            .filter_map(|binding| string_field(binding, "host").map(str::to_owned))
+            .collect())
     }
 }
 
@@ -175,6 +192,7 @@ fn parse_port(record: &Value) -> Option<Port> {
         is_passthrough: string_field(record, "binding:vnic_type")
             .is_some_and(|kind| kind != "normal"),
         migrating_to: string_field(&record["binding:profile"], MIGRATING_TO).map(str::to_owned),
+        inactive_binding: None,
     })
 }
 

@@ -159,3 +159,26 @@ fn a_port_that_a_live_migration_has_marked_is_escalated_until_it_can_be_released
     lab.wait_for_state("cancelled");
     lab.verify(&["web"]);
 }
+
+#[test]
+fn an_evacuation_that_waits_for_its_port_names_the_live_migrations_binding() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port"]);
+    let target = begin_live_migration(&lab, &web);
+    lab.run(&["fault", "power-loss", "node-1"]);
+    let needs = lab.wait_for_state("instance_blocked")["needs"].to_string();
+    let port = port_of(&lab, &web);
+    let port_id = port["id"].as_str().unwrap();
+    let host = port["binding:host_id"].as_str().unwrap();
+    assert!(needs.contains(&format!("binding to {target}")), "{needs}");
+    let command = format!("openstack port set --host {host} {port_id}");
+    assert!(needs.contains(&command), "{needs}");
+
+    let path = format!("/v2.0/ports/{port_id}");
+    let binding = format!("{path}/bindings/{target}");
+    lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
+    let same_host = json!({"port": {"binding:host_id": host}});
+    lab.api(&format!("PUT network {path}"), &same_host);
+    lab.recover();
+    assert_eq!(evacuations(&lab).len(), 1);
+    lab.verify(&["web"]);
+}

@@ -21,6 +21,7 @@ HARD_REBOOT = re.compile(r"`(openstack server reboot --hard \S+)`")
 DISCONNECTED_VOLUME = re.compile(r"its volume (?P<volume>\S+) is not attached to [^`]*`nova-manage volume_attachment")
 CONFLICTING_ATTACHMENT = re.compile(r"its volume (?P<volume>\S+) attached twice;")
 MARKED_PORT = re.compile(r"`openstack port unset --binding-profile migrating_to (?P<port>\S+)`")
+LEFTOVER_BINDING = re.compile(r"delete that binding, and run `openstack port set --host \S+ (?P<port>\S+)`")
 
 
 def commands_in(message: str) -> list[str]:
@@ -31,8 +32,8 @@ def commands_in(message: str) -> list[str]:
         return [f"refresh volume {disconnected['volume']}"]
     if conflict := CONFLICTING_ATTACHMENT.search(message):
         return [f"remove leftovers of {conflict['volume']}"]
-    if marked := MARKED_PORT.search(message):
-        return [f"release port {marked['port']}"]
+    if leftover := MARKED_PORT.search(message) or LEFTOVER_BINDING.search(message):
+        return [f"release port {leftover['port']}"]
     if reboot := HARD_REBOOT.search(message):
         return [reboot[1]]
     commands = COMMAND.findall(message)

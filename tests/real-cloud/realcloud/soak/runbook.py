@@ -27,6 +27,9 @@ def release_port(client: Client, port_id: str) -> str:
     profile = port["binding:profile"]
     if profile.pop("migrating_to", None):
         client.request("PUT", "network", path, {"port": {"binding:profile": profile}})
+    elif hosts:
+        # Open vSwitch's agent does not notice a deleted binding until the port is updated.
+        client.request("PUT", "network", path, {"port": {"binding:host_id": port["binding:host_id"]}})
     return f"deleted {len(hosts)} bindings"
 
 
