@@ -1,4 +1,5 @@
 """Runs one episode: applies its plan, waits for the cloud to settle, and judges the outcome."""
+import contextlib
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -10,7 +11,7 @@ from ..layout import Failed, Lab
 from . import damage, disrupt, guests, owners, person, plan, safety
 from .stage import Stage
 from .timeline import Entry, Timeline
-from .watch import Watch
+from .watch import Watch, read_crash_notices
 
 # The first host fails this long after the episode begins, so that requests can precede it.
 LEAD_SECONDS = 10
@@ -57,6 +58,7 @@ def settle(stage: Stage, repaired_at: float) -> list[damage.Damage]:
             has_hosts = not damage.host_damage(stage)
             if has_hosts:
                 person.repeat_deletes(stage)
+                person.attend_crashes(stage, repaired_at)
             found = damage.find_all(stage) if has_hosts or is_last_check else damage.host_damage(stage)
         except (Failed, OSError) as failure:
             has_hosts = False
@@ -91,6 +93,9 @@ def further_entries(stage: Stage) -> list[Entry]:
         journal = product.query(stage.lab, "incidents", str(number)).get("timeline", [])
         entries += [Entry(product.seconds_of(entry["at"]), "journal", f"{number} {entry['kind']}: {entry['message']}")
                     for entry in journal]
+    with contextlib.suppress(Failed):
+        notices = read_crash_notices(stage.lab, stage.watch.began)
+        entries += [Entry(notice.time, "journal", f"crash: {notice.message}") for notice in notices]
     return entries
 
 

@@ -8,6 +8,7 @@ from ..api import Client, Json
 from ..layout import CONTROL_PLANE, Failed, Lab
 from . import damage, owners, runbook
 from .stage import Intervention, Stage
+from .watch import read_crash_notices
 
 # The decider retries every two minutes, so an earlier command would hide that it needs none.
 PATIENCE_SECONDS = 150
@@ -89,13 +90,13 @@ def run_command(stage: Stage, host: str, command: str) -> bool:
     return has_succeeded
 
 
-def answer(stage: Stage, incident: Json, need: str, commands: list[str]) -> None:
+def answer(stage: Stage, host: str, need: str, commands: list[str]) -> None:
     began = time.time()
     down = damage.guests_down(stage)
-    successes = [run_command(stage, incident["host"], command) for command in commands]
+    successes = [run_command(stage, host, command) for command in commands]
     # The last command is the one that moves the incident on. If it was refused, no guest has waited for it.
     waiting_guests = down if successes[-1] else []
-    stage.interventions.append(Intervention(began, incident["host"], need, "; ".join(commands), waiting_guests))
+    stage.interventions.append(Intervention(began, host, need, "; ".join(commands), waiting_guests))
 
 
 def attend(stage: Stage, repaired_at: float) -> None:
@@ -112,8 +113,17 @@ def attend(stage: Stage, repaired_at: float) -> None:
             answers = [done.time for done in stage.interventions if (done.host, done.need) == (incident["host"], need)]
             patience = PATIENCE_BY_NEED.get(need, PATIENCE_SECONDS)
             if commands and time.time() > max(since, repaired_at, *answers) + patience:
-                answer(stage, incident, need, commands)
+                answer(stage, incident["host"], need, commands)
                 break
+
+
+def attend_crashes(stage: Stage, repaired_at: float) -> None:
+    """Answers each notice that a crashed guest cannot be restarted without a repair. The product sends it only once."""
+    for notice in read_crash_notices(stage.lab, stage.watch.began):
+        commands = commands_in(notice.message)
+        is_answered = any(done.command == "; ".join(commands) for done in stage.interventions)
+        if commands and not is_answered and time.time() > max(notice.time, repaired_at) + PATIENCE_SECONDS:
+            answer(stage, notice.host, "a crashed guest", commands)
 
 
 def has_met_the_blocklist(server: Json, actions: list[Json]) -> bool:

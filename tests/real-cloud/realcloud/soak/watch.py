@@ -85,6 +85,21 @@ class Claim:
     subject: str
 
 
+@dataclass(frozen=True)
+class CrashNotice:
+    """What the product has told operators about a crashed guest. A crash opens no incident."""
+    time: float
+    host: str
+    message: str
+
+
+def read_crash_notices(lab: Lab, since: float) -> list[CrashNotice]:
+    query = f"SELECT recorded_at, host, message FROM ha_journal WHERE kind = 'crash' AND recorded_at > {since * 1e6:.0f}"
+    output = machines.run_on(lab, CONTROL_PLANE, "timeout", "5", "mariadb", "-N", "ceilometer", "-e", query)
+    rows = [row.split("\t") for row in output.splitlines()]
+    return [CrashNotice(int(microseconds) / 1e6, host, message) for microseconds, host, message in rows]
+
+
 def unless_null(value: str) -> str | None:
     return None if value == "NULL" else value
 
