@@ -111,6 +111,18 @@ class Oracles(unittest.TestCase):
         self.assertFalse(self.is_blamed_on_openstack(Disruption("ctl-1", "decider", 105, 120), True))
         self.assertFalse(self.is_blamed_on_openstack(Disruption("node-3", "power-loss", 105, 120), True))
 
+    def has_lost_its_host(self, *acks):
+        self.stage.disruptions = [Disruption("node-1", "power-loss", 105, 120)]
+        (self.lab.acks / "web").write_text("".join(f"{at} {node} ack {boot} {at} 1\n" for at, node, boot in acks))
+        return damage.has_lost_its_host(self.stage, "web")
+
+    def test_only_a_guest_that_has_run_elsewhere_since_before_the_fault_has_not_lost_its_host(self):
+        now = int(time.time())
+        self.assertFalse(self.has_lost_its_host((104, "node-2", "first"), (now, "node-2", "first")))
+        self.assertTrue(self.has_lost_its_host((104, "node-1", "first"), (now, "node-2", "first")))
+        self.assertTrue(self.has_lost_its_host((104, "node-2", "first"), (now, "node-2", "second")))
+        self.assertTrue(self.has_lost_its_host((104, "node-2", "first")))
+
     def test_a_refused_request_explains_no_damage(self):
         self.stage.requests = [SentRequest("web", "snapshot", 100, is_refused=True)]
         self.stage.disruptions = [Disruption("ctl-1", "rabbitmq", 105, 120)]

@@ -7,7 +7,7 @@ from .. import machines, pinger, product, resources, verify
 from ..api import HOST, Client, Json
 from ..faults import FAULTS
 from ..layout import CONTROL_PLANE, NODES, STORAGE, Lab
-from .stage import Stage
+from .stage import Disruption, Stage
 from .watch import Migration
 
 # A guest writes and answers four times per second, but its machine is busy.
@@ -151,11 +151,21 @@ def orphaned_allocations(stage: Stage, client: Client) -> list[Damage]:
             if client.get("placement", f"/allocations/{uuid}")["allocations"]]
 
 
+def has_escaped(lab: Lab, server: str, disruption: Disruption) -> bool:
+    """Whether a live migration had taken the guest elsewhere before the fault, which Nova shows only seconds later."""
+    acks = verify.read_acks(lab, server)
+    before = [ack for ack in acks if ack.time < disruption.began]
+    if not before or before[-1].node == disruption.machine:
+        return False
+    return (before[-1].node, before[-1].boot) == (acks[-1].node, acks[-1].boot) and is_writing(lab, server)
+
+
 def has_lost_its_host(stage: Stage, server: str) -> bool:
     """Whether the guest was on a host while that had a fault which stops guests."""
-    return any(disruption.machine == state.servers[server].host and disruption.overlaps(state.time - 3, state.time + 3)
-               for disruption in stage.disruptions if disruption.kind in STOPPING_FAULTS
-               for state in stage.watch.history if server in state.servers)
+    faults = [disruption for disruption in stage.disruptions
+              if disruption.kind in STOPPING_FAULTS and not has_escaped(stage.lab, server, disruption)]
+    return any(fault.machine == state.servers[server].host and fault.overlaps(state.time - 3, state.time + 3)
+               for fault in faults for state in stage.watch.history if server in state.servers)
 
 
 def machines_involved(stage: Stage, server: str) -> set[str | None]:
