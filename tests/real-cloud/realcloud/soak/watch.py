@@ -94,7 +94,8 @@ class CrashNotice:
 
 
 def read_crash_notices(lab: Lab, since: float) -> list[CrashNotice]:
-    query = f"SELECT recorded_at, host, message FROM ha_journal WHERE kind = 'crash' AND recorded_at > {since * 1e6:.0f}"
+    since_micros = round(since * 1e6)
+    query = f"SELECT recorded_at, host, message FROM ha_journal WHERE kind = 'crash' AND recorded_at > {since_micros}"
     output = machines.run_on(lab, CONTROL_PLANE, "timeout", "5", "mariadb", "-N", "ceilometer", "-e", query)
     rows = [row.split("\t") for row in output.splitlines()]
     return [CrashNotice(int(microseconds) / 1e6, host, message) for microseconds, host, message in rows]
