@@ -4,10 +4,11 @@ import time
 import unittest
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 from realcloud import faults, resources, verify
 from realcloud.layout import NODES, STORAGE, Lab
-from realcloud.soak import damage, person, plan, safety
+from realcloud.soak import damage, episode, person, plan, safety
 from realcloud.soak.stage import Disruption, SentRequest, Stage
 from realcloud.soak.timeline import Timeline
 from realcloud.soak.watch import Claim, Migration, NovaState, Server, Service
@@ -122,6 +123,26 @@ class Oracles(unittest.TestCase):
         self.assertTrue(self.has_lost_its_host((104, "node-1", "first"), (now, "node-2", "first")))
         self.assertTrue(self.has_lost_its_host((104, "node-2", "first"), (now, "node-2", "second")))
         self.assertTrue(self.has_lost_its_host((104, "node-2", "first")))
+
+    def remaining_damage(self, lasts_seconds):
+        clock = SimpleNamespace(now=0)
+
+        def wait(seconds):
+            clock.now += seconds
+
+        def find_all(stage):
+            is_over = clock.now > lasts_seconds
+            return [] if is_over else [damage.Damage("it is rebooting", "web", evidence="its reboot met a fault")]
+
+        stage = SimpleNamespace(wait=wait, timeline=mock.Mock())
+        with (mock.patch.object(episode, "time", SimpleNamespace(time=lambda: clock.now)),
+              mock.patch.object(episode, "person"),
+              mock.patch.multiple(damage, host_damage=lambda stage: [], find_all=find_all)):
+            return episode.settle(stage, repaired_at=0)
+
+    def test_a_soft_reboot_that_the_guest_ignores_is_no_damage(self):
+        self.assertEqual(self.remaining_damage(lasts_seconds=150), [])
+        self.assertEqual(len(self.remaining_damage(lasts_seconds=400)), 1)
 
     def test_a_refused_request_explains_no_damage(self):
         self.stage.requests = [SentRequest("web", "snapshot", 100, is_refused=True)]

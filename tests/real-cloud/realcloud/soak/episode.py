@@ -19,8 +19,9 @@ LEAD_SECONDS = 10
 LIMIT_SECONDS = 600
 # The decider may take this long to open an incident for a short fault.
 QUIET_SECONDS = 20
-# If only OpenStack's own damage remains for this long, the episode ends before its limit.
-OPENSTACK_PATIENCE_SECONDS = 60
+# If only OpenStack's own damage remains for this long, the episode ends before its limit. A soft reboot is no
+# damage, although it takes Nova's `wait_soft_reboot_seconds` of 120 s and a boot if the guest ignores it.
+OPENSTACK_PATIENCE_SECONDS = 180
 
 
 @dataclass(frozen=True)
