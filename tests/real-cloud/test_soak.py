@@ -31,10 +31,10 @@ class Plans(unittest.TestCase):
         self.assertEqual({request.kind for episode in PLANS for request in episode.requests}, set(plan.REQUESTS))
 
     def test_no_outage_destroys_the_osd_in_memory_or_hits_a_failing_node(self):
-        for episode in PLANS:
-            for outage in episode.outages:
+        for drawn in PLANS:
+            for outage in drawn.outages:
                 self.assertNotEqual((outage.machine, outage.service, outage.action), (STORAGE, "ceph-osd", "kill"))
-                self.assertNotIn(outage.machine, episode.failing_nodes)
+                self.assertNotIn(outage.machine, drawn.failing_nodes)
 
 
 class FakeClient:
