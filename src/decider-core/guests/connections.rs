@@ -421,16 +421,20 @@ fn latest_connections<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connection
     turn.memory.reads.connections(id)?.result.as_ref().ok()
 }
 
+/// Whether the instance's ports and volumes were read recently enough to act on.
+pub(crate) fn is_reading_recent(turn: &Turn<'_>, server: &Server) -> bool {
+    let finished = turn.memory.reads.connections(&server.id);
+    finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX)
+}
+
 /// Returns the latest reading. Asks for another if that is not current, once no repair is running.
 fn poll_reading(turn: &mut Turn<'_>, server: &Server) -> Option<Reading> {
-    let finished = turn.memory.reads.connections(&server.id);
-    let is_recent = finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX);
     let repairs = repair_actions(server);
     let is_repairing = repairs.iter().any(|repair| turn.is_pending(repair));
     let shows_all_repairs = repairs
         .iter()
         .all(|repair| reading_shows_repair(turn, server, repair));
-    let is_current = is_recent && shows_all_repairs;
+    let is_current = is_reading_recent(turn, server) && shows_all_repairs;
     if !is_current && !is_repairing {
         queue_query(turn, server);
     }

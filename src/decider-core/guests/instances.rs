@@ -584,10 +584,15 @@ fn state_by_eligibility(
             State::Ineligible,
             format!("{obstacle}; {}", obstacle.remedy()),
         ),
-        None => match connections::volume_obstacle(turn, server, Some(instance)) {
-            Some(why) => Change::with_detail(State::Ineligible, why),
-            None => Change::to(State::Planned),
-        },
+        None => {
+            // The host is powered on for an ineligible instance, so an old reading can only keep that state.
+            let may_be_ineligible =
+                instance.state == State::Ineligible || connections::is_reading_recent(turn, server);
+            match connections::volume_obstacle(turn, server, Some(instance)) {
+                Some(why) if may_be_ineligible => Change::with_detail(State::Ineligible, why),
+                _ => Change::to(State::Planned),
+            }
+        }
     }
 }
 

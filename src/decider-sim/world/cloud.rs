@@ -353,7 +353,12 @@ impl Cloud {
                     (query.instance.clone(), connections)
                 };
                 let connections = queries.iter().map(read).collect();
-                succeeded(Outcome::Connections(connections))
+                let delay = if self.faults.has(CloudFault::CinderSlow) {
+                    SLOW_LISTING_SECONDS
+                } else {
+                    NO_DELAY
+                };
+                (Ok(Outcome::Connections(connections)), delay)
             }
             Action::RemoveLeftovers {
                 instance,

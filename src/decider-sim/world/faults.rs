@@ -74,6 +74,8 @@ faults! {
         /// Cinder hides other projects' volumes from the decider's token.
         CinderDenies = "cinder-denies",
         CinderDown = "cinder-down",
+        /// Reading the volumes of an instance takes a few seconds.
+        CinderSlow = "cinder-slow",
         NovaRefusesMigration = "nova-refuses-migration",
         PlacementDown = "placement-down",
         /// The database of another cell hangs, and Nova waits 60 s for it in every listing.
