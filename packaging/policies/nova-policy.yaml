@@ -55,7 +55,8 @@
 # Find an evacuation whose response was lost, and read why one failed.
 "os_compute_api:os-instance-actions:list": >-
   rule:project_reader_or_admin or (role:evacuator and rule:os_compute_api:os-instance-actions:show
-  and rule:os_compute_api:os-instance-actions:events and rule:os_compute_api:os-instance-actions:events:details)
+  and rule:os_compute_api:os-instance-actions:events and rule:os_compute_api:os-instance-actions:events:details
+  and rule:os_compute_api:os-admin-actions:reset_state)
 "os_compute_api:os-instance-actions:show": "rule:project_reader_or_admin or role:evacuator"
 "os_compute_api:os-instance-actions:events": "role:admin or role:evacuator"
 "os_compute_api:os-instance-actions:events:details": "role:admin or role:evacuator"
