@@ -111,6 +111,23 @@ pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
     assert_no_problems(lab, service);
 }
 
+/// Waits until the instance's latest action has this name. Returns the names of all its actions.
+#[track_caller]
+fn wait_for_action(lab: &Lab, id: &str, name: &str) -> Vec<String> {
+    let request = format!("GET compute /servers/{id}/os-instance-actions");
+    wait_for(name, || {
+        let history = lab.api(&request, &Json::Null);
+        let names: Vec<String> = items(&history["instanceActions"])
+            .map(|action| action["action"].as_str().unwrap().to_owned())
+            .collect();
+        if names.first().is_some_and(|latest| latest == name) {
+            Ok(names)
+        } else {
+            Err(history.to_string())
+        }
+    })
+}
+
 #[test]
 fn missing_permissions_are_reported_and_cause_no_damage() {
     let lab = Lab::up(&["--credential", "evacuator"]);
@@ -132,15 +149,16 @@ fn missing_permissions_are_reported_and_cause_no_damage() {
         .query("drill node-1 --instance web --dry-run")
         .to_string();
     assert!(drill.contains("may not attach volumes"), "{drill}");
+    // A reboot would now delete the volume's mapping. A start is harmless, once Nova has marked the guest as stopped.
     lab.run(&["fault", "qemu-crash", "node-1"]);
-    lab.wait_for_status(&id, "SHUTOFF");
+    let actions = wait_for_action(&lab, &id, "start");
+    assert!(!actions.contains(&"reboot".to_owned()), "{actions:?}");
     let logs = ["ctl-1", "ctl-2"].map(|it| lab.run(&["on", it, "cat", "/var/log/decider.log"]));
     assert!(
         logs.concat()
-            .contains("not restarted: the decider may not attach"),
+            .contains("not restarted yet: the decider may not attach"),
         "{logs:?}"
     );
-    lab.act(&id, &serde_json::json!({"os-start": null}));
     lab.verify(&["web"]);
 
     lab.run(&["fault", "storage-cut", "node-1"]);
@@ -156,14 +174,7 @@ fn missing_permissions_are_reported_and_cause_no_damage() {
 
     let node = lab.server(&id)["OS-EXT-SRV-ATTR:host"].take();
     lab.run(&["fault", "qemu-crash", node.as_str().unwrap()]);
-    wait_for("a reboot", || {
-        let actions = lab.api(
-            &format!("GET compute /servers/{id}/os-instance-actions"),
-            &Json::Null,
-        );
-        let is_rebooted = actions["instanceActions"][0]["action"] == "reboot";
-        is_rebooted.then_some(()).ok_or(actions.to_string())
-    });
+    wait_for_action(&lab, &id, "reboot");
     lab.verify(&["web"]);
     assert_eq!(
         items(&lab.server(&id)["os-extended-volumes:volumes_attached"]).count(),
