@@ -96,7 +96,10 @@ fn a_queued_start_cannot_write_while_no_decider_runs() {
     for controller in ["ctl-1", "ctl-2"] {
         lab.run(&["service", "start", controller, "decider"]);
     }
-    lab.wait_for_state("recovered");
+    // The new leader only knows that the host had to stay off. The queue is now empty, so `recover` needs no option.
+    lab.wait_for_entries(POWERED_OFF, 2);
+    lab.wait_for_entries("1 of 1 instances recovered", 2);
+    lab.recover();
     lab.boot(["new:node-1"]);
     lab.verify(&["web", "new"]);
 }
