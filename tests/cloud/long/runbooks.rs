@@ -82,13 +82,17 @@ fn following_the_evacuation_runbooks_closes_the_incident() {
     }
     lab.restart_deciders();
     let needs = lab.wait_for_state("instance_blocked")["needs"].to_string();
-    for text in [
-        "No valid host",
-        "Failed to access port",
-        "nova-conductor on ctl-1",
-    ] {
+    for text in ["No valid host", "Failed to access port"] {
         assert!(needs.contains(text), "{text}: {needs}");
     }
+    wait_for("the name of the log to read", || {
+        let instances = lab.query("incidents 1")["incident"]["instances"].to_string();
+        if instances.contains("in the log of nova-conductor on ctl-1") {
+            Ok(())
+        } else {
+            Err(instances)
+        }
+    });
 
     // A request without room would have put it in error.
     assert_eq!(lab.server(&stopped)["status"], "SHUTOFF");
