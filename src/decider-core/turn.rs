@@ -414,25 +414,25 @@ impl Turn<'_> {
             return true;
         };
         let is_urgent = matches!(pace, Pace::Urgent(_));
-        if is_urgent && self.is_outdated_by_phase(last) {
+        if is_urgent && self.is_outdated(last) {
             return true;
         }
         self.timer.age(last.at) >= pace.interval()
     }
 
-    /// Whether the incident has changed its phase since the read was sent, so that the result must not be acted on.
-    fn is_outdated_by_phase<T>(&self, read: &Finished<T>) -> bool {
+    /// Whether the read was sent before an event, such as a change of phase, so that the result must not be acted on.
+    fn is_outdated<T>(&self, read: &Finished<T>) -> bool {
         read.id <= self.memory.reads.last_outdated_request()
     }
 
-    /// The result of a read that a change of phase has not outdated, and that was answered within `age_max`.
+    /// The result of a read that is not outdated, and that was answered within `age_max`.
     fn fresh_result<'r, T>(
         &self,
         read: Option<&'r Finished<T>>,
         age_max: Duration,
     ) -> Option<&'r T> {
         let read = read?;
-        if self.is_outdated_by_phase(read) || self.timer.age(read.at) > age_max {
+        if self.is_outdated(read) || self.timer.age(read.at) > age_max {
             return None;
         }
         read.result.as_ref().ok()

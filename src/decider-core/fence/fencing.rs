@@ -229,7 +229,7 @@ fn confirm_by_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String)
     let last_request_before_off = turn.memory.round.last_request_before_off();
     confirm(turn, incident, FencedBy::Level(level));
     if let Some(request_id) = last_request_before_off {
-        turn.memory.reads.keep_reads_after(request_id);
+        turn.memory.reads.outdate_up_to(request_id);
     }
 }
 

@@ -169,7 +169,7 @@ struct RecoverOptions {
 }
 
 /// Returns a copy of the incident with the options of `recover` applied.
-fn with_options(turn: &Turn<'_>, incident: &Incident, options: RecoverOptions) -> Incident {
+fn with_options(turn: &mut Turn<'_>, incident: &Incident, options: RecoverOptions) -> Incident {
     let mut updated = incident.clone();
     // `--queue-purged` must also cover the instances that the latest survey shows to have left.
     queued::track_departures(turn, &mut updated);

@@ -87,7 +87,7 @@ impl Incident {
 }
 
 /// Updates the incident's departures from the latest survey and the latest search.
-pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
+pub(crate) fn track_departures(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
     }
@@ -102,12 +102,15 @@ pub(crate) fn track_departures(turn: &Turn<'_>, incident: &mut Incident) {
 
 /// Gives the goal `start` to each of these instances whose stop is no longer queued, since the old host may have
 /// executed it. The owner's latest order may still overrule that goal.
-fn restart_after_executed_stops(turn: &Turn<'_>, incident: &mut Incident, ids: Vec<String>) {
+fn restart_after_executed_stops(turn: &mut Turn<'_>, incident: &mut Incident, ids: Vec<String>) {
     for id in ids {
         let departure = incident.departures.get(&id);
         if departure.is_some_and(|departure| departure.queued == Queued::Nothing) {
             let entry = incident.ledger.entry(id).or_default();
             entry.set(Goal::Start, turn.timer.now);
+            // The guest runs until Nova's next power sync, so an earlier survey would show nothing to do.
+            let last_request = turn.outbox.requests().last_id();
+            turn.memory.reads.outdate_up_to(last_request);
         }
     }
 }

@@ -239,8 +239,8 @@ impl Reads {
         }
     }
 
-    /// Lets the current phase use the reads of an earlier one that were sent after this request.
-    pub(crate) fn keep_reads_after(&mut self, last_request_id: u64) {
+    /// Counts the reads up to this request as outdated. Later ones may be used, even if an earlier phase has sent them.
+    pub(crate) fn outdate_up_to(&mut self, last_request_id: u64) {
         self.last_outdated_request = last_request_id;
     }
 

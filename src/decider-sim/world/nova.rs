@@ -27,6 +27,8 @@ const SERVICE_DOWN_TIME: Seconds = 60;
 const COMPUTE_START: Seconds = 5;
 /// The delay from boot until nova-compute has synchronised the guests' power states.
 const POWER_SYNC: Seconds = 15;
+/// Nova's default for `sync_power_state_interval`.
+const POWER_SYNC_INTERVAL: Seconds = 600;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Nova {
@@ -251,6 +253,9 @@ impl Nova {
                 self.synchronise(&host, machine);
             }
         }
+        if now / POWER_SYNC_INTERVAL > before / POWER_SYNC_INTERVAL {
+            self.stop_guests_marked_stopped(machines);
+        }
         self.advance_guests(machines);
         self.serve_queues(machines);
         self.advance_migrations(machines, now);
@@ -356,6 +361,19 @@ impl Nova {
             } else {
                 instance.server.vm_state = "stopped".to_owned();
                 instance.server.is_stopped_by_user.get_or_insert(false);
+            }
+        }
+    }
+
+    /// Stops each guest that runs although its instance is stopped, as the periodic power sync does.
+    fn stop_guests_marked_stopped(&self, machines: &mut Machines) {
+        for (id, instance) in &self.instances {
+            if !instance.is_idle_in("stopped") {
+                continue;
+            }
+            let machine = machines.get_mut(instance.host()).unwrap();
+            if machine.takes_requests() && machine.may_run(id) {
+                machine.guests.insert(id.clone(), GuestState::Stopped);
             }
         }
     }

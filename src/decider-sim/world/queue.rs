@@ -188,8 +188,12 @@ impl Nova {
         } else if request.action == "detach_volume" {
             instance.finish_pending_detach();
         } else if request.action == "stop" && instance.server.task_state.is_none() {
-            // The old host marks the instance as stopped, and the power sync of its current host then stops the guest.
-            instance.stop_guest(machines);
+            if has_left {
+                // The guest keeps running until the next power sync of its current host.
+                instance.server.vm_state = "stopped".to_owned();
+            } else {
+                instance.stop_guest(machines);
+            }
         }
     }
 }
