@@ -151,7 +151,7 @@ pub enum Action {
         is_running: bool,
     },
     /// Binds an instance's ports to its host, by that host's name in Nova, and removes what a live migration has left
-    /// on them. It fails if the instance is elsewhere by now, or has a task.
+    /// on them. It also updates those that are down. It fails if the instance is elsewhere by now, or has a task.
     BindPorts { instance: String, host: String },
     /// Gives an instance an allocation on its own host in Placement, and removes those on other hosts. It leaves an
     /// instance alone that Nova is working on.

@@ -46,6 +46,9 @@ pub struct Port {
     pub host: Option<String>,
     /// Whether its binding names a device of that host, as with SR-IOV.
     pub is_passthrough: bool,
+    /// Whether it is enabled, but its host's network agent has not connected it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_down: bool,
     /// The target of a live migration that has marked the port. Open vSwitch's agent on any other host does not connect
     /// a marked port, and only the end of that migration or a move to another host removes the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]

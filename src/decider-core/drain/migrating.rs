@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::drain_plan;
 use crate::guests::guard::blocker;
 use crate::guests::instances::Change;
-use crate::guests::{evacuating, instances, placement};
+use crate::guests::{connections, evacuating, instances, placement};
 use crate::ledger;
 use crate::memory::reads::Reads;
 use crate::survey::host_instances::{HostInstances, ranks};
@@ -244,6 +244,14 @@ fn update_and_confirm_migrations(
             if is_own_cold_migration && server.vm_state == "resized" {
                 to_confirm.push(id.clone());
             }
+            let is_own_live_migration = instance.is_in_flight() && !instance.is_cold;
+            let has_guest = matches!(server.vm_state.as_str(), "active" | "paused");
+            if is_own_live_migration
+                && has_guest
+                && !connections::reconnect_after_live_migration(turn, server, host_instances)
+            {
+                continue;
+            }
             let change = instance.record_arrival(server);
             instances::apply_change(turn, id, instance, change);
         } else if instance.is_in_flight() {
@@ -460,6 +468,7 @@ fn request_migration(
     };
     let is_sent = turn.send_effect(action, format!("{prefix}migrating {}", server.label()));
     if is_sent {
+        connections::forget(turn, server);
         instance.state = State::Requested;
         instance.since = now;
         instance.is_cold = !is_live;

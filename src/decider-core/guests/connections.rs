@@ -3,11 +3,12 @@
 //! An evacuation binds the ports to its target, then replaces the volume attachments, and then launches the guest. Nova
 //! undoes none of that if it is interrupted, and no start or reboot repairs it. So the decider reads what Neutron and
 //! Cinder hold before it evacuates an instance, before it starts one whose move was interrupted, and before it calls a
-//! guest recovered.
+//! guest recovered. A drain also checks the ports after a live migration.
 //!
-//! Those three entry points are [`prepare_evacuation`], [`prepare_start`] and [`check_running_guest`]. Each is called
-//! in every step, and reports that it is not finished until the reading or the repair that it has requested has been
-//! answered. Data is *hidden* if the decider lacks the permission to read it, and *unavailable* if the read has failed.
+//! The entry points are [`prepare_evacuation`], [`prepare_start`], [`check_running_guest`] and
+//! [`reconnect_after_live_migration`]. Each is called in every step, and reports that it is not finished until the
+//! reading or the repair that it has requested has been answered. Data is *hidden* if the decider lacks the permission
+//! to read it, and *unavailable* if the read has failed.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use crate::memory::attempts::Attempt;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Action, Attachment, AttachmentState, ConnectionQuery, Connections, Goal, Incident, Instance,
-    InstanceState, Lookup, Migration, Phase, Port, Server, backoff, seconds,
+    Action, Attachment, AttachmentState, ConnectionQuery, Connections, FailureKind, Goal, Incident,
+    Instance, InstanceState, Lookup, Migration, Phase, Port, Server, backoff, seconds,
 };
 
 /// Maximum age of a reading on which a request may be based.
@@ -303,6 +304,43 @@ fn remove_unused_attachments(
         return Check::Pending;
     }
     connections.connected_unless_hidden()
+}
+
+/// Updates the ports of a live-migrated guest if one is down. Returns whether that is done, or is not needed.
+///
+/// Open vSwitch's agent skips a port while the source's binding exists, and is not told when Nova deletes that binding
+/// at the end of the migration. An update after that end makes the agent connect the port, however slow it is.
+pub(crate) fn reconnect_after_live_migration(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let last_attempt = turn.finished_attempt(&bind_ports_action(server));
+    let is_attempt_final = last_attempt.is_some_and(|attempt| match &attempt.result {
+        Ok(()) => true,
+        Err(failure) => failure.kind == FailureKind::Refused,
+    });
+    if !server.has_ports || is_attempt_final {
+        return true;
+    }
+    let Some(reading) = poll_reading(turn, server).filter(|reading| reading.is_current) else {
+        return false;
+    };
+    let ports = match &reading.connections.ports {
+        Lookup::Found(ports) => ports,
+        Lookup::Hidden(_) => return true,
+        Lookup::Unavailable(_) => {
+            turn.note_wait("the ports of a migrated guest cannot be read");
+            return false;
+        }
+    };
+    let needs_update = ports
+        .iter()
+        .any(|port| port.is_down && !port.is_passthrough);
+    if needs_update {
+        rebind_ports(turn, server, &reading, host_instances);
+    }
+    !needs_update
 }
 
 /// Keeps reading the volumes that decide whether a waiting instance can leave its fenced host, or could run there.

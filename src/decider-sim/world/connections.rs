@@ -31,6 +31,8 @@ pub struct Records {
     pub second_host: Option<String>,
     /// The target for which an interrupted live migration has marked the ports. No other host connects them.
     pub migrating_to: Option<String>,
+    /// The target of a live migration whose agent has skipped the ports. It connects them after their next update.
+    pub skipped_on: Option<String>,
     /// Whether the API has accepted a detach that the host has not executed.
     pub is_detaching: bool,
     /// The hosts on which Placement has an allocation.
@@ -46,6 +48,7 @@ impl Records {
             reservations: 0,
             second_host: None,
             migrating_to: None,
+            skipped_on: None,
             is_detaching: false,
             allocations: BTreeSet::from([host.to_owned()]),
         }
@@ -55,6 +58,7 @@ impl Records {
     pub(super) fn move_to(&mut self, host: &str) {
         self.bound_to = Some(host.to_owned());
         self.migrating_to = None;
+        self.skipped_on = None;
         self.attachment = attached_to(host);
         self.allocations = BTreeSet::from([host.to_owned()]);
     }
@@ -72,7 +76,8 @@ impl Instance {
         let is_bound = self.records.bound_to.as_deref() == Some(host);
         let target = self.records.migrating_to.as_deref();
         let is_marked_for_another = target.is_some_and(|target| target != host);
-        !self.server.has_ports || (is_bound && !is_marked_for_another)
+        let is_skipped = self.records.skipped_on.as_deref() == Some(host);
+        !self.server.has_ports || (is_bound && !is_marked_for_another && !is_skipped)
     }
 
     /// Whether a guest on this host could use its volumes.
@@ -123,8 +128,8 @@ impl Instance {
         if faults.has(CloudFault::NeutronDown) {
             return Lookup::Unavailable(SERVICE_UNAVAILABLE.to_owned());
         }
-        let is_down = self.records.bound_to.as_deref() != Some(self.host());
-        let inactive_binding = if is_down {
+        let is_bound_elsewhere = self.records.bound_to.as_deref() != Some(self.host());
+        let inactive_binding = if is_bound_elsewhere {
             self.records.second_host.clone()
         } else {
             None
@@ -133,6 +138,7 @@ impl Instance {
             id: format!("port-of-{}", query.instance),
             host: self.records.bound_to.clone(),
             is_passthrough: self.faults.has(InstanceFault::Passthrough),
+            is_down: !self.has_network_on(self.host()),
             migrating_to: self.records.migrating_to.clone(),
             inactive_binding,
         }])
@@ -211,6 +217,7 @@ impl Nova {
             }
             records.migrating_to = None;
         }
+        records.skipped_on = None;
         Ok(())
     }
 

@@ -128,6 +128,8 @@ faults! {
         MountLost = "mount-lost",
         /// Every evacuation to this host fails to bind its ports, as with a dead network agent.
         FailsEvacuations = "fails-evacuations",
+        /// The network agent first sees the ports of a live-migrated guest when the migration has ended.
+        NetworkAgentSlow = "network-agent-slow",
         /// The agent cannot determine where Nova keeps disks.
         StorageUnreported = "nova-storage-unreported",
         GuestsStartOnBoot = "guests-start-on-boot",

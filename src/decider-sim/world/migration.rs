@@ -7,7 +7,7 @@
 use ha_decider_core::{AttachmentState, Failure, GuestState, Migration};
 
 use super::connections::attached_to;
-use super::faults::InstanceFault;
+use super::faults::{HostFault, InstanceFault};
 use super::machine::Machine;
 use super::nova::{Nova, not_found, refused};
 use super::{Machines, Seconds, utc};
@@ -344,6 +344,9 @@ impl Nova {
         instance.server.host = Some(target.clone());
         instance.records.move_to(target);
         if is_live_migration(record) {
+            if machine.faults.has(HostFault::NetworkAgentSlow) {
+                instance.records.skipped_on = Some(target.clone());
+            }
             self.end_migration(job, Ending::LiveCompleted);
         } else if job.is_auto_confirmed {
             self.end_migration(job, Ending::ColdConfirmed);

@@ -33,8 +33,8 @@ impl Nova {
         deadline: Instant,
     ) -> Result<Vec<Port>, CallError> {
         let mut ports = Vec::new();
-        for (mut port, record) in self.list_ports_with_records(instance, deadline).await? {
-            if string_field(&record, "status") == Some("DOWN") {
+        for (mut port, _) in self.list_ports_with_records(instance, deadline).await? {
+            if port.is_down {
                 // This only explains a fault, so a failure must not hide the ports.
                 let hosts = self.list_inactive_bindings(&port.id, deadline).await;
                 port.inactive_binding = hosts.unwrap_or_default().pop();
@@ -69,7 +69,7 @@ impl Nova {
     }
 
     /// Binds the instance's ports to `host`, and removes the marks and bindings of an interrupted live migration.
-    /// Passthrough ports, whose VNIC type is not `normal`, are left alone.
+    /// Also updates a port that is bound but down. Passthrough ports, whose VNIC type is not `normal`, are left alone.
     ///
     /// A migration binds the ports to its target before Nova shows the new host. To avoid undoing that, the instance is
     /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
@@ -170,6 +170,10 @@ fn binding_change(port: &Port, mut profile: Profile, host: &str) -> Option<Value
         profile.remove(MIGRATING_TO);
         return Some(json!({"port": {"binding:profile": profile}}));
     }
+    if port.is_down {
+        // This changes nothing, but makes the host's agent look at the port again.
+        return Some(json!({"port": {"binding:host_id": host}}));
+    }
     None
 }
 
@@ -186,11 +190,13 @@ fn parse_port(record: &Value) -> Option<Port> {
         Some(host) if is_bound && !host.is_empty() => Some(host.to_owned()),
         _ => None,
     };
+    let is_enabled = record["admin_state_up"] != false;
     Some(Port {
         id: string_field(record, "id")?.to_owned(),
         host,
         is_passthrough: string_field(record, "binding:vnic_type")
             .is_some_and(|kind| kind != "normal"),
+        is_down: is_enabled && string_field(record, "status") == Some("DOWN"),
         migrating_to: string_field(&record["binding:profile"], MIGRATING_TO).map(str::to_owned),
         inactive_binding: None,
     })
@@ -226,6 +232,24 @@ mod tests {
         let unmarked = json!({"port": {"binding:profile": {"os_vif_delegation": true}}});
         assert_eq!(change("n2"), Some(unmarked));
         assert_eq!(change("n1"), None);
+    }
+
+    #[test]
+    fn a_bound_port_is_updated_only_if_it_is_enabled_and_down() {
+        let change = |status: &str, is_enabled: bool| {
+            let record = json!({
+                "id": "1",
+                "binding:host_id": "n1",
+                "binding:vif_type": "ovs",
+                "status": status,
+                "admin_state_up": is_enabled,
+            });
+            binding_change(&parse_port(&record).unwrap(), profile_of(&record), "n1")
+        };
+        let same_host = json!({"port": {"binding:host_id": "n1"}});
+        assert_eq!(change("DOWN", true), Some(same_host));
+        assert_eq!(change("DOWN", false), None);
+        assert_eq!(change("ACTIVE", true), None);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ha_support::clock;
 use serde_json::{Value as Json, json};
 
+use super::tenant;
 use crate::lab::{Lab, items, wait_for};
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
@@ -31,14 +32,19 @@ fn service(lab: &Lab, node: &str) -> Json {
         .take()
 }
 
-/// Starts a slow drain of node-1, and returns the target once the memory of the instance is being copied.
-fn begin_slow_drain(lab: &Lab, id: &str) -> String {
-    shell(lab, "node-1", &format!("virsh migrate-setspeed {id} 1"));
+/// Starts a drain of node-1, and does not wait for its end.
+fn begin_drain(lab: &Lab) {
     shell(
         lab,
         "ctl-1",
         "compute-ha drain node-1 > /var/log/drain.log 2>&1 &",
     );
+}
+
+/// Starts a slow drain of node-1, and returns the target once the memory of the instance is being copied.
+fn begin_slow_drain(lab: &Lab, id: &str) -> String {
+    shell(lab, "node-1", &format!("virsh migrate-setspeed {id} 1"));
+    begin_drain(lab);
     wait_for_copy(lab, id)
 }
 
@@ -161,6 +167,41 @@ fn only_a_host_that_alone_loses_a_storage_path_is_drained() {
     lab.wait_for_state("recovered");
     assert_eq!(service(&lab, "node-1")["status"], "enabled");
     assert_eq!(lab.query("maintenance"), json!([]));
+}
+
+/// The target's agent first sees the port just before Nova deletes the source's binding. That moment is short, so the
+/// test holds the deletion back, and restarts the agent meanwhile.
+#[test]
+fn a_drained_guest_gets_its_network_although_the_targets_agent_skips_its_port() {
+    let lab = Lab::up(&[]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    lab.wait_until_protected("node-1");
+    let rule = "INPUT -p tcp -m string --algo bm --string 'DELETE /v2.0/ports' -j DROP";
+    shell(&lab, "ctl-1", &format!("iptables -A {rule}"));
+    for node in ["node-2", "node-3"] {
+        lab.run(&["service", "pause", node, "neutron-agent"]);
+    }
+
+    begin_drain(&lab);
+    let target = wait_for("the migration", || {
+        let host = tenant::host_of(&lab, &web);
+        if host == "node-1" {
+            return Err(host);
+        }
+        Ok(host)
+    });
+    lab.run(&["service", "kill", &target, "neutron-agent"]);
+    wait_for("the agent to skip the port", || {
+        let log = lab.run(&["on", &target, "cat", "/var/log/neutron-agent.log"]);
+        let has_skipped = log.contains("is being migrated to host node-1");
+        has_skipped.then_some(()).ok_or(log)
+    });
+    assert_eq!(tenant::port_of(&lab, &web)["status"], "DOWN");
+
+    shell(&lab, "ctl-1", &format!("iptables -D {rule}"));
+    lab.wait_for_state("drained");
+    tenant::assert_answers_within(&lab, &[&web], clock::wall(), Duration::from_secs(30));
+    lab.verify(&["web"]);
 }
 
 #[test]
