@@ -93,11 +93,20 @@ class CrashNotice:
     message: str
 
 
+def query_product_database(lab: Lab, query: str) -> str:
+    """Asks the first server that answers. On converged nodes, any of them may be off."""
+    command = ["timeout", "5", "mariadb", "-N", "ceilometer", "-e", query]
+    *servers, last_server = lab.database_hosts
+    for server in servers:
+        with contextlib.suppress(Failed):
+            return machines.run_on(lab, server, *command)
+    return machines.run_on(lab, last_server, *command)
+
+
 def read_crash_notices(lab: Lab, since: float) -> list[CrashNotice]:
     since_micros = round(since * 1e6)
     query = f"SELECT recorded_at, host, message FROM ha_journal WHERE kind = 'crash' AND recorded_at > {since_micros}"
-    output = machines.run_on(lab, CONTROL_PLANE, "timeout", "5", "mariadb", "-N", "ceilometer", "-e", query)
-    rows = [row.split("\t") for row in output.splitlines()]
+    rows = [row.split("\t") for row in query_product_database(lab, query).splitlines()]
     return [CrashNotice(int(microseconds) / 1e6, host, message) for microseconds, host, message in rows]
 
 
