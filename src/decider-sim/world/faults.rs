@@ -128,7 +128,7 @@ faults! {
         MountLost = "mount-lost",
         /// Every evacuation to this host fails to bind its ports, as with a dead network agent.
         FailsEvacuations = "fails-evacuations",
-        /// The network agent first sees the ports of a live-migrated guest when the migration has ended.
+        /// The network agent first sees the ports of a live-migrated guest just before the migration ends.
         NetworkAgentSlow = "network-agent-slow",
         /// The agent cannot determine where Nova keeps disks.
         StorageUnreported = "nova-storage-unreported",
