@@ -171,6 +171,15 @@ class Oracles(unittest.TestCase):
         self.watch.nova.migrations[1] = Migration("record", "web", "evacuation", "node-1", "node-2", "done")
         self.assertFalse(is_explained("rebuild", "Error", {}))
 
+    def test_only_the_matching_request_without_a_move_explains_a_volumes_status(self):
+        self.stage.requests = [SentRequest("web", "detach", 100), SentRequest("web", "attach", 101, is_refused=True)]
+        self.assertTrue(damage.has_owner_left_status(self.stage, "web", "detaching"))
+        self.assertFalse(damage.has_owner_left_status(self.stage, "web", "attaching"))
+        self.assertFalse(damage.has_owner_left_status(self.stage, "web", "error"))
+        self.assertFalse(damage.has_owner_left_status(self.stage, "db", "detaching"))
+        self.watch.nova.migrations[1] = Migration("record", "web", "evacuation", "node-1", "node-2", "error")
+        self.assertFalse(damage.has_owner_left_status(self.stage, "web", "detaching"))
+
     def test_openstack_is_never_blamed_for_a_guest_that_is_down_after_its_host_failed(self):
         power_loss = Disruption("node-1", "power-loss", 105, 120)
         self.assertFalse(self.is_blamed_on_openstack(power_loss, is_downtime=True))

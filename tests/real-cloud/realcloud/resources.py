@@ -54,9 +54,17 @@ def attachment_problems(client: Client, server: Json) -> list[str]:
         hosts = {attachment["attachment_id"]: attachment["host_name"] for attachment in volume["attachments"]}
         if (host := hosts.get(mapping["attachment_id"])) != server[HOST]:
             problems.append(f"volume {volume['id']} is attached to {host or 'no host'}")
-        if volume["status"] != "in-use":
-            problems.append(f"volume {volume['id']} is {volume['status']}")
     return problems
+
+
+def busy_volumes(client: Client, server: Json) -> list[Json]:
+    mappings = client.get("compute", f"/servers/{server['id']}/os-volume_attachments")["volumeAttachments"]
+    volumes = [client.get("block-storage", f"/volumes/{mapping['volumeId']}")["volume"] for mapping in mappings]
+    return [volume for volume in volumes if volume["status"] != "in-use"]
+
+
+def status_problem(volume: Json) -> str:
+    return f"volume {volume['id']} is {volume['status']}"
 
 
 def allocation_problems(client: Client, server: Json, may_lack_allocation: bool) -> list[str]:
@@ -84,4 +92,5 @@ def host_problems(client: Client, server: Json, may_lack_allocation: bool = Fals
 
 
 def problems(client: Client, server: Json) -> list[str]:
-    return host_problems(client, server) + owners_leftovers(client, server)
+    status_problems = [status_problem(volume) for volume in busy_volumes(client, server)]
+    return host_problems(client, server) + status_problems + owners_leftovers(client, server)

@@ -20,6 +20,8 @@ PRODUCT_SERVICES = {"agent", "decider"}
 REQUEST_SECONDS = 60
 # Nova records these for the decider's evacuations and starts.
 MOVES_AND_STARTS = {"evacuate", "start", "reboot"}
+# The status that a volume keeps if an owner's request never ends, and the kind of that request.
+UNFINISHED_REQUESTS = {"detaching": "detach", "reserved": "attach", "attaching": "attach", "backing-up": "back-up"}
 
 
 @dataclass(frozen=True)
@@ -66,10 +68,20 @@ def owners_actions(stage: Stage, client: Client, server: Json) -> list[Json]:
 def has_rebuild_lost_allocation(stage: Stage, client: Client, server: Json, actions: list[Json]) -> bool:
     """nova-compute cleans up after an owner's failed rebuild as after an evacuation, and so frees its own host."""
     has_failed_rebuild = any(action["action"] == "rebuild" and action["message"] for action in actions)
-    has_moved = any(migration.server == server["id"] for migration in new_migrations(stage).values())
-    if not has_failed_rebuild or has_moved:
+    if not has_failed_rebuild or has_moved(stage, server["id"]):
         return False
     return not client.get("placement", f"/allocations/{server['id']}")["allocations"]
+
+
+def has_moved(stage: Stage, server: str) -> bool:
+    """Whether a migration or an evacuation has begun during the episode, whatever its outcome."""
+    return any(migration.server == server for migration in new_migrations(stage).values())
+
+
+def has_owner_left_status(stage: Stage, server: str, status: str) -> bool:
+    """An evacuation changes a volume's status too, but a start or a reboot does not."""
+    kinds = {request.kind for request in stage.requests if request.server == server and not request.is_refused}
+    return UNFINISHED_REQUESTS.get(status) in kinds and not has_moved(stage, server)
 
 
 def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
@@ -87,6 +99,9 @@ def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     found = [damage(problem) for problem in resources.host_problems(client, server, is_allocation_reported)]
     leftovers = resources.owners_leftovers(client, server)
     found += [replace(damage(problem), is_owners_leftover=True) for problem in leftovers]
+    for volume in resources.busy_volumes(client, server):
+        is_owners_leftover = has_owner_left_status(stage, server["id"], volume["status"])
+        found.append(replace(damage(resources.status_problem(volume)), is_owners_leftover=is_owners_leftover))
     if has_lost_allocation:
         found.append(replace(damage("its failed rebuild has removed its allocation"), is_owners_leftover=True))
     if server["OS-EXT-STS:task_state"] or server["status"] not in ("ACTIVE", "SHUTOFF"):
