@@ -180,6 +180,21 @@ class Oracles(unittest.TestCase):
         self.watch.nova.migrations[1] = Migration("record", "web", "evacuation", "node-1", "node-2", "error")
         self.assertFalse(damage.has_owner_left_status(self.stage, "web", "detaching"))
 
+    def test_a_failed_delete_can_be_openstacks_damage_only_without_a_fence(self):
+        server = {"id": "web", "name": "web", "user_id": "owner", "status": "ERROR"}
+        client = FakeClient([("delete", "owner")])
+        self.stage.requests = [SentRequest("web", "delete", 100)]
+        self.stage.disruptions = [Disruption("node-1", "power-loss", 60, 80),
+                                  Disruption("ctl-1", "placement", 100, 107)]
+
+        def is_excused():
+            [found] = damage.guest_damage(self.stage, client, server)
+            return damage.openstack_evidence(self.stage, client, found) is not None
+
+        self.assertTrue(is_excused())
+        self.watch.history.append(nova_state(70, is_forced_down=True))
+        self.assertFalse(is_excused())
+
     def test_openstack_is_never_blamed_for_a_guest_that_is_down_after_its_host_failed(self):
         power_loss = Disruption("node-1", "power-loss", 105, 120)
         self.assertFalse(self.is_blamed_on_openstack(power_loss, is_downtime=True))

@@ -84,14 +84,21 @@ def has_owner_left_status(stage: Stage, server: str, status: str) -> bool:
     return UNFINISHED_REQUESTS.get(status) in kinds and not has_moved(stage, server)
 
 
+def was_on_fenced_host(stage: Stage, server: str) -> bool:
+    states = [state for state in stage.watch.history if server in state.servers]
+    hosts = {state.servers[server].host for state in states}
+    return any(service.is_forced_down for state in states for host, service in state.services.items() if host in hosts)
+
+
 def guest_damage(stage: Stage, client: Client, server: Json) -> list[Damage]:
     def damage(text: str, is_downtime: bool = False) -> Damage:
         return Damage(f"{server['name']}: {text}", server["id"], is_downtime)
 
     actions = owners_actions(stage, client, server)
     if any(action["action"] == "delete" for action in actions):
-        # Like downtime, this is not excused after a host's failure: without a fence, the returning host deletes it.
-        return [damage(f"its owner has deleted it, but it is {server['status']}", is_downtime=True)]
+        # After a fence this is not excused, like downtime: without the fence, the returning host would have deleted it.
+        is_after_fence = was_on_fenced_host(stage, server["id"])
+        return [damage(f"its owner has deleted it, but it is {server['status']}", is_downtime=is_after_fence)]
     # Such a record holds the instance's allocation, which `migration_damage` reports.
     has_open_migration = is_owner_moving(stage, server["id"], server[HOST])
     has_lost_allocation = has_rebuild_lost_allocation(stage, client, server, actions)
