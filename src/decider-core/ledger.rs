@@ -276,8 +276,8 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
     if let Some(host_instances) = turn.host_instances() {
         ids_to_look_up.extend(untracked_instances(turn, incident, host_instances));
         // A stopped instance may have been stopped by its owner, or by Nova when it found the guest down. Only the
-        // action history shows which. The guest is not started until that is known, so ask at once. The history also
-        // shows whether the task of an instance in error is stale.
+        // action history shows which. The guest is not started until that is known, so ask at once. For an instance in
+        // error, the history shows whether its owner has tried to delete it, and whether its task is stale.
         for (id, entry) in unfinished_entries(turn, incident) {
             let Some(server) = host_instances.server(id) else {
                 continue;
@@ -285,9 +285,11 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
             let evacuation = incident.and_then(|incident| incident.instances.get(id));
             let is_being_evacuated = evacuation.is_some_and(Instance::is_in_flight);
             let may_have_stale_task = server.is_busy_in_error() && !is_being_evacuated;
-            if server.is_stopped_or_stopping() || may_have_stale_task {
+            let may_have_failed_delete = host_instances.may_have_failed_delete(server, incident);
+            if server.is_stopped_or_stopping() || may_have_stale_task || may_have_failed_delete {
                 ids_for_history.insert(id);
-                if entry.is_stop_unexplained(server) {
+                let is_error_unexplained = host_instances.is_error_unexplained(server, incident);
+                if entry.is_stop_unexplained(server) || is_error_unexplained {
                     pace = Pace::Urgent(Duration::ZERO);
                 }
             }

@@ -117,6 +117,9 @@ pub struct Server {
     /// request for the same evacuation may still be running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_last_request_failed: bool,
+    /// For a traced instance, whether its newest action is a `delete`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_last_request_delete: bool,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
     pub project: String,

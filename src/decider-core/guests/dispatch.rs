@@ -308,6 +308,9 @@ fn find_delay(
     if entry.is_some_and(|entry| entry.is_stop_unexplained(server)) {
         return Some("Nova has not shown who has stopped an instance");
     }
+    if should_run && host_instances.is_error_unexplained(server, Some(incident)) {
+        return Some("Nova has not shown why an instance is in error");
+    }
     if timer.age(instance.since) < instance.refusal_pause() {
         return Some("a refused request is repeated after a pause");
     }

@@ -83,6 +83,9 @@ pub(super) fn start(
     if entry.is_stop_unexplained(server) {
         return Progress::Waiting("Nova has not shown who has stopped an instance");
     }
+    if host_instances.is_error_unexplained(server, incident) {
+        return Progress::Waiting("Nova has not shown why an instance is in error");
+    }
     if let Some(incident) = incident
         && awaits_higher_priority_start(turn, incident, server, host_instances)
     {

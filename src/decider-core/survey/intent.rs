@@ -8,7 +8,7 @@ use ha_model::{UtcTime, is_same_host};
 
 use super::copies::CLOCK_SKEW_MAX;
 use super::host_instances::HostInstances;
-use crate::{CRASH_AGE_MAX, Entry, Guest, HostRecord, SHUTDOWN_SLACK, Server, between};
+use crate::{CRASH_AGE_MAX, Entry, Guest, HostRecord, Incident, SHUTDOWN_SLACK, Server, between};
 
 /// The states in which Nova expects no guest.
 const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
@@ -123,6 +123,25 @@ impl<'a> HostInstances<'a> {
         })
     }
 
+    /// Whether a failed delete may have left the instance in error, which only its action history shows. An evacuation
+    /// that has left the instance here explains the error without that.
+    pub(crate) fn may_have_failed_delete(
+        self,
+        server: &Server,
+        incident: Option<&Incident>,
+    ) -> bool {
+        let instance = incident.and_then(|incident| incident.instances.get(&server.id));
+        let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
+        let has_failed_evacuation = was_move_requested && self.is_here(server);
+        server.is_idle_in_error() && !has_failed_evacuation
+    }
+
+    /// Like [`Self::may_have_failed_delete`], but false once the history has been read.
+    pub(crate) fn is_error_unexplained(self, server: &Server, incident: Option<&Incident>) -> bool {
+        let is_history_unread = server.is_stopped_by_user.is_none();
+        is_history_unread && self.may_have_failed_delete(server, incident)
+    }
+
     /// The report of the host on which Nova has the instance.
     pub(crate) fn guest_on_nova_host(self, server: &Server) -> Option<&'a Guest> {
         if self.is_here(server) {
@@ -163,7 +182,10 @@ impl Server {
         }
         let is_stopped_by_user =
             self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
-        is_stopped_by_user || self.is_deleting() || DORMANT_STATES.contains(&self.vm_state.as_str())
+        // A delete that fails leaves the instance in error, possibly without its ports or disks.
+        let has_failed_delete = self.is_idle_in_error() && self.is_last_request_delete;
+        let is_dormant = DORMANT_STATES.contains(&self.vm_state.as_str());
+        is_stopped_by_user || self.is_deleting() || has_failed_delete || is_dormant
     }
 }
 

@@ -114,6 +114,7 @@ impl Nova {
         instance.server.task_state = Some(REBUILDING.to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
         instance.server.has_last_request_failed = false;
+        instance.server.is_last_request_delete = false;
         instance.server.evacuation_error = None;
         instance.server.evacuation_log = None;
         self.add_migration(id, "evacuation", "accepted");

@@ -128,6 +128,7 @@ impl Instance {
         machine.crashed.remove(&self.server.id);
         self.server.vm_state = "active".to_owned();
         self.server.is_stopped_by_user = None;
+        self.server.is_last_request_delete = false;
         self.owner.launched_at = Some(now);
         self.lost_at = None;
         self.is_unanswered = false;
@@ -141,6 +142,7 @@ impl Instance {
         server.evacuation_log = None;
         server.is_stopped_by_user = None;
         server.has_last_request_failed = false;
+        server.is_last_request_delete = false;
         server
     }
 

@@ -447,6 +447,12 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
             server.vm_state = state.to_owned();
             server.is_stopped_by_user = Some(state == "stopped");
         }
+        ["delete-fails"] => {
+            server.vm_state = "error".to_owned();
+            server.task_state = None;
+            server.is_last_request_delete = true;
+            instance.owner.intent = Intent::Off;
+        }
         ["sync-stops"] => server.task_state = Some("powering-off".to_owned()),
         ["project", project] => server.project = project.to_owned(),
         ["unwanted"] => instance.owner.intent = Intent::Off,

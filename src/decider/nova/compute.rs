@@ -463,6 +463,7 @@ impl Nova {
         };
         server.is_stopped_by_user = Some(is_stopped_by_user(&actions));
         server.has_last_request_failed = has_last_request_failed(&actions);
+        server.is_last_request_delete = is_last_request_delete(&actions);
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
@@ -587,6 +588,12 @@ fn has_last_request_failed(actions: &[InstanceAction]) -> bool {
     newest.is_some_and(|action| action.has_failed && action.name != "evacuate")
 }
 
+/// Returns [`Server::is_last_request_delete`] for an action history, newest first.
+fn is_last_request_delete(actions: &[InstanceAction]) -> bool {
+    let newest = actions.first();
+    newest.is_some_and(|action| action.name == "delete")
+}
+
 fn newest_action<'a>(actions: &'a [InstanceAction], name: &str) -> Option<&'a InstanceAction> {
     actions
         .iter()
@@ -625,6 +632,15 @@ mod tests {
     fn action(name: &str, message: Option<&str>) -> InstanceAction {
         let row = json!({"action": name, "start_time": "2030-01-01T00:00:00", "message": message});
         records::parse_action(&row).unwrap()
+    }
+
+    #[test]
+    fn a_later_request_supersedes_a_failed_delete() {
+        let delete = || action("delete", Some("Error"));
+        let reboot = || action("reboot", None);
+        assert!(is_last_request_delete(&[delete(), reboot()]));
+        assert!(!is_last_request_delete(&[reboot(), delete()]));
+        assert!(!is_last_request_delete(&[]));
     }
 
     #[test]

@@ -168,6 +168,7 @@ impl ServerFields {
             open_rebuilds: None,
             is_stopped_by_user: None,
             has_last_request_failed: false,
+            is_last_request_delete: false,
             fault: fault.map(|message| one_line(&message)),
             project: self.tenant_id,
             image: match self.image {
