@@ -116,6 +116,8 @@ fn update_goal(
         Goal::Running
     };
 
+    let was_move_requested = incident.was_move_requested(&server.id);
+
     // The first survey that shows the instance decides whether it should run.
     let was_running = host_instances.was_running(server, incident.failed_at, &turn.case.record);
     let first_goal = if was_running {
@@ -130,8 +132,6 @@ fn update_goal(
 
     // After that, only its owner changes whether it should run.
     let is_here = host_instances.is_here(server);
-    let instance = incident.instances.get(&server.id);
-    let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
     let is_started_by_owner =
         is_here && has_owner_started(server, host_instances, was_move_requested);
     match entry.goal {

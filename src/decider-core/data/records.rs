@@ -548,6 +548,11 @@ impl Incident {
         self.ledger.get(instance).map(|entry| entry.goal)
     }
 
+    pub(crate) fn was_move_requested(&self, id: &str) -> bool {
+        let instance = self.instances.get(id);
+        instance.is_some_and(|instance| instance.requested_at.is_some())
+    }
+
     /// Whether the ledger has a guest that is yet to be started or stopped.
     pub(crate) fn has_guests_to_start_or_stop(&self) -> bool {
         self.ledger.values().any(Entry::needs_start_or_stop)

@@ -130,8 +130,8 @@ impl<'a> HostInstances<'a> {
         server: &Server,
         incident: Option<&Incident>,
     ) -> bool {
-        let instance = incident.and_then(|incident| incident.instances.get(&server.id));
-        let was_move_requested = instance.is_some_and(|instance| instance.requested_at.is_some());
+        let was_move_requested =
+            incident.is_some_and(|incident| incident.was_move_requested(&server.id));
         let has_failed_evacuation = was_move_requested && self.is_here(server);
         server.is_idle_in_error() && !has_failed_evacuation
     }
