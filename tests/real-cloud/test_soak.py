@@ -241,6 +241,15 @@ class Person(unittest.TestCase):
                    "vSwitch ports and run `virsh destroy vm1; virsh undefine --nvram vm1` there)")
         self.assertEqual(person.commands_in(failure), ["remove domain vm1 on n2"])
 
+    def test_every_blocked_instance_is_repaired_at_once(self):
+        details = [f"n2 has a paused domain of it; run `virsh destroy {name}; virsh undefine {name}` there"
+                   for name in ("vm1", "vm2")]
+        incident = {"host": "n1", "instances": [{"detail": detail} for detail in [*details, "running on n3", None]]}
+        need = {"code": "instance_blocked", "message": f"web, db: not progressing (web: {details[0]})"}
+        stage = SimpleNamespace(watch=SimpleNamespace(nova=nova_state(0)))
+        commands = person.commands_for(stage, incident, need)
+        self.assertEqual(commands, ["remove domain vm1 on n2", "remove domain vm2 on n2"])
+
     def test_a_disconnected_volume_is_refreshed_instead_of_approved(self):
         need = ("web: not running as it should (web: its volume v1 is not attached to n1; stop it, and start it only "
                 "after `nova-manage volume_attachment refresh`); check the guest, then run `compute-ha approve 1`")

@@ -43,9 +43,17 @@ def commands_in(message: str) -> list[str]:
     return commands[:1] + further_queues + commands[1:]
 
 
-def commands_for(stage: Stage, host: str, need: Json) -> list[str]:
+def commands_for_blocked(incident: Json, need: Json) -> list[str]:
+    """The need has the details of only one instance, and refers the operator to the incident for the others."""
+    messages = [need["message"], *(instance["detail"] or "" for instance in incident["instances"])]
+    return list(dict.fromkeys(command for message in messages for command in commands_in(message)))
+
+
+def commands_for(stage: Stage, incident: Json, need: Json) -> list[str]:
     """Each start of nova-compute closes only one record of an instance, and a lost evacuation leaves two."""
-    has_open_record = any(migration.source == host and migration.kind == "evacuation"
+    if need["code"] == "instance_blocked":
+        return commands_for_blocked(incident, need)
+    has_open_record = any(migration.source == incident["host"] and migration.kind == "evacuation"
                           and migration.status in ("accepted", "pre-migrating", "done")
                           for migration in stage.watch.nova.migrations.values())
     if need["code"] == "recovery_stalled" and has_open_record:
@@ -103,7 +111,7 @@ def attend(stage: Stage, repaired_at: float) -> None:
     """Answers each need that has outlasted the repairs and the last answer to it."""
     for incident in stage.watch.open_incidents:
         waiting = {need["code"]: (stage.watch.needs_since.get((incident["id"], need["code"]), time.time()),
-                                  commands_for(stage, incident["host"], need)) for need in incident["needs"]}
+                                  commands_for(stage, incident, need)) for need in incident["needs"]}
         if incident["state"] == "evacuated":
             # An evacuated host that does not return by itself has no need, but its incident names the command.
             evacuated_at = max(product.seconds_of(at) for at in [
