@@ -84,9 +84,14 @@ def has_owner_left_status(stage: Stage, server: str, status: str) -> bool:
     return UNFINISHED_REQUESTS.get(status) in kinds and not has_moved(stage, server)
 
 
+def hosts_of(stage: Stage, server: str) -> set[str | None]:
+    """The hosts on which Nova has had the instance during the episode."""
+    return {state.servers[server].host for state in stage.watch.history if server in state.servers}
+
+
 def was_on_fenced_host(stage: Stage, server: str) -> bool:
     states = [state for state in stage.watch.history if server in state.servers]
-    hosts = {state.servers[server].host for state in states}
+    hosts = hosts_of(stage, server)
     return any(service.is_forced_down for state in states for host, service in state.services.items() if host in hosts)
 
 
@@ -192,7 +197,7 @@ def has_lost_its_host(stage: Stage, server: str) -> bool:
 
 def machines_involved(stage: Stage, server: str) -> set[str | None]:
     """The machines that may have had a part in a request for this instance."""
-    hosts = {state.servers[server].host for state in stage.watch.history if server in state.servers}
+    hosts = hosts_of(stage, server)
     destinations = {migration.destination for migration in new_migrations(stage).values() if migration.server == server}
     return {CONTROL_PLANE, *stage.lab.ceph_hosts, *hosts, *destinations}
 
