@@ -261,7 +261,7 @@ class Person(unittest.TestCase):
         self.assertEqual(person.commands_in(need), ["remove leftovers of v1"])
 
     def test_a_port_with_a_leftover_binding_is_released(self):
-        need = ("web: the evacuation is not progressing (web: its port is down, and a live migration has left it a "
+        need = ("web: the evacuation is not progressing (web: a live migration has left its port a "
                 "binding to n2; with the role service, delete that binding, and run `openstack port set --host n3 p1`)")
         self.assertEqual(person.commands_in(need), ["release port p1"])
 

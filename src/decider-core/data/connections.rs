@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 pub struct ConnectionQuery {
     pub instance: String,
     pub has_ports: bool,
+    /// Whether a live migration has not finished. The inactive bindings are then read even for ports that are not down,
+    /// because a port keeps the status `ACTIVE` if its host reboots and then skips it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unfinished_live_migration: bool,
     pub volumes: Vec<String>,
 }
 
@@ -53,8 +57,8 @@ pub struct Port {
     /// a marked port, and only the end of that migration or a move to another host removes the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrating_to: Option<String>,
-    /// The host of an inactive binding, if the port is down. Since Neutron 29, Open vSwitch's agent treats that binding
-    /// like the mark. An evacuation does not remove it.
+    /// The host of an inactive binding, if the port is down or a live migration has not finished. Since Neutron 29, Open
+    /// vSwitch's agent treats that binding like the mark. An evacuation does not remove it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inactive_binding: Option<String>,
 }

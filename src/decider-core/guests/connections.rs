@@ -157,19 +157,19 @@ pub(crate) fn leftover_binding(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    let mut moves = host_instances.unfinished_moves(&server.id);
-    if !server.has_ports || !moves.any(Migration::is_live) {
+    if !server.has_ports || !has_unfinished_live_migration(server, host_instances) {
         return None;
     }
     let reading = poll_reading(turn, server)?;
-    reading.connections.ports.items().iter().find_map(|port| {
-        let id = &port.id;
-        let host = port.host.as_ref()?;
-        let target = port.inactive_binding.as_ref()?;
-        Some(format!(
-            "its port is down, and a live migration has left it a binding to {target}; with the role service, delete that binding, and run `openstack port set --host {host} {id}`"
-        ))
-    })
+    let ports = reading.connections.ports.items().iter();
+    ports
+        .filter(|port| port.is_down)
+        .find_map(Port::describe_inactive_binding)
+}
+
+fn has_unfinished_live_migration(server: &Server, host_instances: HostInstances<'_>) -> bool {
+    let mut moves = host_instances.unfinished_moves(&server.id);
+    moves.any(Migration::is_live)
 }
 
 /// Checks an instance that is about to be started, and binds its ports to its host again.
@@ -264,7 +264,7 @@ pub(crate) fn check_running_guest(
     let host = server.host.as_deref().unwrap_or_default();
     let good_reading = latest_connections(turn, &server.id)
         .filter(|connections| connections.fault(host).is_none())
-        .filter(|connections| connections.migration_mark(host).is_none());
+        .filter(|connections| connections.migration_leftover(host).is_none());
     if let Some(connections) = good_reading.cloned() {
         return remove_unused_attachments(turn, server, &connections);
     }
@@ -274,16 +274,14 @@ pub(crate) fn check_running_guest(
     if reading.connections.fault(host).is_some() {
         return check_and_rebind(turn, server, &reading, host_instances);
     }
-    // Only a running guest is checked for this. A marked port endangers no data, so it must not delay a start.
-    let Some((port, target)) = reading.connections.migration_mark(host) else {
+    // Only a running guest is checked for this. It endangers no data, so it must not delay a start.
+    let Some(leftover) = reading.connections.migration_leftover(host) else {
         return reading.connections.connected_unless_hidden();
     };
     if !rebind_ports(turn, server, &reading, host_instances) {
         return Check::Pending;
     }
-    Check::Disconnected(format!(
-        "its port is still marked as migrating to {target}; with the role service, delete its binding to that host, and run `openstack port unset --binding-profile migrating_to {port}`"
-    ))
+    Check::Disconnected(leftover)
 }
 
 /// Finishes the check of a running guest whose reading shows no fault.
@@ -503,9 +501,13 @@ fn queue_query(turn: &mut Turn<'_>, server: &Server) {
     let queries = turn.outbox.connection_queries();
     let is_queued = queries.iter().any(|query| query.instance == server.id);
     if !is_queued && queries.len() < QUERIES_MAX {
+        let has_unfinished_live_migration = turn
+            .host_instances()
+            .is_some_and(|host_instances| has_unfinished_live_migration(server, host_instances));
         turn.query_connections(ConnectionQuery {
             instance: server.id.clone(),
             has_ports: server.has_ports,
+            has_unfinished_live_migration,
             volumes: server.volumes.clone(),
         });
     }
@@ -575,10 +577,14 @@ impl Connections {
         attachments.find_map(|used| Some((&used.volume, used.conflicting_sibling.as_ref()?)))
     }
 
-    /// Returns a port that a live migration has marked for another host, together with that host.
-    fn migration_mark(&self, host: &str) -> Option<(&str, &str)> {
+    /// Describes a live migration's mark or binding that keeps this host from connecting a port, and the remedy.
+    fn migration_leftover(&self, host: &str) -> Option<String> {
         let mut ports = self.ports.items().iter();
-        ports.find_map(|port| Some((port.id.as_str(), port.other_target(host)?)))
+        ports.find_map(|port| {
+            // The remedy for a mark includes the binding.
+            port.describe_mark(host)
+                .or_else(|| port.describe_inactive_binding())
+        })
     }
 
     /// Describes a volume that is not attached to this host, and the remedy.
@@ -645,6 +651,23 @@ impl Port {
     pub fn other_target(&self, host: &str) -> Option<&str> {
         let target = self.migrating_to.as_deref()?;
         (!target.eq_ignore_ascii_case(host)).then_some(target)
+    }
+
+    fn describe_mark(&self, host: &str) -> Option<String> {
+        let id = &self.id;
+        let target = self.other_target(host)?;
+        Some(format!(
+            "its port is still marked as migrating to {target}; with the role service, delete its binding to that host, and run `openstack port unset --binding-profile migrating_to {id}`"
+        ))
+    }
+
+    fn describe_inactive_binding(&self) -> Option<String> {
+        let id = &self.id;
+        let host = self.host.as_ref()?;
+        let other_host = self.inactive_binding.as_ref()?;
+        Some(format!(
+            "a live migration has left its port a binding to {other_host}; with the role service, delete that binding, and run `openstack port set --host {host} {id}`"
+        ))
     }
 }
 

@@ -31,6 +31,9 @@ pub struct Records {
     pub second_host: Option<String>,
     /// The target for which an interrupted live migration has marked the ports. No other host connects them.
     pub migrating_to: Option<String>,
+    /// A host to which a failed live migration has left an inactive binding, without a mark or an attachment. No other
+    /// host connects the ports of a guest that it launches.
+    pub inactive_binding: Option<String>,
     /// The target of a live migration whose agent has skipped the ports. It connects them after their next update.
     pub skipped_on: Option<String>,
     /// Whether the API has accepted a detach that the host has not executed.
@@ -48,6 +51,7 @@ impl Records {
             reservations: 0,
             second_host: None,
             migrating_to: None,
+            inactive_binding: None,
             skipped_on: None,
             is_detaching: false,
             allocations: BTreeSet::from([host.to_owned()]),
@@ -74,10 +78,10 @@ impl Instance {
     /// Whether a guest on this host would have its network.
     pub fn has_network_on(&self, host: &str) -> bool {
         let is_bound = self.records.bound_to.as_deref() == Some(host);
-        let target = self.records.migrating_to.as_deref();
-        let is_marked_for_another = target.is_some_and(|target| target != host);
+        let claims = [&self.records.migrating_to, &self.records.inactive_binding];
+        let is_claimed_by_another = claims.into_iter().flatten().any(|other| other != host);
         let is_skipped = self.records.skipped_on.as_deref() == Some(host);
-        !self.server.has_ports || (is_bound && !is_marked_for_another && !is_skipped)
+        !self.server.has_ports || (is_bound && !is_claimed_by_another && !is_skipped)
     }
 
     /// Whether a guest on this host could use its volumes.
@@ -131,14 +135,18 @@ impl Instance {
         let is_bound_elsewhere = self.records.bound_to.as_deref() != Some(self.host());
         let inactive_binding = if is_bound_elsewhere {
             self.records.second_host.clone()
+        } else if query.has_unfinished_live_migration {
+            self.records.inactive_binding.clone()
         } else {
             None
         };
+        // Neutron keeps the status of a port that is skipped for an inactive binding.
+        let is_status_stale = self.records.inactive_binding.is_some();
         Lookup::Found(vec![Port {
             id: format!("port-of-{}", query.instance),
             host: self.records.bound_to.clone(),
             is_passthrough: self.faults.has(InstanceFault::Passthrough),
-            is_down: !self.has_network_on(self.host()),
+            is_down: !self.has_network_on(self.host()) && !is_status_stale,
             migrating_to: self.records.migrating_to.clone(),
             inactive_binding,
         }])
@@ -196,8 +204,8 @@ impl Nova {
         }
     }
 
-    /// Binds the instance's ports to `host` and removes a live migration's mark, unless Nova has the instance elsewhere
-    /// or is working on it.
+    /// Binds the instance's ports to `host` and removes a live migration's mark and binding, unless Nova has the
+    /// instance elsewhere or is working on it.
     pub fn bind_ports(
         &mut self,
         id: &str,
@@ -209,6 +217,9 @@ impl Nova {
             return Err(refused("the instance is moving".to_owned()));
         }
         let records = &mut instance.records;
+        if has_service_role {
+            records.inactive_binding = None;
+        }
         if records.bound_to.as_deref() != Some(host) {
             records.bound_to = Some(host.to_owned());
         } else if records.migrating_to.is_some() {
@@ -249,6 +260,7 @@ impl Nova {
         // Only a credential with the role `service` may undo what a live migration has set up on its target.
         if has_service_role {
             records.second_host = None;
+            records.inactive_binding = None;
         }
         if records.attachment == AttachmentState::Attaching {
             // An evacuation binds the ports before it attaches the volumes, so the ports show which host was attaching.

@@ -457,10 +457,12 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         ["project", project] => server.project = project.to_owned(),
         ["unwanted"] => instance.owner.intent = Intent::Off,
         ["has-leftovers"] => instance.records.second_host = Some("a former target".to_owned()),
+        ["keeps-binding-to", host] => instance.records.inactive_binding = Some(host.to_owned()),
         ["stays-attaching"] => instance.records.attachment = AttachmentState::Attaching,
         ["admin-removes-leftovers"] => {
             instance.records.second_host = None;
             instance.records.migrating_to = None;
+            instance.records.inactive_binding = None;
         }
         // The administrator binds the ports and refreshes the attachments, as the runbook says.
         ["admin-reconnects"] => {

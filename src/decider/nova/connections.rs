@@ -51,7 +51,7 @@ impl Nova {
         if !query.has_ports {
             return Lookup::Found(Vec::new());
         }
-        match self.list_ports(&query.instance, halfway_to(deadline)).await {
+        match self.list_ports(query, halfway_to(deadline)).await {
             Ok(ports) => Lookup::Found(ports),
             Err(error) => {
                 let path = ["servers", &query.instance, "os-interface"];

@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use ha_decider_core::{Failure, FailureKind, Port};
+use ha_decider_core::{ConnectionQuery, Failure, FailureKind, Port};
 use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -29,19 +29,31 @@ impl Nova {
     /// is taken to mean that Neutron hides them.
     pub(super) async fn list_ports(
         &self,
-        instance: &str,
+        query: &ConnectionQuery,
         deadline: Instant,
     ) -> Result<Vec<Port>, CallError> {
+        let instance = &query.instance;
         let mut ports = Vec::new();
         for (mut port, _) in self.list_ports_with_records(instance, deadline).await? {
-            if port.is_down {
-                // This only explains a fault, so a failure must not hide the ports.
-                let hosts = self.list_inactive_bindings(&port.id, deadline).await;
-                port.inactive_binding = hosts.unwrap_or_default().pop();
+            if port.is_down || query.has_unfinished_live_migration {
+                port.inactive_binding = self.find_inactive_binding(&port.id, deadline).await?;
             }
             ports.push(port);
         }
         Ok(ports)
+    }
+
+    /// Returns the host of an inactive binding of the port. Returns None if the decider may not list the bindings.
+    async fn find_inactive_binding(
+        &self,
+        port: &str,
+        deadline: Instant,
+    ) -> Result<Option<String>, CallError> {
+        match self.list_inactive_bindings(port, deadline).await {
+            Ok(mut hosts) => Ok(hosts.pop()),
+            Err(CallError::Denied(_)) => Ok(None),
+            Err(failed) => Err(failed),
+        }
     }
 
     async fn list_ports_with_records(
@@ -76,7 +88,11 @@ impl Nova {
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
         let ports = self.list_ports_with_records(instance, deadline).await;
-        let ports = ports.map_err(CallError::into_failure)?;
+        let mut ports = ports.map_err(CallError::into_failure)?;
+        for (port, _) in &mut ports {
+            let binding = self.find_inactive_binding(&port.id, deadline).await;
+            port.inactive_binding = binding.map_err(CallError::into_failure)?;
+        }
         let server = self.read_server(instance, deadline).await?;
         let is_idle_on_host = server.is_some_and(|server| {
             server.host.as_deref() == Some(host) && server.task_state.is_none()
@@ -88,10 +104,10 @@ impl Nova {
             });
         }
         // The bindings go first, because only a change of the port makes the host's agent look at it again.
-        if ports
+        let has_leftovers = ports
             .iter()
-            .any(|(port, _)| port.other_target(host).is_some())
-        {
+            .any(|(port, _)| port.inactive_binding.is_some() || port.other_target(host).is_some());
+        if has_leftovers {
             let result = self.remove_inactive_bindings(instance, deadline).await;
             result.map_err(CallError::into_failure)?;
         }
@@ -170,7 +186,7 @@ fn binding_change(port: &Port, mut profile: Profile, host: &str) -> Option<Value
         profile.remove(MIGRATING_TO);
         return Some(json!({"port": {"binding:profile": profile}}));
     }
-    if port.is_down {
+    if port.is_down || port.inactive_binding.is_some() {
         // This changes nothing, but makes the host's agent look at the port again.
         return Some(json!({"port": {"binding:host_id": host}}));
     }
@@ -250,6 +266,15 @@ mod tests {
         assert_eq!(change("DOWN", true), Some(same_host));
         assert_eq!(change("DOWN", false), None);
         assert_eq!(change("ACTIVE", true), None);
+    }
+
+    #[test]
+    fn an_active_port_is_updated_if_it_had_an_inactive_binding() {
+        let record = json!({"id": "1", "binding:host_id": "n1", "binding:vif_type": "ovs", "status": "ACTIVE"});
+        let mut port = parse_port(&record).unwrap();
+        port.inactive_binding = Some("n2".to_owned());
+        let same_host = json!({"port": {"binding:host_id": "n1"}});
+        assert_eq!(binding_change(&port, Profile::new(), "n1"), Some(same_host));
     }
 
     #[test]

@@ -53,14 +53,23 @@ fn reboot_unfenced(lab: &Lab) {
     lab.run(&["power-on", "node-1"]);
 }
 
-/// Follows the runbook for the instance's only port.
-fn release_port(lab: &Lab, id: &str, target: &str) {
+/// Returns the path of the instance's only port in Neutron's API.
+fn port_path(lab: &Lab, id: &str) -> String {
     let port = port_of(lab, id)["id"].take();
-    let path = format!("/v2.0/ports/{}", port.as_str().unwrap());
-    let binding = format!("{path}/bindings/{target}");
-    lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
+    format!("/v2.0/ports/{}", port.as_str().unwrap())
+}
+
+fn unmark_port(lab: &Lab, id: &str) {
+    let path = port_path(lab, id);
     let unmarked = json!({"port": {"binding:profile": {}}}).to_string();
     lab.run(&["api", "--as-service", "PUT", "network", &path, &unmarked]);
+}
+
+/// Follows the runbook for the instance's only port.
+fn release_port(lab: &Lab, id: &str, target: &str) {
+    let binding = format!("{}/bindings/{target}", port_path(lab, id));
+    lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
+    unmark_port(lab, id);
 }
 
 /// Follows the runbook.
@@ -154,6 +163,24 @@ fn a_port_that_a_live_migration_has_marked_is_escalated_until_it_can_be_released
     let needs = lab.wait_for_state("not_running")["needs"].to_string();
     let cause = format!("marked as migrating to {target}");
     assert!(needs.contains(&cause), "{needs}");
+
+    lab.run(&["credential", "restricted", "service"]);
+    lab.wait_for_state("cancelled");
+    lab.verify(&["web"]);
+}
+
+#[test]
+fn a_started_guest_with_an_inactive_binding_is_escalated_until_that_can_be_deleted() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port"]);
+    let target = begin_live_migration(&lab, &web);
+    // This stands for a failure just after Nova has created the binding, and before it marks the port.
+    unmark_port(&lab, &web);
+    reboot_unfenced(&lab);
+    let needs = lab.wait_for_state("not_running")["needs"].to_string();
+    assert!(
+        needs.contains(&format!("its port a binding to {target}")),
+        "{needs}"
+    );
 
     lab.run(&["credential", "restricted", "service"]);
     lab.wait_for_state("cancelled");
