@@ -647,7 +647,7 @@ pub struct Instance {
     /// new request's progress in that old record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reused_migration: Option<u64>,
-    /// When a target began the latest evacuation, or last finished another one meanwhile.
+    /// When a target began the latest evacuation, or when another one last finished meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progressed_at: Option<UtcTime>,
     /// Whether the decider may have reset the instance's state to end an evacuation, which may still be running.

@@ -186,38 +186,32 @@ fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
 
 /// Updates `progressed_at` of each evacuation that a target has begun.
 ///
-/// Two things count as progress: that the target has begun this evacuation, and that it has finished any other. A
-/// target that is working through a backlog is slow, but has not lost the request, so its instances must not be reset.
+/// Two things count as progress: that the target has begun this evacuation, and that any other has finished. A cloud
+/// that is working through a backlog is slow, but has not lost the request, so its instances must not be reset. The
+/// bottleneck may be shared, as storage is, so the other evacuation's target does not matter.
 fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
-    let arrivals = recent_arrivals(turn, incident);
+    let last_arrival = last_arrival(turn, incident);
     for (id, instance) in &mut incident.instances {
         if instance.state != State::Moving || !has_target_begun(id, host_instances) {
             continue;
         }
         // If `progressed_at` is not set yet, this is the first survey in which the target has begun the evacuation.
-        let mut progressed_at = instance.progressed_at.unwrap_or(turn.timer.now);
-        for (host, arrived_at) in &arrivals {
-            if instance.target.as_ref() == Some(host) {
-                progressed_at = progressed_at.max(*arrived_at);
-            }
+        let progressed_at = *instance.progressed_at.get_or_insert(turn.timer.now);
+        // An evacuation that counts as lost stays so. Otherwise its escalation would end while its guest is down.
+        if turn.timer.observed_for(progressed_at) < LOST_AFTER {
+            instance.progressed_at = instance.progressed_at.max(last_arrival);
         }
-        instance.progressed_at = Some(progressed_at);
     }
 }
 
-/// Returns the target and the time of each evacuation, of any incident, that has succeeded within `LOST_AFTER`.
-fn recent_arrivals(turn: &Turn<'_>, incident: &Incident) -> Vec<(String, UtcTime)> {
+/// Returns when an evacuation of any incident last succeeded, unless all those guests have since been recovered.
+fn last_arrival(turn: &Turn<'_>, incident: &Incident) -> Option<UtcTime> {
     let incidents = turn.other_incidents.values().chain([incident]);
-    let mut arrivals = Vec::new();
-    for instance in incidents.flat_map(|incident| incident.instances.values()) {
-        if instance.state == State::Moved
-            && turn.timer.is_within(instance.since, LOST_AFTER)
-            && let Some(host) = &instance.destination
-        {
-            arrivals.push((host.clone(), instance.since));
-        }
-    }
-    arrivals
+    incidents
+        .flat_map(|incident| incident.instances.values())
+        .filter(|instance| instance.state == State::Moved)
+        .map(|instance| instance.since)
+        .max()
 }
 
 /// Returns why an overdue evacuation must not be reset yet. Either it may only be slow, and the reset would make it
