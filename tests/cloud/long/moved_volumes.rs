@@ -200,7 +200,7 @@ fn an_evacuation_that_waits_for_its_port_names_the_live_migrations_binding() {
     let command = format!("openstack port set --host {host} {port_id}");
     assert!(needs.contains(&command), "{needs}");
 
-    let path = format!("/v2.0/ports/{port_id}");
+    let path = port_path(&lab, &web);
     let binding = format!("{path}/bindings/{target}");
     lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
     let same_host = json!({"port": {"binding:host_id": host}});
