@@ -265,7 +265,8 @@ pub(crate) fn check_running_guest(
     let good_reading = latest_connections(turn, &server.id)
         .filter(|connections| connections.fault(host).is_none())
         .filter(|connections| connections.migration_leftover(host).is_none());
-    if let Some(connections) = good_reading.cloned() {
+    let is_update_in_doubt = is_port_update_in_doubt(turn, server);
+    if !is_update_in_doubt && let Some(connections) = good_reading.cloned() {
         return remove_unused_attachments(turn, server, &connections);
     }
     let Some(reading) = poll_reading(turn, server) else {
@@ -275,13 +276,21 @@ pub(crate) fn check_running_guest(
         return check_and_rebind(turn, server, &reading, host_instances);
     }
     // Only a running guest is checked for this. It endangers no data, so it must not delay a start.
-    let Some(leftover) = reading.connections.migration_leftover(host) else {
-        return reading.connections.connected_unless_hidden();
-    };
-    if !rebind_ports(turn, server, &reading, host_instances) {
-        return Check::Pending;
+    let leftover = reading.connections.migration_leftover(host);
+    let has_attempt_ended = rebind_ports(turn, server, &reading, host_instances);
+    match leftover {
+        Some(leftover) if has_attempt_ended => Check::Disconnected(leftover),
+        _ => Check::Pending,
     }
-    Check::Disconnected(leftover)
+}
+
+/// Whether an update of the ports is pending, or may have been carried out only in part. No reading shows that the
+/// host's agent has still to connect a port whose leftover binding has been deleted.
+fn is_port_update_in_doubt(turn: &Turn<'_>, server: &Server) -> bool {
+    let action = bind_ports_action(server);
+    let last_attempt = turn.finished_attempt(&action);
+    let failure = last_attempt.and_then(|attempt| attempt.result.as_ref().err());
+    turn.is_pending(&action) || failure.is_some_and(|failure| failure.kind == FailureKind::Unknown)
 }
 
 /// Finishes the check of a running guest whose reading shows no fault.

@@ -7,9 +7,10 @@
 use std::collections::BTreeSet;
 
 use ha_decider_core::{
-    Attachment, AttachmentState, ConnectionQuery, Connections, Failure, Lookup, Port,
+    Attachment, AttachmentState, ConnectionQuery, Connections, Failure, FailureKind, Lookup, Port,
 };
 
+use super::failure;
 use super::faults::{CloudFault, Faults, InstanceFault};
 use super::nova::{Instance, Nova, not_found, refused};
 
@@ -34,7 +35,7 @@ pub struct Records {
     /// A host to which a failed live migration has left an inactive binding, without a mark or an attachment. No other
     /// host connects the ports of a guest that it launches.
     pub inactive_binding: Option<String>,
-    /// The target of a live migration whose agent has skipped the ports. It connects them after their next update.
+    /// A host whose agent has skipped the ports because of a second binding. It connects them after their next update.
     pub skipped_on: Option<String>,
     /// Whether the API has accepted a detach that the host has not executed.
     pub is_detaching: bool,
@@ -217,8 +218,11 @@ impl Nova {
             return Err(refused("the instance is moving".to_owned()));
         }
         let records = &mut instance.records;
-        if has_service_role {
-            records.inactive_binding = None;
+        if has_service_role && records.inactive_binding.take().is_some() {
+            records.skipped_on = Some(host.to_owned());
+        }
+        if instance.faults.has(InstanceFault::PortUpdateLost) {
+            return Err(failure(FailureKind::Unknown, "no response from Neutron"));
         }
         if records.bound_to.as_deref() != Some(host) {
             records.bound_to = Some(host.to_owned());

@@ -204,6 +204,8 @@ faults! {
         BackingUp = "backing-up",
         /// Nova also lists a volume that was never attached, and that Cinder has deleted.
         ListsDeletedVolume = "lists-deleted-volume",
+        /// Neutron deletes an inactive binding, but does not answer an update of the port.
+        PortUpdateLost = "port-update-lost",
         /// The port is a function of a PCI device.
         Passthrough = "passthrough-port",
         /// nova-conductor fails. The error appears only in the instance's action history, and the migration stays

@@ -6,6 +6,7 @@
 use std::time::Instant;
 
 use ha_decider_core::{ConnectionQuery, Failure, FailureKind, Port};
+use ha_openstack::Error;
 use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -36,23 +37,23 @@ impl Nova {
         let mut ports = Vec::new();
         for (mut port, _) in self.list_ports_with_records(instance, deadline).await? {
             if port.is_down || query.has_unfinished_live_migration {
-                port.inactive_binding = self.find_inactive_binding(&port.id, deadline).await?;
+                let mut hosts = self.list_visible_bindings(&port.id, deadline).await?;
+                port.inactive_binding = hosts.pop();
             }
             ports.push(port);
         }
         Ok(ports)
     }
 
-    /// Returns the host of an inactive binding of the port. Returns None if the decider may not list the bindings.
-    async fn find_inactive_binding(
+    /// Like [`Nova::list_inactive_bindings`], but returns no hosts if the decider may not list the bindings.
+    async fn list_visible_bindings(
         &self,
         port: &str,
         deadline: Instant,
-    ) -> Result<Option<String>, CallError> {
+    ) -> Result<Vec<String>, CallError> {
         match self.list_inactive_bindings(port, deadline).await {
-            Ok(mut hosts) => Ok(hosts.pop()),
-            Err(CallError::Denied(_)) => Ok(None),
-            Err(failed) => Err(failed),
+            Err(CallError::Denied(_)) => Ok(Vec::new()),
+            result => result,
         }
     }
 
@@ -81,17 +82,20 @@ impl Nova {
     }
 
     /// Binds the instance's ports to `host`, and removes the marks and bindings of an interrupted live migration.
-    /// Also updates a port that is bound but down. Passthrough ports, whose VNIC type is not `normal`, are left alone.
+    /// Also updates a port that is already bound. Passthrough ports, whose VNIC type is not `normal`, are left alone.
     ///
     /// A migration binds the ports to its target before Nova shows the new host. To avoid undoing that, the instance is
     /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
         let ports = self.list_ports_with_records(instance, deadline).await;
-        let mut ports = ports.map_err(CallError::into_failure)?;
-        for (port, _) in &mut ports {
-            let binding = self.find_inactive_binding(&port.id, deadline).await;
-            port.inactive_binding = binding.map_err(CallError::into_failure)?;
+        let ports = ports.map_err(CallError::into_failure)?;
+        let mut bindings = Vec::new();
+        for (port, _) in &ports {
+            let hosts = self.list_visible_bindings(&port.id, deadline).await;
+            for other_host in hosts.map_err(CallError::into_failure)? {
+                bindings.push((port.id.as_str(), other_host));
+            }
         }
         let server = self.read_server(instance, deadline).await?;
         let is_idle_on_host = server.is_some_and(|server| {
@@ -103,16 +107,32 @@ impl Nova {
                 message: "the instance has moved, or has a task".to_owned(),
             });
         }
-        // The bindings go first, because only a change of the port makes the host's agent look at it again.
-        let has_leftovers = ports
-            .iter()
-            .any(|(port, _)| port.inactive_binding.is_some() || port.other_target(host).is_some());
-        if has_leftovers {
-            let result = self.remove_inactive_bindings(instance, deadline).await;
-            result.map_err(CallError::into_failure)?;
+
+        let has_service_role = self.client.has_service_role(deadline).await;
+        if bindings.is_empty() || !has_service_role.map_err(request_failure)? {
+            return self.update_ports(&ports, host, deadline).await;
         }
+        // The bindings go first, because only an update of the port makes the host's agent look at it again.
+        for (port, other_host) in &bindings {
+            let result = self.delete_binding(port, other_host, deadline).await;
+            result.map_err(request_failure)?;
+        }
+        // The request has now taken effect in part, whatever the update's failure says.
+        let result = self.update_ports(&ports, host, deadline).await;
+        result.map_err(|failure| Failure {
+            kind: FailureKind::Unknown,
+            ..failure
+        })
+    }
+
+    async fn update_ports(
+        &self,
+        ports: &[(Port, Value)],
+        host: &str,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         for (port, record) in ports {
-            let Some(change) = binding_change(&port, profile_of(&record), host) else {
+            let Some(change) = binding_change(port, profile_of(record), host) else {
                 continue;
             };
             let path = ["ports", checked_uuid(&port.id)?];
@@ -136,25 +156,20 @@ impl Nova {
         let path = ["servers", instance, "os-interface"];
         let interfaces = self.client.call(&Call::get(&path, &[]), deadline).await?;
         for interface in items(&interfaces, "interfaceAttachments")? {
-            if let Some(port) = string_field(interface, "port_id") {
-                self.remove_inactive_bindings_of_port(port, deadline)
-                    .await?;
+            let Some(port) = string_field(interface, "port_id") else {
+                continue;
+            };
+            for host in self.list_inactive_bindings(port, deadline).await? {
+                self.delete_binding(port, &host, deadline).await?;
             }
         }
         Ok(())
     }
 
-    async fn remove_inactive_bindings_of_port(
-        &self,
-        port: &str,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
-        for host in self.list_inactive_bindings(port, deadline).await? {
-            let path = ["ports", port, "bindings", &host];
-            let microversion = None;
-            self.neutron.delete(&path, microversion, deadline).await?;
-        }
-        Ok(())
+    async fn delete_binding(&self, port: &str, host: &str, deadline: Instant) -> Result<(), Error> {
+        let path = ["ports", port, "bindings", host];
+        let microversion = None;
+        self.neutron.delete(&path, microversion, deadline).await
     }
 
     /// Returns the hosts to which the port has an inactive binding.
@@ -173,24 +188,19 @@ impl Nova {
     }
 }
 
-/// Returns the next update that the port needs to work on `host`, if any. The mark is removed in an update of its own,
+/// Returns the next update that makes the port work on `host`. The mark is removed in an update of its own,
 /// because current releases of Neutron let only the role `service` change a profile.
 fn binding_change(port: &Port, mut profile: Profile, host: &str) -> Option<Value> {
     if port.is_passthrough {
         return None;
     }
-    if !port.is_bound_to(host) {
-        return Some(json!({"port": {"binding:host_id": host}}));
-    }
-    if port.other_target(host).is_some() {
+    if port.is_bound_to(host) && port.other_target(host).is_some() {
         profile.remove(MIGRATING_TO);
         return Some(json!({"port": {"binding:profile": profile}}));
     }
-    if port.is_down || port.inactive_binding.is_some() {
-        // This changes nothing, but makes the host's agent look at the port again.
-        return Some(json!({"port": {"binding:host_id": host}}));
-    }
-    None
+    // For a port that is already bound, this only makes the host's agent look at it again. Its status does not show
+    // whether that is needed, because a port that the agent has skipped can stay `ACTIVE`.
+    Some(json!({"port": {"binding:host_id": host}}))
 }
 
 fn profile_of(record: &Value) -> Profile {
@@ -247,32 +257,30 @@ mod tests {
         };
         let unmarked = json!({"port": {"binding:profile": {"os_vif_delegation": true}}});
         assert_eq!(change("n2"), Some(unmarked));
-        assert_eq!(change("n1"), None);
+        let same_host = json!({"port": {"binding:host_id": "n1"}});
+        assert_eq!(change("n1"), Some(same_host));
     }
 
     #[test]
-    fn a_bound_port_is_updated_only_if_it_is_enabled_and_down() {
-        let change = |status: &str, is_enabled: bool| {
+    fn a_port_is_down_only_if_it_is_enabled() {
+        let is_down = |status: &str, is_enabled: bool| {
             let record = json!({
                 "id": "1",
-                "binding:host_id": "n1",
                 "binding:vif_type": "ovs",
                 "status": status,
                 "admin_state_up": is_enabled,
             });
-            binding_change(&parse_port(&record).unwrap(), profile_of(&record), "n1")
+            parse_port(&record).unwrap().is_down
         };
-        let same_host = json!({"port": {"binding:host_id": "n1"}});
-        assert_eq!(change("DOWN", true), Some(same_host));
-        assert_eq!(change("DOWN", false), None);
-        assert_eq!(change("ACTIVE", true), None);
+        assert!(is_down("DOWN", true));
+        assert!(!is_down("DOWN", false));
+        assert!(!is_down("ACTIVE", true));
     }
 
     #[test]
-    fn an_active_port_is_updated_if_it_had_an_inactive_binding() {
+    fn an_active_port_is_updated_too() {
         let record = json!({"id": "1", "binding:host_id": "n1", "binding:vif_type": "ovs", "status": "ACTIVE"});
-        let mut port = parse_port(&record).unwrap();
-        port.inactive_binding = Some("n2".to_owned());
+        let port = parse_port(&record).unwrap();
         let same_host = json!({"port": {"binding:host_id": "n1"}});
         assert_eq!(binding_change(&port, Profile::new(), "n1"), Some(same_host));
     }
