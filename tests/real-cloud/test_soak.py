@@ -124,6 +124,20 @@ class Oracles(unittest.TestCase):
         self.assertTrue(self.has_lost_its_host((104, "node-2", "first"), (now, "node-2", "second")))
         self.assertTrue(self.has_lost_its_host((104, "node-2", "first")))
 
+    def test_a_guest_that_keeps_running_after_the_repair_has_not_lost_its_host(self):
+        before = (104, "node-1", "first")
+        self.assertFalse(self.has_lost_its_host(before, (140, "node-1", "first")))
+        self.assertTrue(self.has_lost_its_host(before, (121, "node-1", "first")))
+        self.assertTrue(self.has_lost_its_host(before, (140, "node-1", "second")))
+
+    def test_a_guest_that_survives_until_its_host_is_switched_off_has_lost_its_host(self):
+        self.lab.events.write_text("141 bmc-off node-1 0\n")
+        self.assertTrue(self.has_lost_its_host((104, "node-1", "first"), (140, "node-1", "first")))
+
+    def test_a_guest_that_survives_until_its_host_is_forced_down_has_lost_its_host(self):
+        self.watch.history.append(nova_state(300, is_forced_down=True))
+        self.assertTrue(self.has_lost_its_host((104, "node-1", "first"), (140, "node-1", "first")))
+
     def remaining_damage(self, lasts_seconds):
         clock = SimpleNamespace(now=0)
 

@@ -187,10 +187,21 @@ def has_escaped(lab: Lab, server: str, disruption: Disruption) -> bool:
     return (before[-1].node, before[-1].boot) == (acks[-1].node, acks[-1].boot) and is_writing(lab, server)
 
 
+def has_survived(stage: Stage, server: str, disruption: Disruption) -> bool:
+    """Whether the guest has kept running after a short fault, for which its host was not fenced."""
+    was_switched_off = any((event.action, event.subject) == ("bmc-off", disruption.machine)
+                           for event in verify.read_events(stage.lab) if event.time > disruption.began)
+    if was_switched_off or was_on_fenced_host(stage, server):
+        return False
+    acks = [ack for ack in verify.read_acks(stage.lab, server) if ack.node == disruption.machine]
+    boots_before = {ack.boot for ack in acks if ack.time < disruption.began}
+    return any(ack.boot in boots_before and ack.time > disruption.ended + FRESH_SECONDS for ack in acks)
+
+
 def has_lost_its_host(stage: Stage, server: str) -> bool:
-    """Whether the guest was on a host while that had a fault which stops guests."""
-    faults = [disruption for disruption in stage.disruptions
-              if disruption.kind in STOPPING_FAULTS and not has_escaped(stage.lab, server, disruption)]
+    """Whether a fault of its host has stopped the guest."""
+    faults = [disruption for disruption in stage.disruptions if disruption.kind in STOPPING_FAULTS
+              if not has_escaped(stage.lab, server, disruption) and not has_survived(stage, server, disruption)]
     return any(fault.machine == state.servers[server].host and fault.overlaps(state.time - 3, state.time + 3)
                for fault in faults for state in stage.watch.history if server in state.servers)
 
