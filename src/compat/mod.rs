@@ -1,8 +1,6 @@
-//! The released Rust API, as re-exports from the workspace's crates.
+//! Re-exports the workspace's items under the paths that releases up to 0.7 gave them.
 //!
-//! Each item is named, because those crates also export internal ones. Nothing new is added here, and
-//! `tests/quick/released_api.rs` guards every path. An item that was renamed keeps its released name too, as in
-//! `CollectorHeartbeat as SignOfLife`.
+//! These paths are not stable, and nothing new is added here.
 #![allow(missing_docs)]
 
 #[cfg(feature = "agent")]

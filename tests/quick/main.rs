@@ -26,7 +26,6 @@ mod migrate;
 mod ordinary_input;
 mod packaging;
 mod pipeline;
-mod released_api;
 mod released_settings;
 mod released_versions;
 mod soak;
