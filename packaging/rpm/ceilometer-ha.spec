@@ -124,6 +124,7 @@ install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" ceilometer_ha.conf pipelin
 install -D -m 644 %{name}-common.logrotate "$root%{_sysconfdir}/logrotate.d/%{name}"
 install -D -m 644 %{name}-common.sysusers "$root/usr/lib/sysusers.d/%{name}.conf"
 install -D -m 644 -t "$root/usr/lib/sysctl.d" 20-%{name}.conf
+install -D -m 644 -t "$root/usr/lib/tmpfiles.d" ceilometer-polling-ha.conf
 install -D -m 755 -t "$root/usr/lib/ocf/resource.d/%{name}" ocf/*
 install -D -m 644 -t "$root%{unitdir}" systemd/*.service
 install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" observer/ha_observer.conf
@@ -131,7 +132,7 @@ install -D -m 644 -t "$root%{unitdir}/ceilometer-polling-ha.service.d" observer/
 install -d "$root%{_sysconfdir}/ceilometer/decider"
 install -D -m 644 compute-ha-decider.sysusers "$root/usr/lib/sysusers.d/compute-ha-decider.conf"
 install -D -m 644 -t "$root%{unitdir}/ceilometer-collector-ha.service.d" decider/10-decider.conf
-install -D -m 644 -t "$root%{_datadir}/doc/compute-ha-decider/examples" fence_devices.yaml access-rules.json *-policy.yaml
+install -D -m 644 -t "$root%{_datadir}/doc/compute-ha-decider/examples" fence_devices.yaml *-policy.yaml
 install -D -m 644 -t "$root%{_mandir}/man5" manuals/*.5
 install -D -m 644 -t "$root%{_mandir}/man8" manuals/*.8
 gzip -9nr "$root%{_mandir}"
@@ -232,6 +233,7 @@ END
 
 %files -n ceilometer-polling-ha
 %program_files ceilometer-polling-ha
+/usr/lib/tmpfiles.d/ceilometer-polling-ha.conf
 
 %files -n ceilometer-collector-ha
 %program_files ceilometer-collector-ha

@@ -59,6 +59,10 @@ fn packages_have_the_expected_files_and_dependencies() {
          /usr/share/man/man5/ceilometer_ha.conf.5.gz -rw-r--r-- root:root d",
     );
     assert_files(
+        "ceilometer-polling-ha",
+        "/usr/lib/tmpfiles.d/ceilometer-polling-ha.conf -rw-r--r-- root:root",
+    );
+    assert_files(
         "ceilometer-ha-observer",
         "/etc/ceilometer/ha_observer.conf -rw-r--r-- root:root cn
          /usr/lib/systemd/system/ceilometer-polling-ha.service.d/10-observer.conf -rw-r--r-- root:root",
@@ -67,7 +71,6 @@ fn packages_have_the_expected_files_and_dependencies() {
         DECIDER,
         "/etc/ceilometer/decider drwxr-x--- root:compute-ha-decider
          /usr/lib/systemd/system/compute-ha-decider.service -rw-r--r-- root:root
-         /usr/share/doc/compute-ha-decider/examples/access-rules.json -rw-r--r-- root:root d
          /usr/share/doc/compute-ha-decider/examples/barbican-policy.yaml -rw-r--r-- root:root d
          /usr/share/doc/compute-ha-decider/examples/cinder-policy.yaml -rw-r--r-- root:root d
          /usr/share/doc/compute-ha-decider/examples/fence_devices.yaml -rw-r--r-- root:root d
