@@ -31,7 +31,7 @@
 
 # BMCs are matched by the system UUIDs that the agents report, so this comes last. It delegates to the controllers, and
 # therefore also runs if --limit excludes them.
-- name: Update the fence devices and the alert rules, and check the result
+- name: Update the broker account, the fence devices and the alert rules, and check the result
   hosts: *all
   any_errors_fatal: true
   become: true

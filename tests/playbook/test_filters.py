@@ -8,8 +8,9 @@ import yaml
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "packaging/ansible/roles/ceilometer_ha/filter_plugins"))
 
+from ceilometer_ha_brokers import cells, transport_urls  # noqa: E402
 from ceilometer_ha_ceph import ceph_login, monitors  # noqa: E402
-from ceilometer_ha_checks import node_failures, rule_problems  # noqa: E402
+from ceilometer_ha_checks import node_failures  # noqa: E402
 from ceilometer_ha_fleet import devices, fleet, scrape_jobs  # noqa: E402
 from ceilometer_ha_network import collectors, network  # noqa: E402
 
@@ -72,7 +73,7 @@ class Addresses(unittest.TestCase):
 
 
 def controller(mode, time, is_configured=True):
-    return {"is_configured": is_configured, "has_keys": True, "has_decider": True, "services": [],
+    return {"is_configured": is_configured, "has_keys": True, "has_decider": True,
             "files": {"ceilometer_ha.conf": time, "collector/host_keys": time}, "settings": {"mode": mode}}
 
 
@@ -164,16 +165,36 @@ class Ceph(unittest.TestCase):
                 ceph_login(wrong, "a")
 
 
-class Checks(unittest.TestCase):
-    def test_remedy_names_the_type_in_this_catalog(self):
-        services = [{"name": "nova", "type": "compute"}, {"name": "cinder", "type": "volume"}]
-        for listed in "volumev3", "block-storage":
-            [problem] = rule_problems(services * 3, ["compute", listed], "/etc/kolla/config")
-            for part in f"service_type = {listed}", "/etc/kolla/config/cinder.conf", "access_rules: false":
-                self.assertIn(part, problem)
-        self.assertEqual(rule_problems(services, ["compute", "volume"], ""), [])
-        self.assertEqual(rule_problems(services, ["compute"], ""), [])
+class Brokers(unittest.TestCase):
+    GROUPS = {"rabbitmq": ["ctl-2", "ctl-1"], "east-rabbitmq": ["east-1"]}
+    ADDRESSES = {"ctl-1": "192.0.2.11", "ctl-2": "192.0.2.12", "east-1": "[2001:db8::1]"}
 
+    def urls(self, nodes: list[dict], off: tuple[str, ...] = (), installed: tuple[dict, ...] = ()) -> list[str]:
+        addresses = {name: address for name, address in self.ADDRESSES.items() if name not in off}
+        return transport_urls(cells(nodes, self.GROUPS), addresses, installed, "u:p", "/ca.pem")
+
+    def test_each_cell_has_one_url(self) -> None:
+        east = {"nova_cell_name": "east", "nova_cell_rpc_group_name": "east-rabbitmq", "rabbitmq_enable_tls": "yes"}
+        self.assertEqual(self.urls([{}, east, {"nova_cell_name": "west", "om_rpc_port": "5673"}, east, {}]), [
+            "rabbit://u:p@192.0.2.11:5672,u:p@192.0.2.12:5672//",
+            "rabbit://u:p@192.0.2.11:5673,u:p@192.0.2.12:5673/nova_west",
+            "rabbit://u:p@[2001:db8::1]:5671/nova_east?ssl=true&ssl_ca_file=/ca.pem"])
+
+    def test_an_external_broker_leaves_all_cells_to_the_operator(self) -> None:
+        for external in {"enable_rabbitmq": "no"}, {"nova_cell_rpc_transport_url": "x"}, {"om_rpc_group": "none"}:
+            self.assertEqual(self.urls([{}, external]), [], external)
+
+    def test_installed_servers_stand_in_only_for_unreachable_members(self) -> None:
+        installed = ({"vhost": "/", "servers": ["192.0.2.11:5672", "192.0.2.99:5672"]},
+                     {"vhost": "nova_east", "servers": ["192.0.2.11:5672", "192.0.2.98:5672"]})
+        kept = ["rabbit://u:p@192.0.2.11:5672,u:p@192.0.2.99:5672//"]
+        self.assertEqual(self.urls([{}], ("ctl-2",), installed), kept)
+        self.assertEqual(self.urls([{}], ("ctl-1", "ctl-2"), installed), kept)
+        self.assertEqual(self.urls([{}], (), installed), self.urls([{}]))
+        self.assertEqual(self.urls([{}], ("ctl-1", "ctl-2")), [])
+
+
+class Checks(unittest.TestCase):
     def test_only_failures_that_an_outage_explains_are_excused(self):
         for failed, all_are_up, count in [
                 ({"publisher": "udp://192.0.2.12:4953", "agent": ""}, False, 0),

@@ -1,4 +1,4 @@
-"""Runs the parts of the playbook that change nothing with Ansible, in a network namespace of their own. Needs root."""
+"""Runs parts of the playbook with Ansible, in namespaces with their own network, /etc and /run. Needs root."""
 import configparser
 import json
 import os
@@ -10,6 +10,9 @@ from pathlib import Path
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "packaging/ansible"
 NETWORK = "mount -t sysfs sysfs /sys; ip link set lo up; ip address add 192.0.2.1/32 dev lo"
+# Changes to /etc appear in the test's directory `etc`. A script stands for systemctl.
+FILES = ("mkdir -p etc work; mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work etc /etc; "
+         "mount -t tmpfs run /run; mount -t tmpfs cache /var/cache")
 HOSTS = """
 [control]
 off ansible_host=127.0.0.1
@@ -23,32 +26,42 @@ control
 """
 
 
-class Plays(unittest.TestCase):
+class PlayTest(unittest.TestCase):
     def setUp(self):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.write_program("systemctl", f'echo "$*" >>{self.directory}/systemctl.log')
 
     def write(self, name, text):
         (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
         (self.directory / name).write_text(text)
 
-    def play(self, variables, code=0):
+    def write_program(self, name: str, script: str) -> None:
+        self.write(f"bin/{name}", f"#!/bin/sh\n{script}\n")
+        (self.directory / "bin" / name).chmod(0o755)
+
+    def play(self, variables, code=0, before=":"):
         self.write("variables.json", json.dumps(variables))
         home = str(self.directory / "home")
-        script = f"{NETWORK}; exec ansible-playbook -i hosts -e @variables.json deploy.yml"
+        script = (f"{NETWORK}; {FILES}; PATH=$PWD/bin:$PATH; {before}; "
+                  "ansible-playbook -vvv -i hosts -e @variables.json deploy.yml")
         done = subprocess.run(
-            ["unshare", "--net", "--mount", "sh", "-ec", script], cwd=self.directory, text=True, input="",
+            ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "sh", "-ec", script],
+            cwd=self.directory, text=True, input="",
             env={**os.environ, "ANSIBLE_ROLES_PATH": str(ANSIBLE / "roles"), "ANSIBLE_HOME": home,
-                 "ANSIBLE_REMOTE_TEMP": home, "LC_ALL": "C.UTF-8"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+                 "ANSIBLE_LIBRARY": str(ANSIBLE / "roles/ceilometer_ha/library"), "ANSIBLE_REMOTE_TEMP": home,
+                 "LC_ALL": "C.UTF-8"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         self.assertEqual(done.returncode, code, done.stdout)
         return done.stdout
 
+
+class Plays(PlayTest):
     def test_a_hundred_nodes_take_five_batches(self):
         shutil.copy(ANSIBLE / "deploy.yml", self.directory)
         self.write("hosts", "[control]\nctl\n[compute]\nnode-[1:100]\n")
         task = {"debug": {"msg": "batch of {{ ansible_play_batch | length }}."}, "run_once": True,
                 "when": "inventory_hostname != 'ctl'"}
         self.write("roles/ceilometer_ha/tasks/main.yml", json.dumps([task]))
-        sizes = [int(it.partition(".")[0]) for it in self.play({}).split("batch of ")[1:]]
+        sizes = [int(it.partition(".")[0]) for it in self.play({}).split('"msg": "batch of ')[1:]]
         self.assertEqual(sizes, [1, 25, 25, 25, 24])
 
     def test_first_installation_is_refused_while_a_controller_is_off(self):
@@ -109,3 +122,186 @@ class Plays(unittest.TestCase):
         self.assertEqual(mounts, [f"{self.directory}/disk/nova_compute/_data:/var/lib/nova",
                                   "/nfs:/var/lib/nova/instances"])
         self.assertEqual(keys, [{"addresses": ["fd00::1"], "ignore_addresses": []}])
+
+
+def role_tasks(name: str, **variables: object) -> dict[str, object]:
+    return {"include_role": {"name": "ceilometer_ha", "tasks_from": name}, "vars": variables}
+
+
+class Boot(PlayTest):
+    DROP_IN = "etc/systemd/system/kolla-nova_compute-container.service.d/ceilometer-ha.conf"
+    RULES = "etc/tmpfiles.d/ceilometer-polling-ha.conf"
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.write("hosts", "[compute]\non ansible_connection=local ansible_python_interpreter=/usr/bin/python3\n")
+        tasks = [role_tasks("check_boot"), role_tasks("safe_boot")]
+        self.write("deploy.yml", json.dumps([{"hosts": "on", "gather_facts": False, "tasks": tasks}]))
+        for unit in "kolla-nova_compute-container", "kolla-nova_compute_ironic-container":
+            self.write(f"etc/systemd/system/{unit}.service", "")
+        self.write("etc/fstab", "")
+
+    def deploy(self, code: int = 0, before: str = ":", **variables: object) -> str:
+        return self.play({"kolla_action": "deploy", "ceilometer_ha_mode": "auto", **variables}, code, before)
+
+    def settings(self, name: str) -> list[str]:
+        return [line for line in (self.directory / name).read_text().splitlines() if not line.startswith("#")]
+
+    def assert_only_a_boot_clears_the_flags(self, rules: Path, directories: list[str], domain: str) -> None:
+        root = self.directory / "root"
+        self.write(f"root/{self.RULES}", rules.read_text())
+        for directory in directories:
+            (root / directory / "autostart").mkdir(parents=True)
+            for name in domain, "router":
+                self.write(f"root/{directory}/{name}.xml", "<domain/>")
+                # As libvirt makes them. Those of a container lead nowhere on its host.
+                (root / directory / f"autostart/{name}.xml").symlink_to(f"/etc/libvirt/qemu/{name}.xml")
+        for options, left in ([], [domain, "router"]), (["--boot"], ["router"]):
+            subprocess.run(["systemd-tmpfiles", f"--root={root}", "--create", "--remove", *options], check=True)
+            for directory in directories:
+                self.assertEqual(sorted(path.stem for path in (root / directory / "autostart").iterdir()), left)
+                self.assertTrue((root / directory / f"{domain}.xml").exists())
+
+    def test_the_package_clears_the_autostart_flags_in_the_usual_places(self) -> None:
+        self.write(self.RULES, "r! /old/autostart/instance-*.xml\n")
+        self.write("etc/default/libvirt-guests", "#ON_BOOT=ignore\nON_BOOT=start\nON_SHUTDOWN=shutdown\n")
+        self.deploy(kolla_container_engine="podman")
+        self.assertFalse((self.directory / self.RULES).is_file())
+        self.assertFalse((self.directory / self.DROP_IN).exists())
+        self.assertEqual(self.settings("etc/default/libvirt-guests"), ["ON_BOOT=ignore", "ON_SHUTDOWN=shutdown"])
+        volumes = [f"var/lib/{engine}/volumes/nova_libvirt_qemu/_data" for engine in ("docker", "containers/storage")]
+        self.assert_only_a_boot_clears_the_flags(ANSIBLE.parent / "tmpfiles.d/ceilometer-polling-ha.conf",
+                                                 ["etc/libvirt/qemu", *volumes], "instance-0000002a")
+
+    def test_another_directory_and_other_names_get_rules_of_their_own(self) -> None:
+        self.write("etc/kolla/nova-compute/nova.conf", "[DEFAULT]\ninstance_name_template = %(uuid)s\n")
+        self.deploy(docker_runtime_directory="/srv/my docker")
+        self.assert_only_a_boot_clears_the_flags(
+            self.directory / self.RULES, ["etc/libvirt/qemu", "srv/my docker/volumes/nova_libvirt_qemu/_data"],
+            "0a0a0a0a-0000-4000-8000-000000000001")
+
+    def test_nova_compute_depends_on_its_share_also_after_that_is_lost(self) -> None:
+        mount = "mkdir -p share /run/nova-nfs/instances; bindfs -o subtype=glusterfs share /run/nova-nfs/instances"
+        self.deploy(before=mount, nova_instance_datadir_volume="/run/nova-nfs")
+        unit = r"run-nova\x2dnfs-instances.mount"
+        expected = ["[Unit]", "RequiresMountsFor=/run/nova-nfs/instances", f"BindsTo={unit}", f"After={unit}"]
+        self.assertEqual(self.settings(self.DROP_IN), expected)
+        self.assertEqual(list(self.directory.glob("etc/systemd/system/*.d/*")), [self.directory / self.DROP_IN])
+        self.assertIn("changed=0 ", self.deploy(nova_instance_datadir_volume="/run/nova-nfs"))
+        self.assertEqual(self.settings(self.DROP_IN), expected)
+        self.assertEqual(self.settings("systemctl.log"), ["daemon-reload"])
+
+    def test_a_node_whose_share_is_not_mounted_is_refused(self) -> None:
+        self.write("etc/fstab", "filer:/nova /srv/nova nfs4 defaults 0 0\n")
+        self.write("etc/kolla/nova-compute/nova.conf", "[DEFAULT]\nstate_path = /data\n")
+        printed = self.deploy(code=2, nova_extra_volumes=["/srv/nova:/data"])
+        self.assertIn("/srv/nova holds Nova's instances according to /etc/fstab, but is not mounted", printed)
+
+    def test_a_node_that_resumes_guests_is_refused_outside_observe_mode(self) -> None:
+        self.write("etc/kolla/nova-compute/nova.conf", "[DEFAULT]\nresume_guests_state_on_host_boot = True\n")
+        self.assertIn("is true in /etc/kolla/nova-compute/nova.conf", self.deploy(code=2))
+        self.assertIn("before you leave observe mode", self.deploy(ceilometer_ha_mode="observe"))
+
+
+class Broker(PlayTest):
+    """RabbitMQ is real. A script stands for its container, which is stopped on the first member."""
+    PROGRAMS = "/usr/lib/rabbitmq/bin"
+    RABBITMQ = ("export HOME=$PWD RABBITMQ_NODENAME=rabbit@localhost RABBITMQ_MNESIA_BASE=$PWD/data RABBITMQ_LOGS=- "
+                "RABBITMQ_ENABLED_PLUGINS_FILE=$PWD/plugins RABBITMQ_PID_FILE=$PWD/pid; "
+                f"{PROGRAMS}/rabbitmq-server >rabbitmq.log 2>&1 & {PROGRAMS}/rabbitmqctl wait --timeout 120 $PWD/pid")
+    URLS = "etc/ceilometer/decider/nova_transport_url"
+
+    def setUp(self) -> None:
+        super().setUp()
+        members = []
+        for name in "abcd":
+            self.write_program(f"python-{name}", f'MEMBER={name} exec /usr/bin/python3 "$@"')
+            python = self.directory / f"bin/python-{name}"
+            members.append(f"{name} ansible_connection=local ansible_python_interpreter={python}")
+        self.write("hosts", "\n".join(["[rabbitmq]", *members, "[control]", "a", "[compute]", "node-1",
+                                       "node-2 nova_cell_name=east"]))
+        self.write("etc/group", Path("/etc/group").read_text() + "compute-ha-decider:x:64102:\n")
+        (self.directory / self.URLS).parent.mkdir(parents=True)
+        self.write_program("docker", f"""echo "$MEMBER $*" >>{self.directory}/docker.log
+            [ $MEMBER != a ] || {{ echo "container rabbitmq is not running" >&2; exit 1; }}
+            shift 4; exec {self.PROGRAMS}/rabbitmqctl "$@" """)
+
+    def deploy(self, tasks: list[dict], code: int = 0, before: str = ":", **variables: object) -> str:
+        self.write("deploy.yml", json.dumps([{"hosts": "a", "gather_facts": False,
+                                              "tasks": [role_tasks("inspect"), *tasks]}]))
+        return self.play({"kolla_action": "deploy", "CONFIG_DIR": str(self.directory), "api_interface": "lo",
+                          "kolla_internal_vip_address": "192.0.2.250", "ceilometer_ha_deciders": ["a"], **variables},
+                         code, before)
+
+    def rabbitmqctl(self, *lines: str) -> dict[str, object]:
+        return {"shell": " && ".join(f"{self.PROGRAMS}/rabbitmqctl --quiet {line}" for line in lines),
+                "args": {"chdir": str(self.directory)}}
+
+    def test_the_account_is_created_kept_repaired_and_deleted(self) -> None:
+        update = role_tasks("broker")
+        printed = self.deploy([
+            self.rabbitmqctl("add_vhost nova_east", "add_vhost other"), update, update,
+            self.rabbitmqctl("change_password ceilometer_ha other", "set_user_tags ceilometer_ha administrator",
+                             "set_permissions ceilometer_ha . . .", "set_permissions -p other ceilometer_ha . . ."),
+            update,
+            self.rabbitmqctl("authenticate_user ceilometer_ha <config/ceilometer-ha/broker_password",
+                             "list_users --formatter=json >users",
+                             "list_user_permissions ceilometer_ha --formatter=json >permissions"),
+            role_tasks("broker", ceilometer_ha_state="absent"), self.rabbitmqctl("list_users >left")],
+            before=self.RABBITMQ)
+
+        self.assertIn({"user": "ceilometer_ha", "tags": []}, json.loads((self.directory / "users").read_text()))
+        self.assertCountEqual(json.loads((self.directory / "permissions").read_text()), [
+            {"vhost": vhost, "configure": r"^compute(-alt)?\.", "write": "^$", "read": "^$"}
+            for vhost in ("/", "nova_east")])
+        self.assertNotIn("ceilometer_ha", (self.directory / "left").read_text())
+        calls = (self.directory / "docker.log").read_text()
+        self.assertEqual({line[0] for line in calls.splitlines()}, {"a", "b"})
+        self.assertEqual([calls.count(word) for word in ("add_user", "change_password", "set_permissions")], [1, 1, 3])
+        password = (self.directory / "config/ceilometer-ha/broker_password").read_text().strip()
+        self.assertNotIn(password, printed + calls)
+        self.assertEqual((self.directory / self.URLS).read_text().splitlines()[1:], [
+            f"rabbit://ceilometer_ha:{password}@192.0.2.1:5672/{vhost}" for vhost in ("/", "nova_east")])
+        status = (self.directory / self.URLS).stat()
+        self.assertEqual((status.st_gid, status.st_mode & 0o777), (64102, 0o640))
+        self.assertEqual((self.directory / "systemctl.log").read_text().count("reload compute-ha-decider"), 1)
+
+    def test_a_broker_with_tls_is_verified_with_the_clouds_ca(self) -> None:
+        self.write("certificates/ca/root.crt", "the certificate\n")
+        self.write_program("docker", "echo []")
+        self.deploy([role_tasks("broker")], rabbitmq_enable_tls="yes")
+        self.assertIn("@192.0.2.1:5671//?ssl=true&ssl_ca_file=/etc/ceilometer/decider/broker_ca.pem\n",
+                      (self.directory / self.URLS).read_text())
+        self.assertEqual((self.directory / self.URLS).with_name("broker_ca.pem").read_text(), "the certificate\n")
+
+    def test_a_broker_that_is_off_is_named_as_left_behind(self) -> None:
+        self.write("hosts", (self.directory / "hosts").read_text() + "\n[elsewhere]\noff ansible_host=127.0.0.1\n")
+        printed = self.deploy([role_tasks("finish")], om_rpc_group="elsewhere", ceilometer_ha_state="absent")
+        self.assertIn("RabbitMQ on off, which did not answer. Revoke it with: rabbitmqctl delete_user", printed)
+
+    def test_an_unverified_broker_is_a_fault_only_with_an_account(self) -> None:
+        finding = {"reason": "broker_unverified", "message": "its queue was not found", "remedy": "check the URL"}
+        row = {"host": "node-1", "mode": "auto", "findings": [finding], "instances": []}
+        report = {"source": "leader", "warning": None, "hosts": [row], "summary": {"instances": {}}, "findings": []}
+        self.write_program("compute-ha", f"echo '{json.dumps(report)}'")
+        printed = self.deploy([role_tasks("protection")], ceilometer_ha_mode="auto", enable_rabbitmq="no",
+                              ceilometer_ha_node_names=["node-1"])
+        self.assertIn("and set ceilometer_ha_nova_transport_urls", printed)
+        check = {"ceilometer_ha_protection": {"hosts": ["node-1"], "has_broker": True, "timeout": 0}}
+        self.assertIn("node-1: its queue was not found; check the URL", self.deploy([check], code=2))
+
+    def test_a_broker_without_a_running_member_stops_the_run(self) -> None:
+        printed = self.deploy([role_tasks("broker")], code=2, om_rpc_group="control")
+        self.assertIn("a: `rabbitmqctl list_users` failed: container rabbitmq is not running", printed)
+        self.assertFalse((self.directory / self.URLS).exists())
+
+    def test_given_urls_are_installed_as_they_are_and_read_back_without_their_login(self) -> None:
+        urls = ["rabbit://u:s3cret@mq-1:5671,u:s3cret@[2001:db8::1]:5671//?ssl=true", "rabbit://u:s3cret@mq-2:1/east"]
+        save = {"copy": {"content": "{{ ceilometer_ha_own.settings.brokers }}", "dest": "brokers.json"}}
+        printed = self.deploy([role_tasks("broker"), role_tasks("inspect"), save],
+                              ceilometer_ha_nova_transport_urls=urls)
+        self.assertEqual((self.directory / self.URLS).read_text().splitlines()[1:], urls)
+        self.assertEqual(json.loads((self.directory / "brokers.json").read_text()), [
+            {"servers": ["mq-1:5671", "[2001:db8::1]:5671"], "vhost": "/"}, {"servers": ["mq-2:1"], "vhost": "east"}])
+        self.assertNotIn("s3cret", printed)
+        self.assertFalse((self.directory / "docker.log").exists())

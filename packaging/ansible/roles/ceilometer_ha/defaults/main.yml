@@ -20,20 +20,25 @@ ceilometer_ha_bmcs: >-
 ceilometer_ha_bmc_arguments: []
 
 # An administrator's clouds.yaml and its entry, from which the decider's own credential is made. It stays on no host.
-# The further arguments of `compute-ha setup` can be [--service-role], or [--rotate] for one run. With
-# [--ceph-conf, /etc/ceph/ceph.conf] it also creates the decider's Ceph user; the first controller then needs an
-# administrator's keyring.
+# The further arguments of `compute-ha setup` can be [--rotate] for one run. With [--ceph-conf, /etc/ceph/ceph.conf] it
+# also creates the decider's Ceph user; the first controller then needs an administrator's keyring.
 ceilometer_ha_admin_file: "{{ CONFIG_DIR ~ '/clouds.yaml' if ceilometer_ha_is_kolla else ceilometer_ha_directory ~ '/admin-clouds.yaml' }}"
 ceilometer_ha_admin_cloud: "{{ 'kolla-admin-internal' if ceilometer_ha_is_kolla else '' }}"
 ceilometer_ha_setup_arguments: []
 
-# Whether the credential may call only the routes that failover needs. Every service must then have a service_type from
-# the catalog. With false, it has all of an administrator's rights, and only --rotate restricts it again.
-ceilometer_ha_access_rules: true
-
 # Files on the control node with the CA certificates of the cloud's APIs. A cacert in clouds.yaml takes precedence.
 ceilometer_ha_ca_files: >-
   {{ query('ansible.builtin.fileglob', ceilometer_ha_kolla_ca ~ '/*.crt') | sort if ceilometer_ha_is_kolla and ceilometer_ha_kolla_ca is directory else [] }}
+
+# The deciders' login at the RPC broker of each of Nova's cells, as rabbit://USER:PASSWORD@HOST:PORT[,...]/VHOST, with
+# which they delete a fenced host's queues. If the list is empty, the role creates the account on the brokers that
+# kolla-ansible has deployed, and verifies their TLS certificates with these files of the control node.
+ceilometer_ha_nova_transport_urls: []
+ceilometer_ha_broker_ca_files: "{{ ceilometer_ha_ca_files }}"
+
+# Further directories on a node that stand for libvirt's /etc/libvirt/qemu. The autostart flags of Nova's domains in them
+# are cleared at boot. The role finds the usual one and kolla-ansible's by itself.
+ceilometer_ha_libvirt_directories: []
 
 # Ceph configuration files on the control node. Every compute node probes their monitors, also while it has no guests.
 # They replace the contents of /etc/ceilometer/ceph.

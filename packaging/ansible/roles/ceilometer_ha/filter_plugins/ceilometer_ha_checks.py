@@ -7,25 +7,6 @@ from urllib.parse import urlsplit
 
 Record = Mapping[str, Any]
 
-# The types under which each service may be in the catalog, the current one first.
-TYPES = {"nova": ["compute"], "cinder": ["block-storage", "volumev3", "volume"], "neutron": ["network"],
-         "glance": ["image"], "placement": ["placement"], "barbican": ["key-manager"]}
-
-
-def rule_problems(services: Sequence[Record], catalog: Sequence[str], overrides: str) -> list[str]:
-    """keystonemiddleware rejects every token with access rules unless its own service_type is in the catalog."""
-    problems = set()
-    for service in services:
-        name, configured = service["name"], service["type"]
-        listed = [it for it in TYPES[name] if it in catalog]
-        if listed and configured not in catalog:
-            problems.add(
-                f"{name.title()} would reject the decider's credential, because its service_type "
-                f"({configured or 'unset'}) is not in the catalog. Either set `service_type = {listed[0]}` under "
-                f"[keystone_authtoken] in {overrides}/{name}.conf and run `kolla-ansible reconfigure -t {name}`, or "
-                "set `ceilometer_ha_access_rules: false`, which gives the decider all of an administrator's rights")
-    return sorted(problems)
-
 
 def node_failures(report: Record, running: Sequence[str], all_are_up: bool) -> list[str]:
     """Lists the failed checks of a node, except those that another host's outage explains.
@@ -50,4 +31,4 @@ def node_failures(report: Record, running: Sequence[str], all_are_up: bool) -> l
 
 class FilterModule:
     def filters(self) -> dict[str, Any]:
-        return {f"ceilometer_ha_{it.__name__}": it for it in (rule_problems, node_failures)}
+        return {"ceilometer_ha_node_failures": node_failures}

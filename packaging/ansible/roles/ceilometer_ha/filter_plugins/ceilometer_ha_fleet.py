@@ -36,7 +36,6 @@ def fleet(results: Mapping[str, Record], controllers: Sequence[str], targets: Se
         "newest": newest,
         "settings": settings,
         "lacks_keys": bool(installed) and not any(read[it]["has_keys"] for it in installed),
-        "services": [service for it in present for service in read[it]["services"]],
     }
 
 

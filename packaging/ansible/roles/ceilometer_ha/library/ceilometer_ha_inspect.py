@@ -11,10 +11,7 @@ from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-
 
 ETC = Path("/etc/ceilometer")
 SHARED = ["ceilometer_ha.conf", "collector/host_keys", "decider/clouds.yaml", "decider/ceph_login.conf",
-          "decider/fence_devices.yaml", "decider/ca.pem"]
-SERVICES = {"nova": "nova-api/nova.conf", "cinder": "cinder-api/cinder.conf", "neutron": "neutron-server/neutron.conf",
-            "glance": "glance-api/glance-api.conf", "placement": "placement-api/placement.conf",
-            "barbican": "barbican-api/barbican.conf"}
+          "decider/fence_devices.yaml", "decider/ca.pem", "decider/nova_transport_url", "decider/broker_ca.pem"]
 PACKAGES = ["ceilometer-*", "compute-ha*", "ceph-common", "fence-agents*", "ipmitool", "libsasl2-*", "openssh-client",
             "snmp"]
 # The data directories of monitors and OSDs, as the packages and as cephadm lay them out.
@@ -31,6 +28,13 @@ def read_options(path: Path) -> dict[str, str]:
 
 def items(text: str) -> list[str]:
     return text.replace(",", " ").split()
+
+
+def brokers(path: Path) -> list[dict[str, object]]:
+    """Returns the servers and the virtual host of each installed URL, without its login."""
+    text = path.read_text(errors="replace") if path.exists() else ""
+    return [{"servers": re.findall(r"@([^@,]+:\d+)(?=,|$)", servers), "vhost": vhost}
+            for servers, vhost in re.findall(r"^rabbit://([^/\s]+)/([^?@\s]*)(?:\?.*)?$", text, re.MULTILINE)]
 
 
 def debian_packages(module: AnsibleModule) -> dict[str, str]:
@@ -58,18 +62,12 @@ def nova_mounts(volumes: list[str], volumes_directory: str) -> list[str]:
 
 
 def main() -> None:
-    arguments = {"kolla_directory": {"type": "path", "required": True},
-                 "volumes_directory": {"type": "path", "required": True},
+    arguments = {"volumes_directory": {"type": "path", "required": True},
                  "nova_volumes": {"type": "list", "elements": "str", "required": True}}
     module = AnsibleModule(arguments, supports_check_mode=True)
-    paths = {name: Path(module.params["kolla_directory"], path) for name, path in SERVICES.items()}
-    services = []
     path = ETC / "ceilometer_ha.conf"
     try:
         options = read_options(path)
-        for name, path in paths.items():
-            if theirs := read_options(path):
-                services.append({"name": name, "type": theirs.get("keystone_authtoken.service_type", "")})
     except (configparser.Error, UnicodeError) as error:
         # The error's text quotes the line, which can hold a password.
         module.fail_json(msg=f"{path} is not a valid INI file ({type(error).__name__})")
@@ -85,12 +83,12 @@ def main() -> None:
                   "returns_hosts": options.get("decider.return_fenced_after", "0") != "0",
                   "collectors": items(options.get("publisher.collectors", "")),
                   "observers": items(options.get("collector.observers", "")),
+                  "brokers": brokers(ETC / "decider/nova_transport_url"),
                   "database_servers": items(servers[1] if servers else "")},
         packages=debian_packages(module),
         ceph_configs=sorted(it.name for it in ETC.glob("ceph/*.conf")),
         runs_ceph=any(glob.glob(f"/var/lib/ceph/{it}") for it in CEPH_DAEMONS),
-        nova_mounts=nova_mounts(module.params["nova_volumes"], module.params["volumes_directory"]),
-        services=services)
+        nova_mounts=nova_mounts(module.params["nova_volumes"], module.params["volumes_directory"]))
 
 
 if __name__ == "__main__":

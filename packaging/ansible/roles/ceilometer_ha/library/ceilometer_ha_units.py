@@ -14,7 +14,7 @@ ETC, STAMPS = Path("/etc/ceilometer"), Path("/var/cache/ceilometer-ha")
 INPUTS = {"ceilometer-polling-ha": ["pipeline_ha.yaml", "host_key", "ceph", "ceph/*"],
           "ceilometer-collector-ha": ["collector/*"], "compute-ha-decider": ["decider/*"]}
 # A reload is enough for these, which spares the decider its startup period.
-RELOADED = {"fence_devices.yaml", "stop"}
+RELOADED = {"fence_devices.yaml", "nova_transport_url", "stop"}
 
 
 def changed_files(unit: str, stamp: Path) -> set[str]:

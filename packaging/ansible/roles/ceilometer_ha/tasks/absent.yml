@@ -16,3 +16,8 @@
   ansible.builtin.file:
     path: /var/cache/ceilometer-ha
     state: absent
+
+- name: Remove the rules that clear the autostart flags
+  ansible.builtin.file:
+    path: /etc/tmpfiles.d/ceilometer-polling-ha.conf
+    state: absent

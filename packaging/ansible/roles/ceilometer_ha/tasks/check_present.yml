@@ -6,12 +6,16 @@
   vars:
     problems: "{{ checks | rejectattr('holds') | map(attribute='otherwise') | list }}"
     files: "{{ query('ansible.builtin.fileglob', ceilometer_ha_packages ~ '/ceilometer-ha-common' ~ ceilometer_ha_suffix) }}"
-    missing: "{{ ([ceilometer_ha_bmcs] | select | list + ceilometer_ha_ca_files + ceilometer_ha_ceph_configs) | reject('file') | list }}"
+    missing: >-
+      {{ ([ceilometer_ha_bmcs] | select | list + ceilometer_ha_ca_files + ceilometer_ha_broker_ca_files + ceilometer_ha_ceph_configs)
+         | unique | reject('file') | list }}
     checks:
       - holds: "{{ ceilometer_ha_mode in ['observe', 'approve', 'auto'] }}"
         otherwise: ceilometer_ha_mode must be observe, approve or auto
       - holds: "{{ ceilometer_ha_network.missing | length == 0 }}"
         otherwise: "these interfaces have no address: {{ ceilometer_ha_network.missing | join(', ') }}"
+      - holds: "{{ ceilometer_ha_nova_transport_urls is not string }}"
+        otherwise: ceilometer_ha_nova_transport_urls must be a list
       - holds: "{{ files | length == 1 }}"
         otherwise: "{{ ceilometer_ha_packages }} must hold the packages of one version; run `make release`"
       - holds: "{{ not (ceilometer_ha_may_act and enable_masakari | default(false) | bool) }}"
@@ -41,6 +45,10 @@
   check_mode: true
   changed_when: false
   when: ansible_facts.os_family != 'Debian' and ceilometer_ha_has_decider and ceilometer_ha_further_packages | length > 0
+
+- name: Check the node's boot
+  ansible.builtin.include_tasks: check_boot.yml
+  when: ceilometer_ha_has_own_agent
 
 - name: Check the cloud
   ansible.builtin.include_tasks: check_cloud.yml

@@ -12,7 +12,7 @@
 
     - name: Create the credential, and test its rights
       ceilometer_ha_generate:
-        words: "{{ ['compute-ha', 'setup'] + ceilometer_ha_setup_words | reject('in', unusable) | list }}"
+        words: "{{ ['compute-ha', 'setup'] + ceilometer_ha_setup_arguments | reject('in', unusable) | list }}"
         input: "{{ {'clouds': {'admin': login}} | to_json | from_json | to_yaml | b64encode }}"
         writes: [/etc/ceilometer/decider/clouds.yaml, /etc/ceilometer/decider/ceph_login.conf]
       vars:

@@ -6,6 +6,11 @@
       ansible.builtin.include_tasks: prometheus.yml
       when: ceilometer_ha_prometheus_directory | length > 0
 
+    - name: Update the deciders' broker account
+      ansible.builtin.include_tasks: broker.yml
+      when: ceilometer_ha_uninstalls or ceilometer_ha_state == 'present' and ceilometer_ha_deciders | length > 0
+        and not ceilometer_ha_has_own_broker_file | bool
+
     - name: Update the fence devices
       ansible.builtin.include_tasks: devices.yml
       when: ceilometer_ha_makes_devices and ceilometer_ha_deciders | length > 0

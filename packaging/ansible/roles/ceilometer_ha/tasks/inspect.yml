@@ -1,18 +1,21 @@
 ---
+- name: Find the brokers of Nova's cells # noqa: run-once[task]
+  ansible.builtin.set_fact:
+    ceilometer_ha_cells: >-
+      {{ ceilometer_ha_computes | map('extract', hostvars) | list | ceilometer_ha_cells(groups) if ceilometer_ha_makes_broker_account | bool else [] }}
+  run_once: true
+
 # Without ignore_errors, older Ansible releases end the play at an unreachable host. Other errors are raised below.
 - name: Read what is installed
   ceilometer_ha_inspect: &inspect
-    kolla_directory: "{{ node_config_directory | default('/etc/kolla') }}"
     volumes_directory: "{{ container_engine_volumes_path | default(ceilometer_ha_volumes_path) }}"
-    nova_volumes: >-
-      {{ [nova_instance_datadir_volume | default(ceilometer_ha_nova_volume) ~ ':/var/lib/nova']
-         + nova_libvirt_extra_volumes | default(nova_extra_volumes | default(default_extra_volumes | default([]))) }}
+    nova_volumes: "{{ ceilometer_ha_nova_volumes }}"
   register: ceilometer_ha_own
   ignore_unreachable: true
   ignore_errors: true
 
 # Every host needs the controllers' addresses, also if --limit excludes them.
-- name: Read what is installed on the other controllers and database servers # noqa: run-once[task]
+- name: Read what is installed on the other controllers, database servers and brokers # noqa: run-once[task]
   ceilometer_ha_inspect: *inspect
   delegate_to: "{{ item }}"
   run_once: true
@@ -63,7 +66,7 @@
     gather_subset: [min, network]
   when: inventory_hostname in ceilometer_ha_fleet.read
 
-- name: Read the facts of the other controllers and database servers # noqa: run-once[task]
+- name: Read the facts of the other controllers, database servers and brokers # noqa: run-once[task]
   ansible.builtin.setup: *setup
   delegate_to: "{{ item }}"
   delegate_facts: true

@@ -19,6 +19,10 @@
 - name: Configure the host
   ansible.builtin.import_tasks: configure.yml
 
+- name: Make the node's boot safe
+  ansible.builtin.include_tasks: safe_boot.yml
+  when: ceilometer_ha_has_own_agent
+
 - name: Copy the files that the controllers share
   ansible.builtin.include_tasks: share.yml
   when: ceilometer_ha_has_collector or ceilometer_ha_has_decider

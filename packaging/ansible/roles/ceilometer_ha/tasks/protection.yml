@@ -5,6 +5,7 @@
     - name: Wait until the nodes could be recovered
       ceilometer_ha_protection:
         hosts: "{{ ceilometer_ha_node_names }}"
+        has_broker: "{{ ceilometer_ha_has_broker }}"
       register: ceilometer_ha_protection
       ignore_errors: "{{ ceilometer_ha_force | bool }}"
       when: ceilometer_ha_may_act
@@ -34,3 +35,11 @@
     msg: "A host that loses power together with its BMC waits for a person. {{ ceilometer_ha_ceph_advice }}"
   when: ceilometer_ha_ceph_fence == 'auto' and ceilometer_ha_ceph_texts | length > 0 and not ceilometer_ha_has_ceph_login
     and ceilometer_ha_makes_devices
+
+- name: Show how to add the broker account
+  ansible.builtin.debug:
+    msg: >-
+      Without an account on Nova's broker, a fenced host for which a request may be queued waits for a person.
+      {{ 'No host of the broker was reachable, so this run could not check the account.' if ceilometer_ha_brokers
+         else 'Create one as docs/guide/get-protected.md describes, and set ceilometer_ha_nova_transport_urls.' }}
+  when: not ceilometer_ha_has_broker | bool and not ceilometer_ha_has_own_broker_file | bool

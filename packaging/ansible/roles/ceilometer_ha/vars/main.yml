@@ -5,10 +5,10 @@ ceilometer_ha_computes: "{{ groups.computes | default(groups.compute | default([
 # kolla-ansible passes globals.yml and passwords.yml to a foreign playbook, but not its own defaults, which are
 # therefore repeated here.
 ceilometer_ha_is_kolla: "{{ kolla_action is defined }}"
-# kolla-ansible's own defaults do not reach a playbook outside its directory.
-ceilometer_ha_nova_volume: >-
-  {{ 'nova_compute' if ceilometer_ha_is_kolla | bool and enable_nova_libvirt_container | default(true) | bool
-     else '/var/lib/nova' }}
+ceilometer_ha_has_libvirt_container: "{{ ceilometer_ha_is_kolla | bool and enable_nova_libvirt_container | default(true) | bool }}"
+ceilometer_ha_nova_volumes: >-
+  {{ [nova_instance_datadir_volume | default('nova_compute' if ceilometer_ha_has_libvirt_container | bool else '/var/lib/nova') ~ ':/var/lib/nova']
+     + nova_libvirt_extra_volumes | default(nova_extra_volumes | default(default_extra_volumes | default([]))) }}
 ceilometer_ha_volumes_path: >-
   {{ docker_volumes_path | default(docker_runtime_directory | default('/var/lib/docker', true) ~ '/volumes')
      if kolla_container_engine | default('docker') == 'docker' else
@@ -38,7 +38,7 @@ ceilometer_ha_storage_addresses: >-
 
 # The hosts whose addresses others need, but which --limit excludes.
 ceilometer_ha_excluded_hosts: >-
-  {{ (ceilometer_ha_controllers + (groups.mariadb | default([]) if ceilometer_ha_is_kolla else []))
+  {{ (ceilometer_ha_controllers + (groups.mariadb | default([]) if ceilometer_ha_is_kolla else []) + ceilometer_ha_brokers | flatten)
      | unique | reject('in', ansible_play_hosts_all) | list }}
 
 # The hosts that this run changes, and whether those are all hosts.
@@ -78,6 +78,27 @@ ceilometer_ha_galera: >-
       + groups.mariadb | default([]) | select('in', ceilometer_ha_fleet.read) | map('extract', hostvars)
         | selectattr('ceilometer_ha_is_in_default_shard') | map(attribute='ceilometer_ha_address')
         | map('regex_replace', '$', ':' ~ database_port | default(3306)) | list) | unique | list }}
+
+ceilometer_ha_has_own_broker_file: >-
+  {{ 'nova_transport_url' in ceilometer_ha_given_files or ceilometer_ha_options.decider.nova_transport_url_file is defined }}
+ceilometer_ha_makes_broker_account: >-
+  {{ ceilometer_ha_is_kolla and ceilometer_ha_nova_transport_urls | length == 0 and not ceilometer_ha_has_own_broker_file | bool }}
+ceilometer_ha_broker_user: ceilometer_ha
+ceilometer_ha_broker_password: >-
+  {{ lookup('ansible.builtin.password', ceilometer_ha_directory ~ '/broker_password', length=32, chars=['ascii_letters', 'digits']) }}
+# The members of each RabbitMQ cluster. Cells can share one.
+ceilometer_ha_brokers: "{{ ceilometer_ha_cells | map(attribute='members') | unique | list }}"
+ceilometer_ha_missed_brokers: "{{ ceilometer_ha_brokers | reject('in', ceilometer_ha_updated_brokers | default([])) | list }}"
+# Whether this run has given the deciders an account on every cell's broker.
+ceilometer_ha_has_broker: >-
+  {{ not ceilometer_ha_has_own_broker_file | bool
+     and (ceilometer_ha_nova_transport_urls | length > 0 or ceilometer_ha_brokers | length > 0 and ceilometer_ha_missed_brokers | length == 0) }}
+
+# As in packaging/tmpfiles.d.
+ceilometer_ha_packaged_libvirt_directories:
+  - /etc/libvirt/qemu
+  - /var/lib/docker/volumes/nova_libvirt_qemu/_data
+  - /var/lib/containers/storage/volumes/nova_libvirt_qemu/_data
 
 ceilometer_ha_suffix: "{{ '_*.deb' if ansible_facts.os_family == 'Debian' else '-[0-9]*.rpm' }}"
 
@@ -143,9 +164,6 @@ ceilometer_ha_ca: >-
   {{ query('ansible.builtin.file', *([ceilometer_ha_admin.cacert] if ceilometer_ha_admin.cacert | default('') else ceilometer_ha_ca_files))
      | join('%c' % 10) }}
 
-ceilometer_ha_setup_words: >-
-  {{ ceilometer_ha_setup_arguments
-     + ([] if ceilometer_ha_access_rules | bool or '--no-access-rules' in ceilometer_ha_setup_arguments else ['--no-access-rules']) }}
 ceilometer_ha_ceph_words: >-
   {{ ceilometer_ha_setup_arguments[ceilometer_ha_setup_arguments.index('--ceph-conf'):][:2] if '--ceph-conf' in ceilometer_ha_setup_arguments
      else ceilometer_ha_setup_arguments | select('match', '--ceph-conf=') | list }}

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Logs in to Keystone with a password. Returns the catalog's service types, and whether the given CA was needed."""
+"""Logs in to Keystone with a password. Returns whether the given CA was needed."""
 from __future__ import annotations
 
 import base64
@@ -26,7 +26,7 @@ def login_request(auth: dict[str, Any]) -> Request:
     return Request(url, json.dumps({"auth": body}).encode(), {"Content-Type": "application/json"})
 
 
-def service_types(request: Request, ca: str) -> list[str]:
+def log_in(request: Request, ca: str) -> None:
     """Like the decider, this uses no proxy, and a given CA replaces the system's."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # X509_V_FLAG_PARTIAL_CHAIN, which has no name before Python 3.10: the decider also trusts an intermediate CA.
@@ -35,8 +35,7 @@ def service_types(request: Request, ca: str) -> list[str]:
         context.load_verify_locations(cadata=ca.encode("ascii", "ignore").decode())
     else:
         context.load_default_certs()
-    with build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(request, timeout=TIMEOUT_SECONDS) as answer:
-        return [it["type"] for it in json.load(answer)["token"]["catalog"]]
+    build_opener(ProxyHandler({}), HTTPSHandler(context=context)).open(request, timeout=TIMEOUT_SECONDS).close()
 
 
 def main() -> None:
@@ -48,8 +47,9 @@ def main() -> None:
     # kolla-ansible's directory may hold only the CAs of other services, such as LDAP.
     for ca in dict.fromkeys([module.params["ca"], ""]):
         try:
-            module.exit_json(changed=False, types=service_types(request, ca), uses_ca=bool(ca))
-        except (OSError, ValueError, KeyError) as error:
+            log_in(request, ca)
+            module.exit_json(changed=False, uses_ca=bool(ca))
+        except (OSError, ValueError) as error:
             problem = f"the administrator's login at {request.full_url} failed: {error}"
             if not (isinstance(error, URLError) and isinstance(error.reason, ssl.SSLCertVerificationError)):
                 break

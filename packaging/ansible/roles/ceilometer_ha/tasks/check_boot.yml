@@ -1,0 +1,26 @@
+---
+- name: Read what the node does at boot
+  ceilometer_ha_boot:
+    nova_files: >-
+      {{ [node_config_directory | default('/etc/kolla') ~ '/nova-compute/nova.conf'] if ceilometer_ha_is_kolla
+         else ['/etc/nova/nova.conf', '/etc/nova/nova-compute.conf', '/etc/nova/nova-cpu.conf', '/etc/nova/nova.conf.d/*.conf'] }}
+    volumes: >-
+      {{ (['nova_libvirt_qemu:/etc/libvirt/qemu'] if ceilometer_ha_has_libvirt_container | bool else []) + ceilometer_ha_nova_volumes }}
+    volumes_directory: "{{ container_engine_volumes_path | default(ceilometer_ha_volumes_path) }}"
+  register: ceilometer_ha_boot
+
+- name: Check that Nova starts no guest at boot
+  when: ceilometer_ha_boot.resume_file | length > 0
+  vars:
+    problem: >-
+      resume_guests_state_on_host_boot is true in {{ ceilometer_ha_boot.resume_file }}, so this node could start a guest that is being
+      evacuated; set it to false in Nova's configuration
+  block:
+    - name: Refuse a failover while Nova resumes guests
+      ansible.builtin.fail:
+        msg: "{{ problem }}, or stay in observe mode"
+      when: ceilometer_ha_may_act
+
+    - name: Warn that Nova resumes guests
+      ansible.builtin.debug:
+        msg: "{{ problem }} before you leave observe mode"
