@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, pinger,
-               proxy, services, verify, witness)
+from . import (bench, bringup, broker, configure, credentials, faults, init, install, instances, kolla, machines,
+               pinger, proxy, safe_boot, services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab, write
 from .soak import runner as soak_runner
@@ -32,6 +32,9 @@ def parser() -> argparse.ArgumentParser:
     up = add("up", "start the cloud and the product, or continue an interrupted start")
     up.add_argument("--programs", type=Path, default=PROJECT / "target/debug", help="the product's programs")
     up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
+    up.add_argument("--broker", choices=broker.LOGINS, default="account", help="see the command `broker`")
+    up.add_argument("--without", choices=safe_boot.PARTS, action="append", default=[], metavar="PART",
+                    help="\n".join(f"{name}: {text}" for name, text in safe_boot.PARTS.items()))
     up.add_argument("--ovn", action="store_true", help="connect the ports with OVN instead of Neutron's agent")
     up.add_argument("--for-soak", action="store_true",
                     help="give the product the playbook's settings, and start Cinder's backup service")
@@ -80,6 +83,9 @@ def parser() -> argparse.ArgumentParser:
     credential = add("credential", "give the deciders another credential, and the services its policy files")
     credential.add_argument("kind", choices=credentials.KINDS)
     credential.add_argument("further_roles", nargs="*")
+    access = add("broker", "change the deciders' access to Nova's message broker")
+    access.add_argument("state", choices=broker.STATES, metavar="STATE",
+                        help="\n".join(f"{name}: {text}" for name, text in broker.STATES.items()))
     service = add("service", "start, stop or signal a machine's service; one that is killed restarts")
     service.add_argument("action", choices=["start", "stop", "restart", *services.SIGNALS])
     service.add_argument("machine", choices=[RACK, *MACHINES])
@@ -112,6 +118,8 @@ def continue_in_rack(lab: Lab) -> NoReturn:
 def prepare_rack(lab: Lab, options: argparse.Namespace) -> None:
     if not lab.image.exists():
         raise Failed("run scripts/install-test-parts first")
+    if options.kolla and (options.without or options.broker != "account"):
+        raise Failed("--without and --broker do not apply to --kolla, where the playbook sets these up")
     is_new = not machines.pid_of(lab, RACK)
     if is_new:
         shutil.rmtree(lab.run, ignore_errors=True)
@@ -124,6 +132,7 @@ def prepare_rack(lab: Lab, options: argparse.Namespace) -> None:
         if options.shared_directory:
             lab.shared.mkdir(parents=True)
         configure.configure(lab)
+        safe_boot.configure(lab, options.without)
     if not options.kolla:
         configure.install_product(lab, options.programs)
     elif is_new:
@@ -156,6 +165,7 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "up":
             bringup.bring_up(lab, options.barbican, options.kolla)
             if not options.kolla:
+                broker.use_login(lab, options.broker)
                 credentials.use(lab, options.credential, [])
         case "status":
             show_status(lab)
@@ -185,6 +195,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
             bringup.reset_product(lab)
         case "credential":
             credentials.use(lab, options.kind, options.further_roles)
+        case "broker":
+            broker.set_state(lab, options.state)
         case "service" if options.action in services.SIGNALS:
             for name in options.names:
                 services.send_signal(lab, options.machine, name, services.SIGNALS[options.action])

@@ -7,9 +7,12 @@ from .api import Client, Json, url
 from .layout import CONTROL_PLANE, PROJECT, Lab, write
 
 # The roles of the decider's user.
-KINDS = {"restricted": ["admin"], "restricted-0.6": ["admin"], "admin": ["admin"], "evacuator": ["evacuator"]}
-# The kinds that are an application credential with these rules.
-ACCESS_RULES = {"restricted": PROJECT / "packaging/access-rules.json",
+KINDS = {"restricted": ["admin", "service"], "restricted-0.7": ["admin"], "restricted-0.6": ["admin"],
+         "admin": ["admin"], "evacuator": ["evacuator"]}
+# The kinds that are an application credential, and their access rules. `restricted` is what `compute-ha setup` makes;
+# in Keystone's terms, that means only that it cannot create further credentials.
+ACCESS_RULES = {"restricted": None,
+                "restricted-0.7": PROJECT / "tests/fixtures/releases/6c971da4/access-rules.json",
                 "restricted-0.6": PROJECT / "tests/fixtures/releases/dc5a8411/access-rules.json"}
 POLICIES = ["nova", "placement", "cinder", "neutron", "glance"]
 
@@ -30,11 +33,13 @@ def set_roles(client: Client, user: str, names: list[str]) -> None:
         client.request("DELETE" if name in held else "PUT", "identity", f"{path}/{roles[name]}")
 
 
-def restricted_login(user: str, rules: Path) -> Json:
+def restricted_login(user: str, rules: Path | None) -> Json:
     client, path = Client("decider", "ha"), f"/users/{user}/application_credentials"
     for old in client.get("identity", path)["application_credentials"]:
         client.request("DELETE", "identity", f"{path}/{old['id']}")
-    fields = {"name": "compute-ha", "access_rules": json.loads(rules.read_text())}
+    fields: Json = {"name": "compute-ha"}
+    if rules:
+        fields["access_rules"] = json.loads(rules.read_text())
     created = client.request("POST", "identity", path, {"application_credential": fields})["application_credential"]
     return {"application_credential_id": created["id"], "application_credential_secret": created["secret"]}
 

@@ -79,7 +79,7 @@ def qemu_crash(lab: Lab, node: str) -> None:
 
 
 def mount_loss(lab: Lab, node: str) -> None:
-    """the shared instances directory is detached; the guests keep their open files"""
+    """the shared instances directory is detached, which stops nova-compute; the guests keep their open files"""
     if not lab.shared.exists():
         raise Failed("the lab was started without --shared-directory")
     machines.run_on(lab, node, "umount", "--lazy", share.MOUNT_POINT)

@@ -29,6 +29,16 @@ GLOBALS = {
     "glance_backend_ceph": "yes", "ceph_glance_user": CEPH_USER,
     "nova_compute_virt_type": "qemu", "nova_libvirt_cpu_mode": "none"}
 PASSWORDS = {"database_password": "database-root-s3cret", "keystone_admin_password": "admin"}
+# The playbook reaches rabbitmqctl in its container. This directory of the host stands for it, and shows the machine.
+CONTAINER = "/var/lib/rabbitmq-container"
+DOCKER = f"""#!/bin/sh
+if [ "$1 $2 $3 $4" != "exec --interactive rabbitmq rabbitmqctl" ]; then
+    echo "the lab's docker only runs rabbitmqctl" >&2
+    exit 125
+fi
+shift 4
+HOME=/var/lib LC_ALL=C.UTF-8 exec chroot {CONTAINER} /usr/lib/rabbitmq/bin/rabbitmqctl "$@"
+"""
 
 
 def cgroup(lab: Lab) -> str:
@@ -37,6 +47,7 @@ def cgroup(lab: Lab) -> str:
 
 def scripts(lab: Lab) -> dict[str, str]:
     """Each boot gets a cgroup of its own, or the hosts' systemds would manage each other's services."""
+    container = " ".join(f"--bind-ro={path}:{CONTAINER}{path}" for path in ("/dev", "/etc", "/usr", "/var/lib"))
     boot = f"""
         cd {lab.run}/$(hostname)/host
         mount -t overlay -o lowerdir={INSTALLED}/debian,upperdir=upper,workdir=work host root
@@ -45,6 +56,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         mkdir -p $group
         echo $$ >$group/cgroup.procs
         [ ! -d upper{NOVA_VOLUME} ] || volume=--bind=/var/lib/nova:{NOVA_VOLUME}
+        [ ! -d upper{CONTAINER} ] || volume="{container}"
         exec systemd-nspawn --boot --register=no --keep-unit --console=pipe --directory=root --machine=$(hostname) \\
             --resolv-conf=off --capability=CAP_IPC_LOCK,CAP_SYS_NICE --bind=$PWD/kolla:/etc/kolla $volume"""
     return {"host": f"exec unshare --mount sh -ec {shlex.quote(boot)}",
@@ -71,6 +83,11 @@ def configure_host(lab: Lab, host: str) -> None:
     write(upper / "etc/systemd/system/ceilometer-polling-ha.service.d/firmware.conf",
           "[Service]\nExecStartPre=+/usr/bin/install -m 0444 /etc/lab-system-uuid "
           "%t/ceilometer-polling-ha/system_uuid\n")
+    if host == CONTROL_PLANE:
+        write(upper / "usr/local/bin/docker", DOCKER, 0o755)
+        (upper / CONTAINER[1:]).mkdir()
+        for name in "bin", "lib", "lib64":
+            (upper / CONTAINER[1:] / name).symlink_to(f"usr/{name}")
     if host in NODES:
         # Nova's directory is a named volume, which only root may reach.
         (upper / NOVA_VOLUME[1:]).mkdir(parents=True)
@@ -109,7 +126,9 @@ def configure(lab: Lab) -> None:
     members = {"control": CONTROLLERS, "compute": NODES, "network": [], "monitoring": [], "storage": []}
     groups = [f"[{group}]\n" + "".join(f"{it} ansible_host={address(it)}\n" for it in hosts)
               for group, hosts in members.items()]
-    rest = sample[sample.index("[deployment]"):].replace("[mariadb:children]\ncontrol", f"[mariadb]\n{CONTROL_PLANE}")
+    rest = sample[sample.index("[deployment]"):]
+    for group in "mariadb", "rabbitmq":
+        rest = rest.replace(f"[{group}:children]\ncontrol", f"[{group}]\n{CONTROL_PLANE}")
     write(lab.kolla / "multinode", "\n".join([*groups, rest]))
 
 

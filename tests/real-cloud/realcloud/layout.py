@@ -25,6 +25,7 @@ NETWORKS = [*PREFIXES, "tenant"]
 NUMBERS = {RACK: 1, STORAGE: 10, "ctl-1": 11, "ctl-2": 12, "node-1": 21, "node-2": 22, "node-3": 23}
 
 SERVICE_UID = 64100
+DECIDER_GID = 64102
 TIMEOUT_SECONDS = 600
 
 

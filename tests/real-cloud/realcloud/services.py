@@ -3,7 +3,7 @@ import shlex
 
 from . import kolla, machines
 from .api import CATALOG
-from .layout import CONTROL_PLANE, NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, address, wait_for, write
+from .layout import CONTROL_PLANE, DECIDER_GID, NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, address, wait_for, write
 
 UNPRIVILEGED = f"setpriv --reuid={SERVICE_UID} --regid={SERVICE_UID} --clear-groups"
 SIGNALS = {"kill": "KILL", "pause": "STOP", "resume": "CONT"}
@@ -98,7 +98,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         "agent": "export RUNTIME_DIRECTORY=/run/ceilometer-polling-ha\n"
                  f"exec nice -n -10 {UNPRIVILEGED} ceilometer-polling-ha",
         "collector": f"exec {UNPRIVILEGED} ceilometer-collector-ha",
-        "decider": "exec compute-ha decide"}
+        "decider": f"exec setpriv --regid={DECIDER_GID} --clear-groups compute-ha decide"}
 
 
 def network_agent(lab: Lab) -> str:

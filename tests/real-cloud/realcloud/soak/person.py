@@ -3,7 +3,7 @@ import re
 import shlex
 import time
 
-from .. import machines, product, services
+from .. import broker, machines, product, services
 from ..api import Client, Json
 from ..layout import CONTROL_PLANE, Failed, Lab
 from . import damage, owners, runbook
@@ -12,11 +12,10 @@ from .watch import read_crash_notices
 
 # The decider retries every two minutes, so an earlier command would hide that it needs none.
 PATIENCE_SECONDS = 150
-# No retry ends these needs. The second may only have to wait for nova-compute to start.
-PATIENCE_BY_NEED = {"queued_request": 30, "recovery_stalled": 60}
+# No retry ends this need, but it may only have to wait for nova-compute to start.
+PATIENCE_BY_NEED = {"recovery_stalled": 60}
 RESTART = "restart nova-compute"
 COMMAND = re.compile(r"`((?:compute-ha (?:approve|confirm-off|recover)|rabbitmqctl) [^`]*)`")
-RABBITMQCTL = "/usr/lib/rabbitmq/bin/rabbitmqctl"
 LEFTOVER_DOMAIN = re.compile(r"(?P<host>\S+) has a \S+ domain of it;[^`]*`virsh destroy (?P<domain>[^\s;]+)")
 HARD_REBOOT = re.compile(r"`(openstack server reboot --hard \S+)`")
 DISCONNECTED_VOLUME = re.compile(r"its volume (?P<volume>\S+) is not attached to [^`]*`nova-manage volume_attachment")
@@ -80,7 +79,7 @@ def execute(lab: Lab, host: str, command: str) -> str:
             owners.perform(Client("service", "service"), "hard-reboot", server, None)
             return "accepted"
         case ["rabbitmqctl", *arguments]:
-            words = [RABBITMQCTL, *arguments]
+            return broker.rabbitmqctl(lab, *arguments)
         case ["compute-ha", "confirm-off", *_]:
             machines.power_off(lab, host)
     return machines.run_on(lab, CONTROL_PLANE, *words)
@@ -142,7 +141,7 @@ def has_met_the_blocklist(server: Json, actions: list[Json]) -> bool:
 
 
 def repeat_deletes(stage: Stage) -> None:
-    """A returning host takes its queue while it may still be blocklisted. The manual lists that as a limit."""
+    """A returning host completes its deletes while it may still be blocklisted. The manual lists that as a limit."""
     client = Client()
     for server in client.servers():
         command = f"openstack server delete {server['name']}"
