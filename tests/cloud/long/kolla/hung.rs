@@ -5,8 +5,8 @@ use std::time::Duration;
 use ha_support::clock;
 
 use super::quick_start::protected_cloud;
-use super::{assert_contains, command, host_of, query, wait_for_incident};
-use crate::lab::{Lab, wait_within};
+use super::{assert_contains, command, host_of, query, wait_for_incident, wait_without_a_person};
+use crate::lab::wait_within;
 
 const OBSERVED_FOR: Duration = Duration::from_secs(15 * 60);
 
@@ -40,24 +40,13 @@ fn a_hung_node_is_fenced_only_if_its_guest_hangs_too() {
     wait_for_incident(&lab, "node-1", "cancelled");
 
     lab.run(&["fault", "hang", "node-1"]);
-    wait_without_a_person(&lab, "evacuated");
+    wait_without_a_person(&lab, 2, "evacuated");
     lab.verify(&["web"]);
     println!(
         "web did not write for {:.0} s",
         lab.pause_at_migration(&web)
     );
-    wait_without_a_person(&lab, "recovered");
+    wait_without_a_person(&lab, 2, "recovered");
     lab.verify(&["web"]);
     print!("{}", command(&lab, "incidents 2"));
-}
-
-#[track_caller]
-fn wait_without_a_person(lab: &Lab, state: &str) {
-    wait_within(2 * OBSERVED_FOR, state, || {
-        let report = query(lab, "incidents 2");
-        assert_ne!(report["incident"]["state"], "needs_operator", "{report:#}");
-        (report["incident"]["state"] == state)
-            .then_some(())
-            .ok_or(format!("{report:#}"))
-    });
 }

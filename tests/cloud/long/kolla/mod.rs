@@ -6,10 +6,11 @@ mod routine;
 
 use std::fs;
 use std::process::Output;
+use std::time::Duration;
 
 use serde_json::Value as Json;
 
-use crate::lab::{Lab, items, wait_for};
+use crate::lab::{Lab, items, wait_for, wait_within};
 
 const PLAYBOOK: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -21,15 +22,11 @@ const HOSTS: [&str; 5] = ["ctl-1", "ctl-2", "node-1", "node-2", "node-3"];
 const BMCS: &str = "address,username,password,cipher\n\
     203.0.113.23,fencer,fencer,3\n203.0.113.21,fencer,fencer,3\n203.0.113.22,fencer,fencer,3\n";
 
-/// What a run prints if Cinder keeps kolla-ansible's `service_type`.
-const REMEDIES: [&str; 3] = [
-    "Cinder",
-    "service_type = block-storage",
-    "ceilometer_ha_access_rules: false",
-];
-
 /// Both controllers, on the management and the storage network.
 const COLLECTORS: &str = "collectors = 192.0.2.11, 192.0.2.12, 198.51.100.11, 198.51.100.12\n";
+
+/// Timeout for a state that follows the playbook's own waits, such as a host's return.
+const UNATTENDED_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
@@ -82,12 +79,6 @@ fn assert_contains(text: &str, words: &[&str]) {
 fn set_globals(lab: &Lab, variables: &Json) {
     fs::create_dir_all(lab.kolla("globals.d")).unwrap();
     fs::write(lab.kolla("globals.d/ha.json"), variables.to_string()).unwrap();
-}
-
-fn correct_cinder(lab: &Lab) {
-    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
-    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
-    lab.run(&["reconfigure"]);
 }
 
 fn host_of(lab: &Lab, instance: &str) -> String {
@@ -145,6 +136,18 @@ fn wait_for_incident(lab: &Lab, host: &str, state: &str) -> Json {
         let found = latest.filter(|it| it["state"] == state).cloned();
         found.ok_or(format!("{report:#}"))
     })
+}
+
+/// Waits until this incident is in this state, and checks that it never asks for a person meanwhile.
+#[track_caller]
+fn wait_without_a_person(lab: &Lab, id: u64, state: &str) {
+    wait_within(UNATTENDED_LIMIT, state, || {
+        let report = query(lab, &format!("incidents {id}"));
+        assert_ne!(report["incident"]["state"], "needs_operator", "{report:#}");
+        (report["incident"]["state"] == state)
+            .then_some(())
+            .ok_or(format!("{report:#}"))
+    });
 }
 
 /// Returns an evacuated host to service.

@@ -3,6 +3,13 @@
 use serde_json::json;
 
 use super::*;
+use crate::long::drain::wait_for_copy;
+
+const PYTHON: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/target/openstack/venv/bin/python"
+);
+const RABBITMQCTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
 
 /// Returns a cloud with a list of BMCs, and the ID of its instance on node-1.
 fn prepare() -> (Lab, String) {
@@ -23,7 +30,6 @@ fn create_ceph_key(lab: &Lab) {
 /// Returns a cloud after the quick start.
 pub(super) fn protected_cloud() -> (Lab, String) {
     let (lab, web) = prepare();
-    correct_cinder(&lab);
     create_ceph_key(&lab);
     // Every server of some vendors has this address on the link to its BMC.
     for node in ["node-1", "node-2", "node-3"] {
@@ -65,6 +71,26 @@ fn a_pulled_power_cord_needs_no_operator_after_one_playbook_run() {
 }
 
 #[test]
+fn a_host_that_dies_during_a_live_migration_needs_no_command() {
+    let (lab, _) = protected_cloud();
+    let [moving] = lab.boot(["moving:node-1:port,boot-volume"]);
+    wait_until_all_are_protected(&lab, 2);
+    lab.run(&["on", "node-1", "virsh", "migrate-setspeed", &moving, "1"]);
+    lab.act(
+        &moving,
+        &json!({"os-migrateLive": {"host": null, "block_migration": "auto"}}),
+    );
+    wait_for_copy(&lab, &moving);
+    // Not a loss of power: the decider returns only a host that it has switched off itself.
+    lab.run(&["fault", "freeze", "node-1"]);
+    wait_without_a_person(&lab, 1, "recovered");
+    assert_ne!(host_of(&lab, &moving), "node-1");
+    lab.verify(&["web", "moving"]);
+    wait_until_all_are_protected(&lab, 2);
+    print!("{}", command(&lab, "incidents 1"));
+}
+
+#[test]
 fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     let (lab, web) = prepare();
     assert_refused(
@@ -72,9 +98,6 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
         "-e enable_masakari=yes -e migration_interface=eth7",
         &["Masakari is enabled", "have no address: eth7"],
     );
-    assert_refused(&lab, "", &REMEDIES);
-
-    correct_cinder(&lab);
     assert_refused(
         &lab,
         "-e ceilometer_ha_ceph_fence=true",
@@ -83,17 +106,20 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     create_ceph_key(&lab);
     assert_contains(&deploy(&lab, ""), &["1 protected"]);
     assert_installation_is_clean(&lab);
+    wait_until_all_are_protected(&lab, 1);
+    assert_broker_account_only_deletes_queues(&lab);
+
+    // As `kolla-ansible rabbitmq-reset-state` does.
+    lab.run(&["on", "ctl-1", RABBITMQCTL, "delete_user", "ceilometer_ha"]);
+    deploy(&lab, "--limit node-3");
+    assert_broker_account_only_deletes_queues(&lab);
 
     println!("{}", command(&lab, "drain node-1 --reason test"));
     lab.verify(&["web"]);
     command(&lab, "drain node-1 --end");
     let failed = host_of(&lab, &web);
     assert_ne!(failed, "node-1");
-    wait_for("the host to be protected", || {
-        let report = query(&lab, "coverage");
-        let is_protected = report["summary"]["instances"]["protected"] == 1;
-        is_protected.then_some(()).ok_or(format!("{report:#}"))
-    });
+    wait_until_all_are_protected(&lab, 1);
     lab.run(&["fault", "power-loss", &failed]);
     wait_for_incident(&lab, &failed, "evacuated");
     lab.verify(&["web"]);
@@ -133,17 +159,53 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     let cut = host_of(&lab, &web);
     lab.run(&["fault", "storage-cut", &cut]);
     approve_failover(&lab, &cut, "failed_storage");
-    assert_setup_notices_a_rejection(&lab);
 }
 
-/// If the playbook cannot read Cinder's configuration, `setup` itself finds that the credential is rejected.
-fn assert_setup_notices_a_rejection(lab: &Lab) {
-    fs::remove_file(lab.kolla("config/cinder.conf")).unwrap();
-    lab.run(&["reconfigure"]);
-    let arguments = "--limit ctl-1 -e node_config_directory=/nonexistent";
-    let printed = play(lab, PLAYBOOK, arguments).unwrap_err();
-    assert_contains(&printed, &REMEDIES);
-    assert_contains(&printed, &["401 Unauthorized"]);
+/// Waits until the cloud has this many instances, all protected, and the broker is verified for every node.
+#[track_caller]
+fn wait_until_all_are_protected(lab: &Lab, count: usize) {
+    wait_for("every instance to be protected", || {
+        let report = query(lab, "coverage");
+        let instances = items(&report["hosts"]).flat_map(|host| items(&host["instances"]));
+        let protections: Vec<_> = instances.map(|instance| &instance["protection"]).collect();
+        let are_protected = protections == vec![&json!("protected"); count];
+        let is_verified = !report.to_string().contains("broker_unverified");
+        if are_protected && is_verified && report["warning"].is_null() {
+            Ok(())
+        } else {
+            Err(format!("{report:#}"))
+        }
+    });
+}
+
+fn assert_broker_account_only_deletes_queues(lab: &Lab) {
+    let password = lab.kolla("config/ceilometer-ha/broker_password");
+    let script = include_str!("try_broker.py");
+    let allowed = lab.run(&[
+        "on",
+        "ctl-2",
+        PYTHON,
+        "-c",
+        script,
+        password.to_str().unwrap(),
+    ]);
+    assert_eq!(
+        serde_json::from_str::<Json>(&allowed).unwrap(),
+        json!([
+            "find a host's queue",
+            "delete a host's queue",
+            "delete its second queue"
+        ])
+    );
+    let users = lab.run(&["on", "ctl-1", RABBITMQCTL, "list_users"]);
+    assert_contains(&users, &["ceilometer_ha\t[]"]);
+    for controller in ["ctl-1", "ctl-2"] {
+        let stat = "stat --format='%U:%G %a' /etc/ceilometer/decider/nova_transport_url";
+        assert_eq!(
+            lab.run(&["ssh", controller, stat]),
+            "root:compute-ha-decider 640\n"
+        );
+    }
 }
 
 fn assert_installation_is_clean(lab: &Lab) {

@@ -60,6 +60,13 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     uninstall(&lab);
 }
 
+/// Up to 0.7, the credential has access rules, which Cinder rejects with kolla-ansible's `service_type`.
+fn correct_cinder(lab: &Lab) {
+    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
+    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
+    lab.run(&["reconfigure"]);
+}
+
 fn list_bmcs(lab: &Lab, text: &str) {
     fs::write(lab.kolla("config/ceilometer-ha/bmcs.csv"), text).unwrap();
 }
@@ -88,23 +95,20 @@ fn install_latest_release(lab: &Lab) {
 }
 
 fn upgrade(lab: &Lab) {
-    set_globals(lab, &json!({}));
     let credential = installed(lab, "ctl-2", "decider/clouds.yaml");
-    assert_contains(&play(lab, PLAYBOOK, "").unwrap_err(), &REMEDIES);
-    assert!(
-        installed(lab, "ctl-2", "decider/clouds.yaml") == credential,
-        "the credential was replaced unasked"
-    );
-
     // The probation only shortens the test.
     let options = json!({"decider": {"recovery_probation": 5}});
-    set_globals(
-        lab,
-        &json!({"ceilometer_ha_access_rules": false, "ceilometer_ha_options": options}),
-    );
+    set_globals(lab, &json!({"ceilometer_ha_options": options}));
     assert_contains(
         &deploy(lab, ""),
-        &["Skipped as unreachable: ctl-1, node-2."],
+        &[
+            "Skipped as unreachable: ctl-1, node-2.",
+            "No host of the broker was reachable",
+        ],
+    );
+    assert!(
+        installed(lab, "ctl-2", "decider/clouds.yaml") != credential,
+        "the credential with access rules was kept"
     );
     for host in ["ctl-2", "node-1"] {
         let version = lab.run(&["ssh", host, "ceilometer-polling-ha --version"]);
@@ -168,6 +172,10 @@ fn change_mode(lab: &Lab) {
             &["mode = approve", COLLECTORS],
         );
         assert!(shared(host) == current, "{host} has outdated files");
+        assert_contains(
+            &installed(lab, host, "decider/nova_transport_url"),
+            &["@192.0.2.11:5672/"],
+        );
     }
 }
 
@@ -188,6 +196,7 @@ fn uninstall(lab: &Lab) {
         &[
             "openstack user delete compute-ha",
             "DROP USER ceilometer_ha_reader",
+            "rabbitmqctl delete_user ceilometer_ha",
             "Skipped as unreachable: ctl-1, node-2, node-3.",
         ],
     );
