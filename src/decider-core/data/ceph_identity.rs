@@ -3,6 +3,9 @@
 //! A cluster is identified by its *fsid*, the unique ID that Ceph gives it. Nothing else is reliable: pool names repeat
 //! across clusters, and a guest's XML keeps the monitor addresses that the cluster had when the guest started. The
 //! addresses are therefore compared only if an fsid is missing, as with an older agent.
+//!
+//! An agent takes the fsid from a client's configuration file, where Ceph does not verify it. So an fsid proves nothing
+//! if the cluster has none of the monitors that are configured with it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -29,6 +32,8 @@ pub(crate) struct DiskCluster<'a> {
     pub(crate) fsid: Option<&'a str>,
     /// Some monitors from the guest's XML, separated by commas.
     pub(crate) monitors: &'a str,
+    /// Some `IP:PORT` that the host's files give together with the fsid, separated by commas.
+    configured_monitors: Option<&'a str>,
 }
 
 impl CephIdentity<'_> {
@@ -37,10 +42,26 @@ impl CephIdentity<'_> {
         if let Some(own) = self.fsid
             && let Some(other) = disks.fsid
         {
-            return own == other;
+            if own != other {
+                return false;
+            }
+            let configured = disks.configured_monitors;
+            if configured.is_none_or(|monitors| self.has_configured_monitor(monitors)) {
+                return true;
+            }
         }
         let mut monitors = disks.monitors.split(',');
         monitors.any(|monitor| self.has_monitor(monitor))
+    }
+
+    /// Whether the cluster has one of these monitors. Either standard port will do, since a file need not name one.
+    fn has_configured_monitor(self, monitors: &str) -> bool {
+        let mut addresses = monitors.split(',').flat_map(str::parse::<SocketAddr>);
+        addresses.any(|address| {
+            let has_standard_port = MONITOR_PORTS.contains(&address.port());
+            self.monitors.contains(&address)
+                || (has_standard_port && self.has_monitor_at(address.ip()))
+        })
     }
 
     /// Whether `monitor`, an IP address with or without a port, is one of the cluster's monitors. A host name never is.
@@ -48,9 +69,10 @@ impl CephIdentity<'_> {
         if let Ok(address) = monitor.parse::<SocketAddr>() {
             return self.monitors.contains(&address);
         }
-        let Ok(ip) = monitor.parse::<IpAddr>() else {
-            return false;
-        };
+        monitor.parse().is_ok_and(|ip| self.has_monitor_at(ip))
+    }
+
+    fn has_monitor_at(self, ip: IpAddr) -> bool {
         MONITOR_PORTS
             .iter()
             .any(|port| self.monitors.contains(&SocketAddr::new(ip, *port)))
@@ -93,13 +115,16 @@ impl Guest {
 
     /// The clusters of the guest's RBD disks.
     pub(crate) fn ceph_clusters(&self) -> impl Iterator<Item = DiskCluster<'_>> {
-        // `rbd_monitors` has one entry per cluster. `rbd_fsids` has the same order, but may be empty.
+        // `rbd_monitors` has one entry per cluster. `rbd_fsids` has the same order, but may be empty. Its entries
+        // are `FSID` or `FSID@CONFIGURED_MONITORS`.
         let monitor_lists = self.rbd_monitors.iter().enumerate();
         monitor_lists.map(|(index, monitors)| {
-            let fsid = self.rbd_fsids.get(index).map(String::as_str);
+            let entry = self.rbd_fsids.get(index).map_or(UNKNOWN, String::as_str);
+            let mut parts = entry.split('@');
             DiskCluster {
-                fsid: fsid.filter(|fsid| *fsid != UNKNOWN),
+                fsid: parts.next().filter(|fsid| *fsid != UNKNOWN),
                 monitors,
+                configured_monitors: parts.next().filter(|monitors| *monitors != UNKNOWN),
             }
         })
     }
@@ -130,6 +155,35 @@ impl HostRecord {
         CephIdentity {
             fsid: self.ceph_fsid.as_deref(),
             monitors: &self.ceph_monitors,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_fsid_counts_only_with_a_monitor_that_the_cluster_has() {
+        let monitors = BTreeSet::from(["10.0.0.1:6789".parse().unwrap()]);
+        let cluster = CephIdentity {
+            fsid: Some("ours"),
+            monitors: &monitors,
+        };
+        for (of_disk, fsid, expected) in [
+            ("10.0.1.1:6789", "ours@10.0.1.1:6789", false),
+            ("10.0.1.1:6789", "ours@10.0.0.1:7000", false),
+            ("10.0.1.1:6789", "ours@10.0.1.1:6789,10.0.0.1:3300", true),
+            ("10.0.1.1:6789", "ours@unknown", true),
+            ("10.0.0.1:6789", "ours@10.0.1.1:6789", true),
+            ("10.0.0.1:6789", "other@10.0.0.1:6789", false),
+        ] {
+            let guest = Guest {
+                rbd_monitors: vec![of_disk.to_owned()],
+                rbd_fsids: vec![fsid.to_owned()],
+                ..Guest::default()
+            };
+            assert_eq!(guest.uses_ceph(cluster), expected, "{of_disk} {fsid}");
         }
     }
 }

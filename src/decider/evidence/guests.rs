@@ -100,6 +100,8 @@ struct Metadata {
     #[serde(deserialize_with = "or_default")]
     rbd_fsids: Vec<String>,
     #[serde(deserialize_with = "or_default")]
+    rbd_configured_monitors: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
     autostart: bool,
     #[serde(deserialize_with = "or_default")]
     nova_storage: Option<Vec<String>>,
@@ -281,7 +283,7 @@ impl FromRow for GuestRow {
             ran_until: None,
             disks: metadata.disks,
             rbd_monitors: metadata.rbd_monitors,
-            rbd_fsids: metadata.rbd_fsids,
+            rbd_fsids: with_monitors(metadata.rbd_fsids, &metadata.rbd_configured_monitors),
             starts_on_boot: metadata.autostart,
             nova_storage: metadata.nova_storage,
             devices: GuestDevices {
@@ -293,6 +295,14 @@ impl FromRow for GuestRow {
             },
         }))
     }
+}
+
+/// Turns each fsid into `FSID@MONITORS`, if the agent has reported the monitors that are configured with it.
+fn with_monitors(mut fsids: Vec<String>, configured_monitors: &[String]) -> Vec<String> {
+    for (fsid, monitors) in fsids.iter_mut().zip(configured_monitors) {
+        *fsid = format!("{fsid}@{monitors}");
+    }
+    fsids
 }
 
 /// Converts the value of an `instance.state` reading to a guest's state. An I/O error overrides every state but a stop.

@@ -4,6 +4,10 @@
 //! therefore noted while a configuration file still lists them, and remembered for as long as the guest is on this host.
 //! An address alone is never remembered, since another cluster may get it later.
 //!
+//! Ceph ignores the fsid in a client's file, so a file that was copied for a second cluster works with the fsid of the
+//! first. An fsid on which the files disagree is therefore not reported, and any other only together with monitors
+//! from its files, which the decider compares with the cluster's.
+//!
 //! An fsid is the unique ID of a Ceph cluster. A *monitor list* holds the monitor addresses of one disk, such as
 //! `10.0.0.1:6789,10.0.0.2:6789`. An instance's `rbd_monitors` metadata has one entry for each distinct monitor list.
 
@@ -11,7 +15,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ha_config::{ContainerMount, services_of};
-use ha_model::storage_probe::{ProbeKind, other_port, server};
+use ha_model::storage_probe::{ProbeKind, address, other_port, server};
 
 use super::ceph_cluster::{CephClient, CephCluster};
 use super::config_files::conf_files;
@@ -21,6 +25,11 @@ use crate::pollsters::storage_memory::SharedMemory;
 /// Maximum number of monitor lists for which an instance's fsids are reported, so that its state reading fits into a
 /// small datagram. With more, the decider compares the monitors.
 const MONITOR_LISTS_MAX: usize = 4;
+/// Maximum number of configured monitors that are reported with an fsid, for the same reason. The second allows for an
+/// outdated entry in the file.
+const CONFIGURED_MONITORS_MAX: usize = 2;
+
+const UNKNOWN: &str = "unknown";
 
 /// The clusters that Nova's and Cinder's files describe now, and those that guests were seen on earlier.
 pub(crate) struct KnownClusters {
@@ -70,8 +79,38 @@ impl KnownClusters {
         }
         fsids
             .into_iter()
-            .map(|fsid| fsid.unwrap_or_else(|| "unknown".to_owned()))
+            .map(|fsid| fsid.unwrap_or_else(|| UNKNOWN.to_owned()))
             .collect()
+    }
+
+    /// Returns for each fsid some IP addresses and ports that its files give as monitors, or `unknown`. Those that the
+    /// disk's monitor list lacks come first, since the decider has that list too.
+    pub(in crate::pollsters::libvirt) fn configured_monitors(
+        &self,
+        fsids: &[String],
+        monitor_lists: &[String],
+    ) -> Vec<String> {
+        let mut lists = Vec::new();
+        for (fsid, monitor_list) in fsids.iter().zip(monitor_lists) {
+            let of_disk = services_of(ProbeKind::Ceph, monitor_list);
+            let distinct: BTreeSet<&String> = self
+                .clusters_with(fsid)
+                .flat_map(CephCluster::numeric_monitors)
+                .collect();
+            let mut monitors: Vec<&String> = distinct.into_iter().collect();
+            monitors.sort_by_key(|monitor| of_disk.iter().any(|own| is_same_monitor(own, monitor)));
+            let addresses: Vec<&str> = monitors
+                .iter()
+                .take(CONFIGURED_MONITORS_MAX)
+                .map(|monitor| monitor.trim_start_matches(ProbeKind::Ceph.prefix()))
+                .collect();
+            if addresses.is_empty() {
+                lists.push(UNKNOWN.to_owned());
+            } else {
+                lists.push(addresses.join(","));
+            }
+        }
+        lists
     }
 
     /// Returns the currently configured monitors, as `HOST:PORT`, of the cluster that holds a disk of instance `uuid`.
@@ -79,9 +118,8 @@ impl KnownClusters {
     pub(super) fn current_monitors(&self, uuid: &str, monitor_list: &str) -> Option<Vec<String>> {
         let fsid = self.find_and_remember_fsid(uuid, monitor_list)?;
         let cluster = self
-            .configured_clusters
-            .iter()
-            .find(|cluster| cluster.fsid.as_ref() == Some(&fsid) && !cluster.monitors.is_empty())?;
+            .clusters_with(&fsid)
+            .find(|cluster| !cluster.monitors.is_empty())?;
         // The cluster's monitors have the form `ceph://HOST:PORT`.
         let scheme = ProbeKind::Ceph.prefix();
         let addresses = cluster
@@ -96,9 +134,13 @@ impl KnownClusters {
         // Prefer the remembered fsid. A disk never moves to another cluster, but another cluster may take over the
         // addresses of the disk's old monitors.
         if let Some(fsid) = self.memory.ceph_fsid(uuid, monitor_list) {
-            return Some(fsid);
+            // It stays in memory, because files also disagree for a moment while monitors are being replaced.
+            return (!self.is_disputed(&fsid)).then_some(fsid);
         }
         let fsid = self.configured_fsid(monitor_list)?;
+        if self.is_disputed(fsid) {
+            return None;
+        }
         self.memory.remember_ceph_fsid(uuid, monitor_list, fsid);
         Some(fsid.clone())
     }
@@ -118,9 +160,36 @@ impl KnownClusters {
         }
         fsids.first().copied()
     }
+
+    /// Whether two files give this fsid for monitors that have nothing in common.
+    fn is_disputed(&self, fsid: &str) -> bool {
+        self.clusters_with(fsid).any(|first| {
+            self.clusters_with(fsid)
+                .any(|second| first.is_disjoint_from(second))
+        })
+    }
+
+    fn clusters_with(&self, fsid: &str) -> impl Iterator<Item = &CephCluster> {
+        self.configured_clusters
+            .iter()
+            .filter(move |cluster| cluster.fsid.as_deref() == Some(fsid))
+    }
 }
 
 impl CephCluster {
+    /// The monitors that are given by IP address. A host name may stand for any monitor, so it proves no difference.
+    fn numeric_monitors(&self) -> impl Iterator<Item = &String> {
+        self.monitors
+            .iter()
+            .filter(|monitor| address(monitor).is_some())
+    }
+
+    fn is_disjoint_from(&self, other: &CephCluster) -> bool {
+        let are_comparable =
+            self.numeric_monitors().next().is_some() && other.numeric_monitors().next().is_some();
+        are_comparable && !self.monitors.iter().any(|own| other.has_monitor(own))
+    }
+
     /// Whether the cluster's configuration has more than half of `monitors`. One match among several is not enough,
     /// because it could be an outdated line in the file.
     fn has_majority_of(&self, monitors: &[String]) -> bool {
@@ -180,6 +249,38 @@ mod tests {
             let fsid = clusters(files, &SharedMemory::default()).find_and_remember_fsid("web", OLD);
             assert_eq!(fsid.as_deref(), expected, "{files:?}");
         }
+    }
+
+    #[test]
+    fn an_fsid_that_two_files_give_for_disjoint_monitors_is_not_believed() {
+        let memory = SharedMemory::default();
+        let lists = [OLD.to_owned()];
+        let copied = clusters(&[("ours", "10.0.1.1"), ("ours", OLD)], &memory);
+        assert_eq!(copied.fsids("web", &lists), [""; 0]);
+        assert_eq!(memory.ceph_fsid("web", OLD), None);
+
+        // A name may stand for any address.
+        let by_name = clusters(&[("ours", "mon.test"), ("ours", OLD)], &memory);
+        assert_eq!(by_name.fsids("web", &lists), ["ours"]);
+        assert_eq!(copied.fsids("web", &lists), [""; 0]);
+
+        // The files also disagree while the monitors are being replaced, so the memory must outlast that.
+        let replaced = clusters(&[("ours", "10.0.1.1"), ("ours", "10.0.1.1")], &memory);
+        assert_eq!(replaced.fsids("web", &lists), ["ours"]);
+    }
+
+    #[test]
+    fn an_fsid_comes_with_the_configured_monitors_that_say_most() {
+        let monitors = |mon_host| {
+            let known = clusters(&[("ours", mon_host)], &SharedMemory::default());
+            known.configured_monitors(&["ours".to_owned()], &[OLD.to_owned()])
+        };
+        assert_eq!(monitors(OLD), ["10.0.0.1:6789,10.0.0.2:6789"]);
+        assert_eq!(
+            monitors("10.0.0.1 10.0.0.2 10.0.0.4"),
+            ["10.0.0.4:3300,10.0.0.1:3300"]
+        );
+        assert_eq!(monitors("mon.test"), ["unknown"]);
     }
 
     #[test]

@@ -429,8 +429,9 @@ async fn a_shared_directory_is_unavailable_while_a_live_agent_cannot_confirm_it(
 async fn guest_query_includes_reports_of_the_same_instances_from_other_hosts(scratch: Scratch) {
     use GuestState::{IoError, Paused, Running, Stopped};
     let mut fleet = Fleet::new(scratch, "").await;
+    let on_ceph = json!({"disks": ["rbd:vms"], "rbd_fsids": ["ours"], "rbd_configured_monitors": ["10.0.0.1:3300"]});
     let reports = [
-        ("source", "a", 1.0, json!({"disks": ["rbd:vms"]})),
+        ("source", "a", 1.0, on_ceph),
         ("source", "b", 3.0, json!({"reason": "ioerror"})),
         ("source", "c", 1.0, json!({"event": "io_error"})),
         ("source", "d", 5.0, json!({})),
@@ -467,6 +468,7 @@ async fn guest_query_includes_reports_of_the_same_instances_from_other_hosts(scr
     ];
     assert_eq!(Vec::from_iter(found), expected);
     assert_eq!(guests[0].disks, Some(vec!["rbd:vms".to_owned()]));
+    assert_eq!(guests[0].rbd_fsids, ["ours@10.0.0.1:3300"]);
     assert_eq!((guests[1].disks.as_ref(), guests[1].since), (None, at(1)));
 }
 
