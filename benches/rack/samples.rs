@@ -57,9 +57,10 @@ pub(crate) fn guest_list(cloud: &Cloud, host: usize, now: UtcTime) -> Vec<Sample
     let mut samples: Vec<Sample> = guests.map(|guest| running(guest, host, now)).collect();
     let count = i64::try_from(samples.len()).unwrap();
     let mut round = Sample::of_host(meters::INSTANCE_ROUND, count, &host.name, now);
-    round
-        .metadata
-        .insert("nova_storage".to_owned(), list([NOVA_POOL]));
+    round.metadata.extend(metadata([
+        ("nova_storage", list([NOVA_POOL])),
+        ("prevents_autostart", Value::Bool(true)),
+    ]));
     samples.push(round);
     samples
 }

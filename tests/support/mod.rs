@@ -33,6 +33,7 @@ pub mod publishing;
 pub mod rabbitmq;
 pub mod relay;
 pub mod releases;
+pub mod safeguards;
 pub mod storage_servers;
 pub mod store;
 

@@ -19,6 +19,7 @@ use tempfile::TempDir;
 
 use super::loopback::SECRET;
 use super::process::Process;
+use super::safeguards::SafeguardFiles;
 use super::store::block;
 use super::{program, query, run, run_unchecked, status, wait_until};
 
@@ -129,10 +130,13 @@ impl NamespaceFleet {
         command.args(["netns", "exec", &self.namespace(machine)]);
         let identity = self.path(&format!("{machine}-identity"));
         if identity.exists() {
-            // The bind mount affects only this daemon, because `ip netns exec` creates a private mount namespace.
-            let line = "mount --bind \"$RUNTIME_DIRECTORY/boot_id\" /proc/sys/kernel/random/boot_id; exec \"$@\"";
+            // The bind mounts affect only this daemon, because `ip netns exec` creates a private mount namespace.
+            let line = format!(
+                "mount --bind \"$RUNTIME_DIRECTORY/boot_id\" /proc/sys/kernel/random/boot_id; {}; exec \"$@\"",
+                self.safeguards(machine).mount_commands()
+            );
             command.env("RUNTIME_DIRECTORY", identity);
-            command.args(["sh", "-ec", line, "sh"]);
+            command.args(["sh", "-ec", &line, "sh"]);
         }
         command.arg(program(daemon));
         command.arg("--config-file").arg(self.config(machine));
@@ -153,6 +157,12 @@ impl NamespaceFleet {
         fs::write(identity.join("boot_id"), boot_id).unwrap();
         let nova = "[libvirt]\nimages_type = rbd\nimages_rbd_pool = vms\n";
         fs::write(identity.join("nova.conf"), nova).unwrap();
+        self.safeguards(machine).prevent_autostart();
+    }
+
+    /// The safeguards that a machine's agent sees after [`Self::boot`].
+    pub fn safeguards(&self, machine: &str) -> SafeguardFiles {
+        SafeguardFiles::in_folder(self.path(&format!("{machine}-safeguards")))
     }
 
     /// Replaces a machine's libvirt domains. The test driver reads its file only when a client connects, so a running

@@ -1,13 +1,13 @@
 //! Checks that the agent's user can connect to libvirt and list instances, if the pipeline needs libvirt.
 //!
-//! The check also inspects the instances' disks to find shared storage that has no probe.
+//! The check also inspects the instances' disks to find shared storage that has no probe, and the node's safeguards.
 
 use ha_doctor::runner::Findings;
 use ha_doctor::{Code, Diagnosis};
 use ha_model::FailReason;
 use ha_support::text::counted;
 
-use super::{Node, probes, suggestions};
+use super::{Node, probes, safeguards, suggestions};
 use crate::pollsters::libvirt::access::AccessProblem;
 use crate::pollsters::libvirt::link::LibvirtLink;
 use crate::pollsters::libvirt::sys::LibvirtConnection;
@@ -43,6 +43,7 @@ fn check_connection(node: &Node, user: &str, findings: &Findings) {
             let found = format!("{count}; connected as {user}");
             findings.add(Code::libvirt_ok.found(found).about(settings.uri()));
             findings.extend(suggest_probes(node, &mut link));
+            findings.extend(safeguards::check(node, &mut link));
         }
         Err(reason) => {
             let error = link.last_words();

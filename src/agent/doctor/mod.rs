@@ -12,6 +12,7 @@ mod pings;
 mod probes;
 mod publishers;
 mod routes;
+mod safeguards;
 mod secrets;
 mod state;
 mod suggestions;

@@ -16,7 +16,9 @@ use std::net::IpAddr;
 use ha_config::{DeciderSettings, Subnet};
 use ha_db::overdue::LATE_MICROS;
 use ha_db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
-use ha_decider_core::{Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage};
+use ha_decider_core::{
+    Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Safeguards, Storage,
+};
 use ha_model::storage_probe::{self, UNAVAILABLE_STORE, is_shared_directory};
 use ha_model::{Meter, UtcTime, meters};
 
@@ -120,6 +122,10 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         libvirt_host: poll.and_then(|metadata| metadata.libvirt_host.clone()),
         instances_path: poll.and_then(|metadata| metadata.instances_path.clone()),
         nfs_mounts: poll.map_or(Vec::new(), |metadata| metadata.nfs_mounts.clone()),
+        safeguards: Safeguards {
+            prevents_autostart: poll.is_some_and(|metadata| metadata.prevents_autostart),
+            requires_mount: poll.is_some_and(|metadata| metadata.requires_mount),
+        },
     }
 }
 

@@ -137,6 +137,10 @@ pub(super) struct Metadata {
     pub(super) instances_path: Option<String>,
     #[serde(deserialize_with = "or_default")]
     pub(super) nfs_mounts: Vec<NfsMount>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) prevents_autostart: bool,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) requires_mount: bool,
     /// The host tags.
     #[serde(deserialize_with = "or_default")]
     pub(super) user_metadata: BTreeMap<String, String>,

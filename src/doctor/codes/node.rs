@@ -138,6 +138,26 @@ catalogue! {
         libvirt_unchecked: Unchecked, "run `systemctl status libvirtd`, and check the storage of the instances";
     }
 
+    check: Libvirt, subject: "autostart", area: "" {
+        /// Nothing starts Nova's guests when the node boots.
+        autostart_prevented: Pass;
+        /// The rule that removes the autostart flags of Nova's guests at boot is missing or overridden.
+        autostart_rule_missing: Warn, "run the playbook, or put `r! /etc/libvirt/qemu/autostart/instance-*.xml` into /etc/tmpfiles.d/ceilometer-polling-ha.conf";
+        /// libvirt-guests may start guests at boot.
+        libvirt_guests_starts: Warn, "run the playbook, or set ON_BOOT=ignore in /etc/default/libvirt-guests (/etc/sysconfig/libvirt-guests on RPM systems)";
+        /// Nova starts guests at boot.
+        nova_resumes_guests: Warn, "set resume_guests_state_on_host_boot to false in nova.conf, and restart nova-compute and the agent";
+    }
+
+    check: Libvirt, subject: "instances directory", area: "" {
+        /// nova-compute depends on the mount of its shared instances directory.
+        mount_required: Pass;
+        /// nova-compute can start without the mount of its shared instances directory, which can get disks deleted.
+        mount_dependency_missing: Fail, "run the playbook, or `systemctl edit` nova-compute's unit and add RequiresMountsFor=PATH under [Unit]";
+        /// The instances' disks could not be read, so a shared instances directory would be missed.
+        mount_unchecked: Unchecked, "check libvirt's log, and run the check again";
+    }
+
     check: Publisher, subject: "", area: "" {
         /// A collector or broker can be reached.
         publisher_ok: Pass;

@@ -146,7 +146,10 @@ fn instance_count_sample(cloud: &Cloud, host: &Host, count: usize) -> Sample {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
     let mut sample = Sample::of_host(meters::INSTANCE_ROUND, count, &host.name, cloud.now);
     let storage = Value::List(vec![SHARED_DISK.into()]);
-    sample.metadata.insert("nova_storage".to_owned(), storage);
+    sample.metadata.extend(metadata([
+        ("nova_storage", storage),
+        ("prevents_autostart", Value::Bool(true)),
+    ]));
     sample
 }
 

@@ -1,8 +1,8 @@
-//! A node loses the mount of Nova's instances directory. bindfs stands in for GlusterFS.
+//! Tests the mount of Nova's instances directory, and the node's safeguards. bindfs stands in for GlusterFS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ha_config::{DeciderSettings, Purpose};
@@ -15,8 +15,10 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::one_node::{AgentConfig, HOST, OneNode};
 use crate::support::process::Process;
+use crate::support::safeguards::SafeguardFiles;
 use crate::support::{program, query, run, run_unchecked, status, wait_for, wait_for_value};
 
 const UUID: &str = "00000000-0000-4000-8000-000000000001";
@@ -28,6 +30,7 @@ struct Node {
     /// A shared mount, since the machine's root may be private.
     state: PathBuf,
     instances: PathBuf,
+    safeguards: SafeguardFiles,
 }
 
 impl Node {
@@ -43,6 +46,7 @@ impl Node {
             .args(["--bind", "--make-shared"])
             .args([&state, &state]));
         Node {
+            safeguards: SafeguardFiles::in_folder(lab.path("safeguards")),
             lab,
             state,
             instances,
@@ -83,6 +87,15 @@ impl Node {
 
     /// Starts the agent. At an interval of ten minutes, a test sees no scheduled instance poll but the first.
     fn agent(&self, guests: &str, interval: &'static str) -> Process {
+        let mut command = self.agent_command(guests, interval);
+        Process::start(&mut command, &self.lab.path("agent.log"))
+    }
+
+    fn check(&self) -> DiagnosticReport {
+        DiagnosticReport::by(self.agent_command(&self.guest(), "1").arg("--check"))
+    }
+
+    fn agent_command(&self, guests: &str, interval: &'static str) -> Command {
         let xml = self.lab.path("node.xml");
         fs::write(&xml, format!("<node>{guests}</node>")).unwrap();
         let lines = format!("libvirt_uri = test://{}", xml.display());
@@ -91,10 +104,13 @@ impl Node {
             meters: "[compute.heartbeat, storage_connectivity, instance.*]",
             ..AgentConfig::new(&["10.77.1.11"]).compute(&lines)
         });
-        let mut command = self.lab.command("node", &program("ceilometer-polling-ha"));
+        let mut command = self.lab.command("node", Path::new("unshare"));
+        let line = format!("{}; exec \"$@\"", self.safeguards.mount_commands());
+        command.args(["--mount", "--propagation=slave", "sh", "-ec", &line, "sh"]);
+        command.arg(program("ceilometer-polling-ha"));
         command.env("RUNTIME_DIRECTORY", self.lab.folder.path());
         command.arg("--config-file").arg(config);
-        Process::start(&mut command, &self.lab.path("agent.log"))
+        command
     }
 
     fn wait_for_guest_on(&self, store: &str) {
@@ -147,11 +163,23 @@ impl Decider {
         }
     }
 
-    fn stores(&mut self) -> Vec<String> {
+    fn host(&mut self) -> Option<&Host> {
         let wanted = BTreeSet::new();
         let pass = self.evidence.read(&self.database, &mut self.hosts, wanted);
         self.runtime.block_on(pass).unwrap();
-        let host = self.hosts.get(HOST);
+        self.hosts.get(HOST)
+    }
+
+    /// Waits for `prevents_autostart` and `requires_mount`.
+    fn wait_for_safeguards(&mut self, expected: [bool; 2]) {
+        wait_for_value("the safeguards", &Some(expected), || {
+            let safeguards = self.host()?.safeguards;
+            Some([safeguards.prevents_autostart, safeguards.requires_mount])
+        });
+    }
+
+    fn stores(&mut self) -> Vec<String> {
+        let host = self.host();
         host.map_or_else(Vec::new, |host| host.hosting.nova_storage.clone())
     }
 
@@ -234,4 +262,40 @@ fn a_hung_mount_of_an_empty_host_is_unavailable_and_blocks_no_poll() {
 
     server.signal(Signal::SIGCONT);
     decider.wait_for("the recovery", &share);
+}
+
+#[test]
+fn the_check_and_the_decider_follow_the_safeguards() {
+    const MOUNT: (&str, &str) = ("libvirt", "instances directory");
+    const AUTOSTART: (&str, &str) = ("libvirt", "autostart");
+    let node = Node::new();
+    let _server = node.mount();
+    let _collector = node.lab.collector();
+    let _agent = node.agent(&node.guest(), "1");
+    let mut decider = Decider::of(&node.lab);
+    // The parent directory is on another mount.
+    node.safeguards.require_mount(&node.state);
+    decider.wait_for("the start", &node.share());
+    decider.wait_for_safeguards([false, false]);
+    let report = node.check();
+    let remedy = format!("RequiresMountsFor={}", node.instances.display());
+    report.expect(MOUNT, "fail", "can start without", &remedy);
+    report.expect(AUTOSTART, "warn", "autostart flags", "tmpfiles.d");
+
+    node.safeguards.prevent_autostart();
+    node.safeguards.require_mount(&node.instances);
+    decider.wait_for_safeguards([true, true]);
+    let report = node.check();
+    report.expect(MOUNT, "pass", "requires", "");
+    report.expect(AUTOSTART, "pass", "nothing starts", "");
+
+    let nova_conf = "[DEFAULT]\nresume_guests_state_on_host_boot = True\n";
+    fs::write(node.lab.path("nova.conf"), nova_conf).unwrap();
+    decider.wait_for_safeguards([false, true]);
+    node.check()
+        .expect(AUTOSTART, "warn", "Nova starts", "resume_guests");
+
+    node.unmount();
+    decider.wait_for("the unmount", UNAVAILABLE);
+    decider.wait_for_safeguards([false, true]);
 }

@@ -28,6 +28,7 @@ use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
 use super::report::{DomainEvent, Event};
+use super::safeguards::{Autostart, is_mount_required};
 use super::sys::{EventListener, LibvirtConnection, LibvirtFailure};
 
 /// The pollster's name.
@@ -144,7 +145,9 @@ impl Instances {
             .retain_ceph_fsids(|uuid| self.inventory.contains(uuid));
         self.warn_if_libvirt_is_remote();
         self.read_definitions(now);
-        self.update_host_storage();
+        let config = NovaConfig::read();
+        self.update_host_storage(config.as_ref());
+        self.update_safeguards(config.as_ref());
 
         let at = clock::utc();
         let mut samples = self.inventory.round(now, at);
@@ -157,23 +160,31 @@ impl Instances {
     }
 
     /// Determines where Nova keeps disks on this host, and watches its directories.
-    fn update_host_storage(&mut self) {
-        let config = NovaConfig::read();
+    fn update_host_storage(&mut self, config: Option<&NovaConfig>) {
         let mut stores: Vec<String> = self.inventory.non_file_stores().cloned().collect();
         let mut directories = self.inventory.directories();
         // The disks of existing instances show where Nova stores disks. On a host without such disks, use the instances
         // directory from Nova's configuration instead.
         if stores.is_empty() && directories.is_empty() {
-            let configured = config.as_ref().and_then(NovaConfig::directory);
+            let configured = config.and_then(NovaConfig::directory);
             directories.extend(configured.map(Path::to_owned));
         }
         self.directories.watch(&directories);
         stores.extend(self.directories.stores());
         let resolver = Resolver::for_nova(&self.container);
         self.inventory
-            .set_storage(resolver.host_storage(stores.iter(), config));
+            .set_storage(resolver.host_storage(stores.iter(), config.cloned()));
         self.inventory.instances_path = self.directories.shared_path();
         self.inventory.nfs_mounts = resolver.nfs_mounts(&self.inventory.backing_storage());
+    }
+
+    fn update_safeguards(&mut self, config: Option<&NovaConfig>) {
+        let root = Path::new("/");
+        self.inventory.autostart = Autostart::read(root, config);
+        let mount_points = self.directories.mount_points();
+        let is_required = |point: &PathBuf| is_mount_required(root, point);
+        self.inventory.requires_mount =
+            !mount_points.is_empty() && mount_points.iter().all(is_required);
     }
 
     /// Checks once that libvirt runs on this machine, and warns if it does not. An operator may have copied another
@@ -224,6 +235,8 @@ impl Instances {
             };
             let mut disks = resolver.report(&definition);
             disks.rbd_fsids = clusters.fsids(&definition.uuid, &disks.rbd_monitors);
+            disks.rbd_configured_monitors =
+                clusters.configured_monitors(&disks.rbd_fsids, &disks.rbd_monitors);
             self.inventory.set_disks(uuid, disks);
             self.inventory.set_autostart(uuid, fetched.autostart);
             self.inventory.define(uuid, definition);
@@ -323,8 +336,8 @@ fn fetch_definitions(
     let mut definitions = Vec::new();
     for &uuid in uuids {
         let xml = connection.xml_of(uuid)?;
-        // The autostart flag is used only for a warning, so failing to read it must not discard the definition.
-        let autostart = matches!(connection.autostart_of(uuid), Ok(Some(true)));
+        // A flag that cannot be read may be set.
+        let autostart = !matches!(connection.autostart_of(uuid), Ok(Some(false)));
         definitions.push(FetchedDefinition {
             uuid,
             xml,

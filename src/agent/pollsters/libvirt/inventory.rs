@@ -20,6 +20,7 @@ use uuid::Uuid;
 use super::disks::{DiskReport, HostStorage, NfsMount};
 use super::domain::{Domain, Nova};
 use super::report::{DomainEvent, DomainState};
+use super::safeguards::Autostart;
 use super::state::{lifecycle, reason_name};
 
 /// Interval at which unchanged `instance` and `power.state` samples are repeated.
@@ -40,6 +41,9 @@ pub struct Inventory {
     /// Nova's path for the instances directory, if that is shared.
     pub(super) instances_path: Option<String>,
     pub(super) nfs_mounts: Vec<NfsMount>,
+    pub(super) autostart: Autostart,
+    /// Whether nova-compute depends on the mount of a shared instances directory.
+    pub(super) requires_mount: bool,
     /// The host name that libvirt reports, if it differs from this machine's. That happens when `libvirt_uri` points to
     /// another node, for example in a copied configuration.
     pub(super) libvirt_host: Option<String>,
@@ -64,8 +68,7 @@ struct Instance {
     /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
     /// after such errors.
     io_error_at: Option<UtcTime>,
-    /// Whether libvirt starts the instance when the host boots.
-    autostart: bool,
+    has_autostart_flag: bool,
     /// `None` makes the definition due to be read again.
     definition_requested_at: Option<Instant>,
     /// The time, state and metadata of the last `instance` and `power.state` samples.
@@ -106,6 +109,8 @@ impl Inventory {
             storage: HostStorage::default(),
             instances_path: None,
             nfs_mounts: Vec::new(),
+            autostart: Autostart::default(),
+            requires_mount: false,
             libvirt_host: None,
         }
     }
@@ -132,7 +137,7 @@ impl Inventory {
         let states: Vec<Sample> = self
             .instances
             .values()
-            .filter_map(|instance| instance.state_sample(&self.host, None, at))
+            .filter_map(|instance| instance.state_sample(&self.host, self.autostart, None, at))
             .collect();
         let count = i64::try_from(states.len()).unwrap_or(i64::MAX);
         samples.extend(states);
@@ -140,7 +145,7 @@ impl Inventory {
         samples
     }
 
-    /// Builds the `instance.round` sample, which also describes the host's storage.
+    /// Builds the `instance.round` sample, which also describes the host's storage and safeguards.
     fn round_sample(&self, count: i64, at: UtcTime) -> Sample {
         let mut sample = Sample::of_host(meters::INSTANCE_ROUND, count, &self.host, at);
         let metadata = &mut sample.metadata;
@@ -159,6 +164,12 @@ impl Inventory {
         if !self.nfs_mounts.is_empty() {
             let mounts = self.nfs_mounts.iter().map(NfsMount::value).collect();
             metadata.insert("nfs_mounts".to_owned(), Value::List(mounts));
+        }
+        if self.autostart.is_prevented() {
+            metadata.insert("prevents_autostart".to_owned(), Value::Bool(true));
+        }
+        if self.requires_mount {
+            metadata.insert("requires_mount".to_owned(), Value::Bool(true));
         }
         sample
     }
@@ -244,7 +255,7 @@ impl Inventory {
 
     pub(super) fn set_autostart(&mut self, uuid: Uuid, autostart: bool) {
         if let Some(instance) = self.instances.get_mut(&uuid) {
-            instance.autostart = autostart;
+            instance.has_autostart_flag = autostart;
         }
     }
 
@@ -276,7 +287,7 @@ impl Inventory {
             "started" | "resumed" | "stopped" => instance.io_error_at = None,
             _ => {}
         }
-        instance.state_sample(&self.host, Some((event_name, detail)), at)
+        instance.state_sample(&self.host, self.autostart, Some((event_name, detail)), at)
     }
 
     /// Applies the state that libvirt reported for an instance after an event. Returns a sample if the state or the
@@ -291,7 +302,7 @@ impl Inventory {
         if !has_changed {
             return None;
         }
-        instance.state_sample(&self.host, None, at)
+        instance.state_sample(&self.host, self.autostart, None, at)
     }
 
     /// Returns `instance` and `power.state` samples for the instances that have changed or are due for a repeat.
@@ -376,7 +387,13 @@ impl Instance {
 
     /// Builds the `instance.state` sample, with the triggering event and its detail if any; `None` if the state is
     /// unknown.
-    fn state_sample(&self, host: &str, event: Option<(&str, &str)>, at: UtcTime) -> Option<Sample> {
+    fn state_sample(
+        &self,
+        host: &str,
+        autostart: Autostart,
+        event: Option<(&str, &str)>,
+        at: UtcTime,
+    ) -> Option<Sample> {
         let StateCodes { state, reason } = self.codes?;
         let nova = self.nova();
         let display_name = nova.and_then(|nova| nova.display_name.clone());
@@ -395,7 +412,7 @@ impl Instance {
             }
         }
         self.add_disks(&mut metadata);
-        self.add_flags(&mut metadata, at);
+        self.add_flags(&mut metadata, autostart, at);
         Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
     }
 
@@ -409,6 +426,8 @@ impl Instance {
             }
             if !report.rbd_fsids.is_empty() {
                 metadata.insert("rbd_fsids".to_owned(), string_list(&report.rbd_fsids));
+                let monitors = string_list(&report.rbd_configured_monitors);
+                metadata.insert("rbd_configured_monitors".to_owned(), monitors);
             }
         }
         if let Some(domain) = &self.definition
@@ -420,13 +439,16 @@ impl Instance {
     }
 
     /// Adds the flags that are set to the metadata of `instance.state`. The others are omitted.
-    fn add_flags(&self, metadata: &mut Metadata, at: UtcTime) {
+    fn add_flags(&self, metadata: &mut Metadata, autostart: Autostart, at: UtcTime) {
         let mut add_flag = |key: &str, is_set: bool| {
             if is_set {
                 metadata.insert(key.to_owned(), Value::Bool(true));
             }
         };
-        add_flag("autostart", self.autostart);
+        add_flag(
+            "autostart",
+            autostart.starts(&self.name(), self.has_autostart_flag),
+        );
         if let Some(domain) = &self.definition {
             add_flag("encrypted", domain.has_encrypted_volume);
             add_flag("tpm", domain.has_tpm);
@@ -536,6 +558,21 @@ mod tests {
             .iter()
             .map(|sample| (&*sample.meter.name, sample.resource_id.as_str()))
             .collect()
+    }
+
+    #[test]
+    fn autostart_is_reported_only_for_a_flag_that_the_boot_keeps() {
+        let mut inventory = inventory();
+        inventory.replace(&[seen(A, RUNNING), seen(B, RUNNING)]);
+        inventory.set_autostart(A, true);
+        inventory.set_autostart(B, true);
+        inventory.autostart.are_flags_removed = true;
+        let mut starts = |uuid, name| {
+            let sample = inventory.happened(uuid, name, REBOOT, at()).unwrap();
+            sample.metadata.contains_key("autostart")
+        };
+        assert!(!starts(A, "instance-0000002a"));
+        assert!(starts(B, "vm-42"));
     }
 
     #[test]

@@ -13,6 +13,7 @@ pub mod instances;
 pub mod inventory;
 pub mod link;
 pub mod report;
+pub(crate) mod safeguards;
 pub mod state;
 pub mod statistics;
 pub mod sys;

@@ -536,12 +536,7 @@ impl SimulatedHost {
         }
         samples.extend(states);
         let count = i64::from(fleet.instances);
-        samples.push(Sample::of_host(
-            meters::INSTANCE_ROUND,
-            count,
-            &self.name,
-            now,
-        ));
+        samples.push(shipped::instance_round(&self.name, count, now));
 
         let interval = fleet.interval * rounds_in(INSTANCES_EVERY, fleet.interval);
         self.emit(interval, samples)

@@ -37,6 +37,15 @@ fn string_list<const N: usize>(items: [String; N]) -> Value {
     Value::List(items.into_iter().map(Value::from).collect())
 }
 
+/// Returns the sample that ends a poll of `count` instances, on a node that the playbook has set up.
+pub(super) fn instance_round(host: &str, count: i64, now: UtcTime) -> Sample {
+    let mut sample = Sample::of_host(meters::INSTANCE_ROUND, count, host, now);
+    sample
+        .metadata
+        .insert("prevents_autostart".to_owned(), Value::Bool(true));
+    sample
+}
+
 pub(super) fn heartbeat(host: &str, is_observer: bool, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HEARTBEAT, 0, host, now);
     sample.metadata.extend(metadata([

@@ -83,8 +83,8 @@ impl Fleet {
             });
             readings.push(("instance.state", instance_id(number), 1.0, metadata));
         }
-        let storage = json!({"nova_storage": ["rbd:vms"]});
-        readings.push(("instance.round", name, count as f64, storage));
+        let node = json!({"nova_storage": ["rbd:vms"], "prevents_autostart": true});
+        readings.push(("instance.round", name, count as f64, node));
         readings
     }
 
@@ -197,6 +197,7 @@ fn numbered(agent: &str, readings: Vec<Reading>) -> Vec<Received> {
 
 fn value(json: &Json) -> Value {
     match json {
+        Json::Bool(flag) => Value::Bool(*flag),
         Json::Array(items) => Value::List(items.iter().map(value).collect()),
         Json::Object(map) => Value::Map(map.iter().map(|(k, v)| (k.clone(), value(v))).collect()),
         Json::Number(number) => number.as_f64().unwrap().into(),

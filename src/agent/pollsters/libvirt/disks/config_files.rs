@@ -21,13 +21,13 @@ pub(super) fn excerpt(name: &str) -> PathBuf {
     Path::new(&directory).join(name)
 }
 
-pub(super) fn read_file(path: &Path) -> io::Result<String> {
+pub(in crate::pollsters::libvirt) fn read_file(path: &Path) -> io::Result<String> {
     let bytes = read_whole(fs::File::open(path)?, FILE_BYTES_MAX)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the sorted paths of `*.conf` in a directory, which may be missing.
-pub(super) fn conf_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(in crate::pollsters::libvirt) fn conf_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let Some(entries) = existing(fs::read_dir(directory))? else {
         return Ok(Vec::new());
     };
@@ -44,7 +44,7 @@ pub(super) fn conf_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Turns the error of a missing file into `None`.
-pub(super) fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(in crate::pollsters::libvirt) fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

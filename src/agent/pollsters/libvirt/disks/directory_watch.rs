@@ -51,6 +51,8 @@ struct Directory {
     stores: Vec<String>,
     /// The shared storage that the directory was last seen on. It is kept after that storage is unmounted.
     last_share: Option<String>,
+    /// Where the host had mounted that storage.
+    last_mount_point: Option<PathBuf>,
     /// Why that storage is unavailable.
     fault: Option<String>,
 }
@@ -76,9 +78,9 @@ impl DirectoryWatch {
         let mut directories = self.shared.directories.lock();
         directories.retain(|path, _| paths.contains(path));
         for path in paths {
-            directories.entry(path.clone()).or_insert_with(|| {
-                Directory::default().with_stores(resolver.directory_storage(path))
-            });
+            directories
+                .entry(path.clone())
+                .or_insert_with(|| Directory::default().locate(path, &resolver));
         }
         drop(directories);
         if self.stop_on_drop.is_none() && !paths.is_empty() {
@@ -113,6 +115,15 @@ impl DirectoryWatch {
         // Nova's configuration may have a trailing slash, unlike the paths of disks. Rebuilding the path drops it.
         let path: PathBuf = path.components().collect();
         Some(path.to_string_lossy().into_owned())
+    }
+
+    /// Returns the host's mount points of the directories that are shared, or were until they lost their mount.
+    pub(in crate::pollsters::libvirt) fn mount_points(&self) -> Vec<PathBuf> {
+        let directories = self.shared.directories.lock();
+        directories
+            .values()
+            .filter_map(|directory| directory.last_mount_point.clone())
+            .collect()
     }
 
     /// Describes a lost mount, if there is one.
@@ -164,13 +175,10 @@ impl Directory {
     /// Checks the mount table and whether the shared mount responds, and returns the directory's new state. This may
     /// block for [`TIMEOUT`].
     fn probe(&self, path: &Path, resolver: &Resolver) -> Self {
-        let mut next = self.with_stores(resolver.directory_storage(path));
+        let mut next = self.locate(path, resolver);
         let is_on_shared_storage = next.stores.iter().any(|store| is_shared_directory(store));
-        if is_on_shared_storage
-            && let Some(located) = resolver.resolve_host_path(path)
-            && let Some(mount) = resolver.mount(&located)
-        {
-            next.fault = match io_probe::stat(&mount.point, TIMEOUT) {
+        if is_on_shared_storage && let Some(mount_point) = &next.last_mount_point {
+            next.fault = match io_probe::stat(mount_point, TIMEOUT) {
                 ReadResult::Done(..) => None,
                 ReadResult::TimedOut => Some("the mount does not respond".to_owned()),
                 ReadResult::IoError(error) => Some(error),
@@ -183,12 +191,14 @@ impl Directory {
         next
     }
 
-    /// Returns the new state of the directory if the mount table now places it on `stores`. A directory that was on
-    /// shared storage and no longer is gets a fault.
-    fn with_stores(&self, stores: Vec<String>) -> Self {
+    /// Returns the new state of the directory according to the mount table. A directory that was on shared storage and
+    /// no longer is gets a fault.
+    fn locate(&self, path: &Path, resolver: &Resolver) -> Self {
+        let stores = resolver.directory_storage(path);
         if let Some(share) = stores.iter().find(|store| is_shared_directory(store)) {
             return Directory {
                 last_share: Some(share.clone()),
+                last_mount_point: resolver.shared_mount_point(path),
                 fault: None,
                 stores,
             };
@@ -199,6 +209,7 @@ impl Directory {
             .map(|share| format!("{share} is no longer mounted"));
         Directory {
             last_share: self.last_share.clone(),
+            last_mount_point: self.last_mount_point.clone(),
             fault,
             stores,
         }

@@ -10,7 +10,7 @@
 mod block;
 mod ceph_cluster;
 mod ceph_conf;
-mod config_files;
+pub(super) mod config_files;
 mod directory_watch;
 mod known_clusters;
 mod nfs_mounts;
@@ -33,7 +33,7 @@ use self::block::BlockDevices;
 pub(super) use self::directory_watch::DirectoryWatch;
 pub(crate) use self::known_clusters::KnownClusters;
 pub(super) use self::nfs_mounts::NfsMount;
-pub(super) use self::nova_config::NovaConfig;
+pub(crate) use self::nova_config::NovaConfig;
 pub(super) use self::nova_storage::HostStorage;
 use self::nova_storage::instances_directory;
 use self::services::Disks;
@@ -123,6 +123,24 @@ pub(crate) fn of_guests(
     Ok(servers_by_storage)
 }
 
+/// Returns the host's mount points of Nova's instances directories that are on shared storage.
+pub(crate) fn shared_mount_points(
+    link: &mut LibvirtLink,
+    container: &[ContainerMount],
+    config: Option<&NovaConfig>,
+) -> Result<BTreeSet<PathBuf>, FailReason> {
+    let resolver = Resolver::for_nova(container);
+    let mut directories = BTreeSet::new();
+    directories.extend(config.and_then(NovaConfig::directory).map(Path::to_owned));
+    for domain in read_domains(link)? {
+        directories.extend(resolver.report(&domain).directories);
+    }
+    Ok(directories
+        .iter()
+        .filter_map(|directory| resolver.shared_mount_point(directory))
+        .collect())
+}
+
 /// Reads the definitions of all domains. Those that have vanished or cannot be parsed are skipped.
 fn read_domains(link: &mut LibvirtLink) -> Result<Vec<Domain>, FailReason> {
     let states = link.ask(LibvirtConnection::states)?;
@@ -173,6 +191,8 @@ pub(super) struct DiskReport {
     pub(super) rbd_monitors: Vec<String>,
     /// The fsid (the unique ID of a Ceph cluster) for each entry of `rbd_monitors`, from [`KnownClusters`].
     pub(super) rbd_fsids: Vec<String>,
+    /// For each entry of `rbd_fsids`, some monitors that the configuration files give for that fsid.
+    pub(super) rbd_configured_monitors: Vec<String>,
     /// Locations of the disks other than Cinder volumes and swap. An evacuation rebuilds these disks unless the new
     /// host can access them. Unlike in `disks`, a shared file system is named with its directory, such as
     /// `nfs:filer:/nova/instances`.
@@ -278,6 +298,7 @@ impl Resolver {
             rbd_monitors,
             // The caller fills these in from `KnownClusters`.
             rbd_fsids: Vec::new(),
+            rbd_configured_monitors: Vec::new(),
             nova_storage: sort_and_truncate(all_locations),
             non_file_storage: sort_and_truncate(non_file_locations),
             directories,

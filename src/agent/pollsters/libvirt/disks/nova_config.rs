@@ -1,4 +1,5 @@
-//! Reads nova-compute's configuration to find where Nova stores instance disks other than Cinder volumes.
+//! Reads nova-compute's configuration to find where Nova stores instance disks other than Cinder volumes, and
+//! whether it starts guests at boot.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,11 +9,15 @@ use ha_config::ini::{self, Entry};
 use super::ceph_cluster::CephClient;
 use super::config_files::{conf_files, excerpt, existing, read_file};
 
+/// The values that oslo.config reads as true, in any letter case.
+const TRUE_VALUES: [&str; 4] = ["true", "1", "on", "yes"];
+
 /// The settings that matter to an evacuation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::pollsters::libvirt) struct NovaConfig {
+pub(crate) struct NovaConfig {
     pub(super) backend: ImageBackend,
     pub(super) ceph: CephClient,
+    pub(in crate::pollsters::libvirt) resumes_guests: bool,
 }
 
 /// Nova's `images_type`.
@@ -29,7 +34,7 @@ pub(super) enum ImageBackend {
 impl NovaConfig {
     /// Reads Nova's configuration files. The agent's user may lack the permission, so this falls back to an excerpt of
     /// them that the systemd unit creates.
-    pub(in crate::pollsters::libvirt) fn read() -> Option<Self> {
+    pub(crate) fn read() -> Option<Self> {
         Self::read_from(Path::new("/etc/nova"), Some(&excerpt("nova.conf")))
     }
 
@@ -58,6 +63,7 @@ impl NovaConfig {
         NovaConfig {
             backend: image_backend(&entries),
             ceph: ceph_client(&entries),
+            resumes_guests: resumes_guests(&entries),
         }
     }
 }
@@ -97,6 +103,11 @@ fn ceph_client(entries: &[Entry]) -> CephClient {
         client.user = user.to_owned();
     }
     client
+}
+
+fn resumes_guests(entries: &[Entry]) -> bool {
+    option_value(entries, "DEFAULT", "resume_guests_state_on_host_boot")
+        .is_some_and(|value| TRUE_VALUES.contains(&value.to_ascii_lowercase().as_str()))
 }
 
 /// Returns an option's value. The last assignment wins, and an empty value counts as not set.

@@ -8,6 +8,8 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
+use ha_model::storage_probe::is_shared_directory;
+
 use super::nova_config::{ImageBackend, NovaConfig};
 use super::{Backing, Resolver, sort_and_truncate};
 use crate::pollsters::libvirt::domain::DiskSource;
@@ -83,6 +85,16 @@ impl Resolver {
     /// Returns the storage locations of a directory.
     pub(super) fn directory_storage(&self, directory: &Path) -> Vec<String> {
         self.ancestor_storage(directory, 0)
+    }
+
+    /// Returns the host's mount point of a directory, if that is on shared storage.
+    pub(super) fn shared_mount_point(&self, directory: &Path) -> Option<PathBuf> {
+        let stores = self.directory_storage(directory);
+        if !stores.iter().any(|store| is_shared_directory(store)) {
+            return None;
+        }
+        let mount = self.mount(&self.resolve_host_path(directory)?)?;
+        Some(mount.point.clone())
     }
 
     /// Returns the storage locations of the directory `levels_up` above `path`.

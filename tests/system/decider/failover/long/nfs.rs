@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use ha_support::clock;
@@ -38,6 +39,7 @@ impl Site {
         let cloud = &mut machines.cloud;
         for node in NODES {
             write_agent_files(cloud, node, &region.lab.guests(node));
+            cloud.safeguards(node).require_mount(Path::new(DIRECTORY));
         }
         let server = NfsMachine::start(cloud, "gw");
         let nodes = NODES.map(|node| (node, NfsMachine::start(cloud, node)));
@@ -238,6 +240,7 @@ fn start_agent(cloud: &NamespaceFleet, node: &str, machine: &NfsMachine, version
         "export RUNTIME_DIRECTORY={}; mount --bind $RUNTIME_DIRECTORY/boot_id /proc/sys/kernel/random/boot_id",
         identity.display()
     ));
+    machine.run(&cloud.safeguards(node).mount_commands());
     machine.run(&format!(
         "{{ nice -n -10 {} --config-file {} >/run/agent.log 2>&1 & }}",
         program(AGENT).display(),

@@ -1,0 +1,58 @@
+//! Checks the safeguards that make the node safe to boot after its guests were evacuated.
+
+use std::path::Path;
+
+use ha_doctor::{Code, Diagnosis};
+
+use super::Node;
+use crate::pollsters::libvirt::disks::{self, NovaConfig};
+use crate::pollsters::libvirt::link::LibvirtLink;
+use crate::pollsters::libvirt::safeguards::{Autostart, is_mount_required};
+
+pub(super) fn check(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
+    let root = Path::new("/");
+    let nova = NovaConfig::read();
+    let mut diagnoses = judge_autostart(Autostart::read(root, nova.as_ref()));
+
+    let container = &node.configuration.settings.storage_probes.container_mounts;
+    match disks::shared_mount_points(link, container, nova.as_ref()) {
+        Ok(mount_points) => {
+            diagnoses.extend(mount_points.iter().map(|point| judge_mount(root, point)));
+        }
+        Err(reason) => diagnoses.push(Code::mount_unchecked.found(reason.words())),
+    }
+    diagnoses
+}
+
+fn judge_autostart(autostart: Autostart) -> Vec<Diagnosis> {
+    if autostart.is_prevented() {
+        return vec![Code::autostart_prevented.found("nothing starts Nova's guests at boot")];
+    }
+    let mut diagnoses = Vec::new();
+    if !autostart.are_flags_removed {
+        let found = "no rule removes the autostart flags of Nova's guests at boot";
+        diagnoses.push(Code::autostart_rule_missing.found(found));
+    }
+    if autostart.libvirt_guests_starts {
+        let found = "libvirt-guests is enabled, and not set to ignore the guests at boot";
+        diagnoses.push(Code::libvirt_guests_starts.found(found));
+    }
+    if autostart.nova_resumes {
+        diagnoses.push(Code::nova_resumes_guests.found("Nova starts guests at boot"));
+    }
+    diagnoses
+}
+
+fn judge_mount(root: &Path, mount_point: &Path) -> Diagnosis {
+    let path = mount_point.display();
+    if is_mount_required(root, mount_point) {
+        return Code::mount_required.found(format!("nova-compute requires {path}"));
+    }
+    Code::mount_dependency_missing
+        .found(format!(
+            "nova-compute can start without {path}, so an evacuated guest's disks could be deleted"
+        ))
+        .advising(format!(
+            "run the playbook, or `systemctl edit` nova-compute's unit and add RequiresMountsFor={path} under [Unit]"
+        ))
+}

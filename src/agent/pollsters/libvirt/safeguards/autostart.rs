@@ -1,0 +1,189 @@
+//! Finds out what would start guests when the node boots: libvirt's autostart flags, libvirt-guests or Nova.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::{UNITS, unit_directories};
+use crate::pollsters::libvirt::disks::NovaConfig;
+use crate::pollsters::libvirt::disks::config_files::{existing, read_file};
+
+/// The package's rules for systemd-tmpfiles. The first of these files that exists hides the other.
+const RULE_FILES: [&str; 2] = [
+    "etc/tmpfiles.d/ceilometer-polling-ha.conf",
+    "usr/lib/tmpfiles.d/ceilometer-polling-ha.conf",
+];
+
+/// The end of the path in a rule that removes the autostart links of Nova's domains.
+const LINK_PATTERN: &str = "/autostart/instance-*.xml";
+/// The beginning of the domain names that [`LINK_PATTERN`] matches.
+const DOMAIN_PREFIX: &str = "instance-";
+
+const GUESTS_UNIT: &str = "libvirt-guests.service";
+const GUESTS_SETTINGS: [&str; 2] = ["etc/default/libvirt-guests", "etc/sysconfig/libvirt-guests"];
+/// The script has the default of `ON_BOOT`, which is `start` upstream and `ignore` on Debian.
+const GUESTS_SCRIPTS: [&str; 2] = [
+    "usr/lib/libvirt/libvirt-guests.sh",
+    "usr/libexec/libvirt-guests.sh",
+];
+
+/// What happens to the node's guests at boot.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Autostart {
+    /// Whether the autostart flags of Nova's domains are removed before libvirt starts.
+    pub(crate) are_flags_removed: bool,
+    /// Whether libvirt-guests may start the guests that ran before a shutdown.
+    pub(crate) libvirt_guests_starts: bool,
+    /// Nova's `resume_guests_state_on_host_boot`.
+    pub(crate) nova_resumes: bool,
+}
+
+impl Autostart {
+    /// Reads the files below `root`.
+    pub(crate) fn read(root: &Path, nova: Option<&NovaConfig>) -> Self {
+        Autostart {
+            are_flags_removed: has_removal_rule(root).unwrap_or(false),
+            libvirt_guests_starts: libvirt_guests_starts(root).unwrap_or(true),
+            nova_resumes: nova.is_some_and(|config| config.resumes_guests),
+        }
+    }
+
+    pub(crate) fn is_prevented(self) -> bool {
+        self.are_flags_removed && !self.libvirt_guests_starts && !self.nova_resumes
+    }
+
+    /// Whether a boot may start this domain even if its instance has left the host. Nova resumes only instances that
+    /// are still its own.
+    pub(crate) fn starts(self, domain_name: &str, has_flag: bool) -> bool {
+        let is_flag_removed = self.are_flags_removed && domain_name.starts_with(DOMAIN_PREFIX);
+        self.libvirt_guests_starts || (has_flag && !is_flag_removed)
+    }
+}
+
+fn has_removal_rule(root: &Path) -> io::Result<bool> {
+    for name in RULE_FILES {
+        if let Some(rules) = existing(read_file(&root.join(name)))? {
+            return Ok(rules.lines().any(is_removal_rule));
+        }
+    }
+    Ok(false)
+}
+
+fn is_removal_rule(line: &str) -> bool {
+    let mut fields = line.split_whitespace();
+    fields.next() == Some("r!")
+        && fields
+            .next()
+            .is_some_and(|path| path.ends_with(LINK_PATTERN))
+}
+
+fn libvirt_guests_starts(root: &Path) -> io::Result<bool> {
+    if !is_libvirt_guests_enabled(root)? {
+        return Ok(false);
+    }
+    let mut actions = on_boot_actions(root, GUESTS_SETTINGS)?;
+    if actions.is_empty() {
+        actions = on_boot_actions(root, GUESTS_SCRIPTS)?;
+    }
+    Ok(actions.is_empty() || actions.iter().any(|action| action != "ignore"))
+}
+
+fn is_libvirt_guests_enabled(root: &Path) -> io::Result<bool> {
+    let unit = fs::read_link(root.join(UNITS).join(GUESTS_UNIT));
+    let is_masked = unit.is_ok_and(|target| target == Path::new("/dev/null"));
+    if is_masked {
+        return Ok(false);
+    }
+    let lists_dependencies = |name: &str| name.ends_with(".wants") || name.ends_with(".requires");
+    for directory in existing(unit_directories(root, lists_dependencies))?.unwrap_or_default() {
+        if existing(fs::symlink_metadata(directory.join(GUESTS_UNIT)))?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the value of `ON_BOOT` from each of these shell scripts that sets it.
+fn on_boot_actions(root: &Path, names: [&str; 2]) -> io::Result<Vec<String>> {
+    let mut actions = Vec::new();
+    for name in names {
+        let script = existing(read_file(&root.join(name)))?.unwrap_or_default();
+        let last_value = script.lines().rev().find_map(assigned_action);
+        actions.extend(last_value.map(str::to_owned));
+    }
+    Ok(actions)
+}
+
+fn assigned_action(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace();
+    let assignment = words.find(|word| *word != "export")?;
+    let value = assignment.strip_prefix("ON_BOOT=")?;
+    Some(value.trim_matches(['"', '\'']))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::super::root_with;
+    use super::*;
+
+    const RULE: &str = "r! /etc/libvirt/qemu/autostart/instance-*.xml\n";
+    const ENABLED: (&str, &str) = (
+        "etc/systemd/system/multi-user.target.wants/libvirt-guests.service",
+        "",
+    );
+
+    fn read(files: &[(&str, &str)]) -> Autostart {
+        Autostart::read(root_with(files).path(), None)
+    }
+
+    #[test]
+    fn the_administrators_rules_replace_those_of_the_package() {
+        let [own, packaged] = RULE_FILES;
+        assert!(!read(&[]).is_prevented());
+        assert!(read(&[(packaged, RULE)]).is_prevented());
+        assert!(read(&[(own, RULE), (packaged, "")]).is_prevented());
+        for rules in ["", &format!("# {RULE}"), "r! /etc/libvirt/other-*.xml"] {
+            assert!(!read(&[(own, rules), (packaged, RULE)]).is_prevented());
+        }
+    }
+
+    #[test]
+    fn libvirt_guests_is_harmless_if_it_is_disabled_or_ignores_the_guests() {
+        let [debian, red_hat] = GUESTS_SETTINGS;
+        let [debian_script, upstream_script] = GUESTS_SCRIPTS;
+        let ignores_by_default = (debian_script, "ON_BOOT=\"ignore\"\n");
+        let starts_by_default = (upstream_script, "ON_BOOT=\"start\"\n");
+        #[rustfmt::skip]
+        let table: [(&[(&str, &str)], bool); 8] = [
+            (&[(debian, "ON_BOOT=start")], false),
+            (&[ENABLED], true),
+            (&[ENABLED, ignores_by_default, (debian, "#ON_BOOT=start")], false),
+            (&[ENABLED, ignores_by_default, (debian, "ON_BOOT=ignore\n export ON_BOOT=start")], true),
+            (&[ENABLED, ignores_by_default, (debian, "ON_BOOT=$ACTION")], true),
+            (&[ENABLED, starts_by_default, (red_hat, "# ON_BOOT=ignore")], true),
+            (&[ENABLED, starts_by_default, (red_hat, "ON_BOOT='ignore' # for Nova")], false),
+            (&[ENABLED, (debian, "ON_BOOT=ignore"), (red_hat, "ON_BOOT=start")], true),
+        ];
+        for (files, expected) in table {
+            assert_eq!(read(files).libvirt_guests_starts, expected, "{files:?}");
+        }
+
+        let masked = root_with(&[ENABLED]);
+        symlink("/dev/null", masked.path().join(UNITS).join(GUESTS_UNIT)).unwrap();
+        assert!(!Autostart::read(masked.path(), None).libvirt_guests_starts);
+    }
+
+    #[test]
+    fn the_rule_removes_only_the_flags_of_novas_domains() {
+        assert!(read(&[]).starts("instance-0000002a", true));
+        let with_rule = read(&[(RULE_FILES[1], RULE)]);
+        assert!(!with_rule.starts("instance-0000002a", true));
+        assert!(with_rule.starts("vm-42", true));
+        assert!(!with_rule.starts("vm-42", false));
+
+        let with_libvirt_guests = read(&[(RULE_FILES[1], RULE), ENABLED]);
+        assert!(!with_libvirt_guests.is_prevented());
+        assert!(with_libvirt_guests.starts("instance-0000002a", false));
+    }
+}
