@@ -25,6 +25,9 @@ use super::failure::request_failure;
 use super::placement;
 use super::records::{items, parse, string_field};
 
+/// The first microversion that shows an instance's NUMA topology.
+const TOPOLOGY_MICROVERSION: &str = "compute 2.78";
+
 /// An instance's allocations, as Placement returns and accepts them.
 #[derive(Clone, PartialEq, Deserialize, Serialize)]
 struct InstanceAllocations {
@@ -69,7 +72,7 @@ impl Nova {
     pub(crate) async fn repair_allocation(&self, instance: &str) -> Result<Outcome, Failure> {
         let instance = checked_uuid(instance)?;
         match self.claim_own_node(instance, self.client.deadline()).await {
-            Ok(()) => Ok(Outcome::Done),
+            Ok(outcome) => Ok(outcome),
             Err(CallError::Denied(failure)) => Ok(Outcome::Skipped(format!(
                 "the allocation of {instance} may be wrong ({failure}); run `nova-manage placement heal_allocations --instance {instance} --force`"
             ))),
@@ -77,25 +80,80 @@ impl Nova {
         }
     }
 
-    async fn claim_own_node(&self, instance: &str, deadline: Instant) -> Result<(), CallError> {
+    async fn claim_own_node(
+        &self,
+        instance: &str,
+        deadline: Instant,
+    ) -> Result<Outcome, CallError> {
         // Placement is read first. It then rejects the update if a move begins after the instance was found idle.
         let placement = placement::client(&self.client);
         let found = read_allocations(&placement, instance, deadline).await?;
         let consumer = self.read_consumer(instance, deadline).await?;
         let Some(consumer) = consumer.filter(Consumer::is_settled) else {
-            return Ok(());
+            return Ok(Outcome::Done);
         };
         let node_name = consumer.node_name()?;
         let mut claims = found.clone();
         remove_other_nodes(&placement, &mut claims, node_name, deadline).await?;
         if claims.compute_node_uuids().is_empty() {
+            if let Some(need) = self.unhealable_need(instance, &consumer, deadline).await? {
+                return Ok(Outcome::Skipped(format!(
+                    "{instance} has no allocation on {node_name}, and needs {need}; give it one with `openstack resource provider allocation set`"
+                )));
+            }
+            let project = &consumer.tenant_id;
+            if consumer.has_ports()
+                && self
+                    .has_guaranteed_port(instance, project, deadline)
+                    .await?
+            {
+                let why = "a port has guaranteed bandwidth or packet rate";
+                return Err(CallError::hidden(why.to_owned()));
+            }
             let node_uuid = find_provider(&placement, node_name, deadline).await?;
             claims.add(node_uuid, &consumer)?;
         }
-        if claims == found {
-            return Ok(());
+        if claims != found {
+            write_allocations(&placement, instance, &claims, deadline).await?;
         }
-        write_allocations(&placement, instance, &claims, deadline).await
+        Ok(Outcome::Done)
+    }
+
+    /// Describes a resource of the instance that `heal_allocations` cannot claim either. That command refuses vGPUs and
+    /// accelerators, and ignores the image.
+    async fn unhealable_need(
+        &self,
+        instance: &str,
+        consumer: &Consumer,
+        deadline: Instant,
+    ) -> Result<Option<&'static str>, CallError> {
+        if consumer.has_unhealable_device() {
+            return Ok(Some("a vGPU or an accelerator"));
+        }
+        if !consumer.has_cpu_policy() && self.has_pinned_cpus(instance, deadline).await? {
+            return Ok(Some("the dedicated CPUs that its image requests"));
+        }
+        Ok(None)
+    }
+
+    /// Reads the instance's topology, since its image may be gone or be a volume's. A credential that may not see the
+    /// topology goes by the flavor, as `heal_allocations` would.
+    async fn has_pinned_cpus(&self, instance: &str, deadline: Instant) -> Result<bool, CallError> {
+        let path = ["servers", instance, "topology"];
+        let call = Call::get(&path, &[]).at(TOPOLOGY_MICROVERSION);
+        let topology = match self
+            .client
+            .call(&call, deadline)
+            .await
+            .map_err(CallError::from)
+        {
+            Err(CallError::Denied(_)) => return Ok(false),
+            result => result?,
+        };
+        let mut pinnings = items(&topology, "nodes")?
+            .iter()
+            .filter_map(|node| node["cpu_pinning"].as_object());
+        Ok(pinnings.any(|pinning| !pinning.is_empty()))
     }
 
     /// Returns None if the instance has been deleted.
@@ -222,6 +280,10 @@ impl InstanceAllocations {
             .collect()
     }
 }
+
+#[cfg(test)]
+#[path = "repair_tests.rs"]
+mod repair_tests;
 
 #[cfg(test)]
 mod tests {

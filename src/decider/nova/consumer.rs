@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::direct::CallError;
@@ -18,6 +19,9 @@ const RESOURCE_SPECS: [&str; 6] = [
     "hw:pmem",
 ];
 
+/// The extra specs with which `nova-manage placement heal_allocations` refuses an instance.
+const UNHEALABLE_SPECS: [&str; 2] = ["resources:VGPU", "accel:device_profile"];
+
 /// The fields of an instance that its allocation depends on.
 #[derive(Deserialize)]
 pub(super) struct Consumer {
@@ -32,6 +36,9 @@ pub(super) struct Consumer {
     /// An object, or an empty string if the instance boots from a volume.
     image: Value,
     flavor: Flavor,
+    /// The addresses by network.
+    #[serde(default)]
+    addresses: BTreeMap<String, IgnoredAny>,
 }
 
 impl Consumer {
@@ -45,6 +52,25 @@ impl Consumer {
     pub(super) fn is_settled(&self) -> bool {
         let is_between_nodes = matches!(self.vm_state.as_str(), "resized" | "shelved_offloaded");
         self.task_state.is_none() && !is_between_nodes
+    }
+
+    pub(super) fn has_ports(&self) -> bool {
+        !self.addresses.is_empty()
+    }
+
+    /// Whether the flavor asks for a vGPU or an accelerator.
+    pub(super) fn has_unhealable_device(&self) -> bool {
+        UNHEALABLE_SPECS.iter().any(|key| self.has_spec(key))
+    }
+
+    /// Whether the flavor decides if the CPUs are pinned. Otherwise the image may.
+    pub(super) fn has_cpu_policy(&self) -> bool {
+        self.has_spec("hw:cpu_policy") || self.has_spec("resources:PCPU")
+    }
+
+    fn has_spec(&self, key: &str) -> bool {
+        let specs = self.flavor.extra_specs.as_ref();
+        specs.is_some_and(|specs| specs.get(key).is_some())
     }
 
     /// The amount of each resource class, as Nova's scheduler requests it. A flavor with special resources is refused,

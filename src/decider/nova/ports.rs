@@ -34,15 +34,37 @@ impl Nova {
         deadline: Instant,
     ) -> Result<Vec<Port>, CallError> {
         let instance = &query.instance;
+        let (listed, server) = tokio::join!(
+            self.list_ports_with_records(instance, &query.project, deadline),
+            self.read_server(checked_uuid(instance)?, deadline)
+        );
+        let listed = listed?;
+        let host = server?.and_then(|server| server.host).unwrap_or_default();
         let mut ports = Vec::new();
-        for (mut port, _) in self.list_ports_with_records(instance, deadline).await? {
-            if port.is_down || query.has_unfinished_live_migration {
+        for (mut port, _) in listed {
+            if port.is_down || !port.is_bound_to(&host) || query.has_unfinished_live_migration {
                 let mut hosts = self.list_visible_bindings(&port.id, deadline).await?;
+                // A binding on the instance's own host matters most, since it makes binding the port there fail.
+                hosts.sort_by_key(|other| other.eq_ignore_ascii_case(&host));
                 port.inactive_binding = hosts.pop();
             }
             ports.push(port);
         }
         Ok(ports)
+    }
+
+    /// Whether one of an instance's ports has guaranteed bandwidth or a guaranteed packet rate. Like
+    /// [`Nova::list_ports`], this is only for an instance that has ports.
+    pub(super) async fn has_guaranteed_port(
+        &self,
+        instance: &str,
+        project: &str,
+        deadline: Instant,
+    ) -> Result<bool, CallError> {
+        let ports = self
+            .list_ports_with_records(instance, project, deadline)
+            .await?;
+        Ok(ports.iter().any(|(_, record)| has_guarantee(record)))
     }
 
     /// Like [`Nova::list_inactive_bindings`], but returns no hosts if the decider may not list the bindings.
@@ -60,9 +82,14 @@ impl Nova {
     async fn list_ports_with_records(
         &self,
         instance: &str,
+        project: &str,
         deadline: Instant,
     ) -> Result<Vec<(Port, Value)>, CallError> {
-        let query = [("device_id", checked_uuid(instance)?)];
+        // Any user can put the instance's ID on a port of another project. Nova ignores such a port too.
+        let query = [
+            ("device_id", checked_uuid(instance)?),
+            ("project_id", project),
+        ];
         let call = Call::get(&["ports"], &query);
         let listing = self.neutron.read(&call, deadline).await?;
         let records = items(&listing, "ports")?;
@@ -82,13 +109,17 @@ impl Nova {
     }
 
     /// Binds the instance's ports to `host`, and removes the marks and bindings of an interrupted live migration.
-    /// Also updates a port that is already bound. Passthrough ports, whose VNIC type is not `normal`, are left alone.
+    /// Also updates a port that is already bound. Passthrough ports and those with a guarantee are left alone.
     ///
     /// A migration binds the ports to its target before Nova shows the new host. To avoid undoing that, the instance is
-    /// read after the ports, and nothing is changed unless it is still on `host` and has no task.
+    /// read again after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
         let deadline = self.client.deadline();
-        let ports = self.list_ports_with_records(instance, deadline).await;
+        let server = self.read_server(instance, deadline).await?;
+        let project = server.ok_or_else(not_idle)?.project;
+        let ports = self
+            .list_ports_with_records(instance, &project, deadline)
+            .await;
         let ports = ports.map_err(CallError::into_failure)?;
         let mut bindings = Vec::new();
         for (port, _) in &ports {
@@ -102,10 +133,7 @@ impl Nova {
             server.host.as_deref() == Some(host) && server.task_state.is_none()
         });
         if !is_idle_on_host {
-            return Err(Failure {
-                kind: FailureKind::NotSent,
-                message: "the instance has moved, or has a task".to_owned(),
-            });
+            return Err(not_idle());
         }
 
         let has_service_role = self.client.has_service_role(deadline).await;
@@ -188,6 +216,13 @@ impl Nova {
     }
 }
 
+fn not_idle() -> Failure {
+    Failure {
+        kind: FailureKind::NotSent,
+        message: "the instance has moved, or has a task".to_owned(),
+    }
+}
+
 /// Returns the next update that makes the port work on `host`. The mark is removed in an update of its own,
 /// because current releases of Neutron let only the role `service` change a profile.
 fn binding_change(port: &Port, mut profile: Profile, host: &str) -> Option<Value> {
@@ -208,6 +243,16 @@ fn profile_of(record: &Value) -> Profile {
     profile.cloned().unwrap_or_default()
 }
 
+/// Whether the port has guaranteed bandwidth or a guaranteed packet rate. Its profile then names the providers of one
+/// host under `allocation`, and Neutron binds it to no other.
+fn has_guarantee(record: &Value) -> bool {
+    let request = &record["resource_request"];
+    // In older releases, a request has one list of resources instead of groups.
+    let resources = request.pointer("/request_groups/0/resources");
+    let has_request = resources.or(request.get("resources")).is_some();
+    has_request || record.pointer("/binding:profile/allocation").is_some()
+}
+
 /// Converts Neutron's record of a port. Returns None if Neutron hides the binding.
 fn parse_port(record: &Value) -> Option<Port> {
     let vif_type = string_field(record, "binding:vif_type")?;
@@ -217,11 +262,11 @@ fn parse_port(record: &Value) -> Option<Port> {
         _ => None,
     };
     let is_enabled = record["admin_state_up"] != false;
+    let has_device = string_field(record, "binding:vnic_type").is_some_and(|kind| kind != "normal");
     Some(Port {
         id: string_field(record, "id")?.to_owned(),
         host,
-        is_passthrough: string_field(record, "binding:vnic_type")
-            .is_some_and(|kind| kind != "normal"),
+        is_passthrough: has_device || has_guarantee(record),
         is_down: is_enabled && string_field(record, "status") == Some("DOWN"),
         migrating_to: string_field(&record["binding:profile"], MIGRATING_TO).map(str::to_owned),
         inactive_binding: None,

@@ -101,8 +101,18 @@ impl Nova {
         }
         let cinder = self.cinder(deadline).await?;
         let volumes = self.list_attachments(cinder, instance, deadline).await?;
+
+        // A rebuild reserves a new attachment and deletes the old one before Nova names the new one. Without that
+        // reservation, the volume would become `available`. The task may also be one that a dead host has left, so the
+        // rest of the clean-up goes on: a reservation never obstructs an evacuation.
+        let server = self.read_server(instance, deadline).await?;
+        let is_rebuilding = server.is_some_and(|server| server.is_rebuilding());
         for volume in volumes {
-            for id in volume.unused_ids() {
+            let mut ids = volume.unused_ids();
+            if is_rebuilding {
+                ids.retain(|id| !volume.is_reserved(id));
+            }
+            for id in ids {
                 delete_attachment(cinder, id, deadline).await?;
             }
             // While the volume is `attaching`, Cinder refuses the new attachment that the next evacuation needs.
@@ -266,12 +276,14 @@ impl VolumeAttachments {
     /// Returns the IDs of the unused attachments that no host has connected.
     fn unused_reservation_ids(&self) -> Vec<&str> {
         let mut ids = self.unused_ids();
-        ids.retain(|id| {
-            self.statuses
-                .get(*id)
-                .is_some_and(|status| status == "reserved")
-        });
+        ids.retain(|id| self.is_reserved(id));
         ids
+    }
+
+    fn is_reserved(&self, id: &str) -> bool {
+        self.statuses
+            .get(id)
+            .is_some_and(|status| status == "reserved")
     }
 }
 
