@@ -1,4 +1,5 @@
-//! Checks that the options and playbook variables of each release can still be set.
+//! Checks that the options and playbook variables of each release can still be set, unless the changelog says
+//! that a variable is removed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,13 +21,15 @@ fn every_released_option_and_keyword_is_still_accepted() {
 }
 
 #[test]
-fn every_released_playbook_variable_is_still_read() {
+fn every_released_playbook_variable_is_still_read_or_named_as_removed() {
     let playbook = code_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/ansible"));
     let mut missing = released_lines("playbook-variables.txt");
     // A definition keeps its colon and so does not count: a default that nothing reads has no effect.
     for word in playbook.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)) {
         missing.remove(word);
     }
+    let changelog = include_str!("../../CHANGELOG.md");
+    missing.retain(|name| !changelog.contains(&format!("`{name}` is removed")));
     assert_eq!(missing, BTreeSet::new());
 }
 

@@ -26,12 +26,15 @@ fn the_upgrade_guide_lists_every_release_and_then_this_version() {
     }
 }
 
-/// The other tests skip a release that lacks their file.
+/// The other tests skip a release that lacks their file. Only 0.6 and 0.7 have access rules to record.
 #[test]
 fn the_latest_release_has_every_recording_of_the_earlier_ones() {
     for (version, _) in releases::all() {
         for entry in fs::read_dir(fixture_path(version, "")).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
+            if name == "access-rules.json" {
+                continue;
+            }
             let path = fixture_path(releases::latest(), &name);
             assert!(path.exists(), "{} is missing", path.display());
         }

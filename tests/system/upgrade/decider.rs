@@ -1,6 +1,7 @@
 //! Runs the decider on the databases that earlier deciders left, with a simulated Nova.
 //!
-//! In each `sqlite-incident.sql`, the release's demo has powered compute-4 off and evacuated it, as incident 1.
+//! In each `sqlite-incident.sql`, the release's demo has powered compute-4 off and evacuated it, as incident 1. In
+//! `sqlite-evacuating.sql`, that evacuation is still running.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,6 +21,9 @@ use crate::support::releases::{field_lines, fixture, metric_lines, released_line
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, run, run_unchecked, wait_until, wait_within, write_private};
 
+/// A dump in which only amendments record the progress of the guests.
+const EVACUATING_DUMP: &str = "sqlite-evacuating.sql";
+
 const FENCED: &str = "compute-4";
 const HOSTS: [&str; 4] = [FENCED, "compute-1", "compute-2", "compute-3"];
 /// The guest on each of these hosts. The first opted out of the evacuation.
@@ -34,6 +38,14 @@ case $action in
 esac
 "#;
 
+/// What the fenced host's nova-compute does.
+#[derive(Clone, Copy, PartialEq)]
+enum FencedService {
+    /// This saves the simulated boot. The decider would object only after half a minute.
+    Reporting,
+    Silent,
+}
+
 /// A collector and a decider, and the cloud as the incident left it.
 struct Controller {
     decider: Process,
@@ -44,9 +56,9 @@ struct Controller {
 }
 
 impl Controller {
-    async fn start(scratch: &Scratch) -> Self {
+    async fn start(scratch: &Scratch, fenced_service: FencedService) -> Self {
         let site = Loopback::new();
-        let services_url = start_nova(&site).await;
+        let services_url = start_nova(&site, fenced_service).await;
         let agent = site.path("fence_demo");
         fs::write(&agent, FENCE_AGENT).unwrap();
         fs::set_permissions(&agent, fs::Permissions::from_mode(0o700)).unwrap();
@@ -123,13 +135,12 @@ fn json_of(command: &mut Command) -> Json {
 }
 
 /// Writes the site's `clouds.yaml`, and returns the URL of Nova's services, of which the first is the fenced host's.
-/// That service keeps reporting, which saves the simulated boot. The decider would object only after half a minute.
-async fn start_nova(site: &Loopback) -> String {
+async fn start_nova(site: &Loopback, fenced_service: FencedService) -> String {
     let places = GUESTS.into_iter().zip(HOSTS);
     let mut instances = Vec::from_iter(places.map(|(name, host)| Instance::new(name, host)));
     instances[0].metadata = [("HA_Enabled".to_owned(), "false".to_owned())].into();
     let cloud = SharedCloud::new(Cloud::new(&HOSTS, instances, clock::utc()));
-    let clouds = serve_nova(cloud).await.unwrap();
+    let clouds = serve_nova(cloud.clone()).await.unwrap();
     write_private(&site.path("clouds.yaml"), &clouds);
 
     let auth_url = clouds.split('\'').nth(1).unwrap();
@@ -138,13 +149,17 @@ async fn start_nova(site: &Loopback) -> String {
     let id = services["services"][0]["id"].as_str().unwrap();
     let update = r#"{"status": "disabled", "disabled_reason": "ceilometer-ha: incident 1", "forced_down": true}"#;
     run(curl(&format!("{url}/{id}")).args(["-X", "PUT", "-d", update]));
+    // Only now, because Nova does not answer a request to disable a host that is off.
+    if fenced_service == FencedService::Silent {
+        cloud.lock().set_power(FENCED, false);
+    }
     url
 }
 
 /// Restores a release's open incident. The demo runs only on SQLite, so MariaDB gets its rows in the tables that the
 /// release created there.
-async fn restore_incident(scratch: &mut Scratch, release: &str) {
-    let dump = fixture(release, INCIDENT_DUMP);
+async fn restore_incident(scratch: &mut Scratch, release: &str, file: &str) {
+    let dump = fixture(release, file);
     let mut recorded = Scratch::sqlite();
     restore_sqlite(&mut recorded, &dump).await;
     let end = "SELECT expires_at + longest_effect FROM ha_lease";
@@ -187,7 +202,7 @@ fn as_replacements(dump: &str) -> String {
 async fn resume_and_recover(scratch: &Scratch, release: &str) {
     let journal = "SELECT message FROM ha_journal WHERE incident = 1 ORDER BY id";
     let recorded = scratch.query_lines(journal).await;
-    let mut controller = Controller::start(scratch).await;
+    let mut controller = Controller::start(scratch, FencedService::Reporting).await;
     let resumed = controller.json("incidents 1")["incident"].take();
     assert_eq!(resumed["state"], "evacuated", "{release}: {resumed}");
 
@@ -227,8 +242,63 @@ on_each_engine! {
         let releases = &releases_with(INCIDENT_DUMP) & &releases_with(dump_name(&scratch));
         assert!(!releases.is_empty());
         for release in &releases {
-            restore_incident(&mut scratch, release).await;
+            restore_incident(&mut scratch, release, INCIDENT_DUMP).await;
             resume_and_recover(&scratch, release).await;
+        }
+    }
+}
+
+/// Checks that `incidents` shows each amended guest in the state that its amendment has.
+async fn assert_amendments_are_shown(scratch: &Scratch, release: &str) {
+    let query = "SELECT record FROM ha_decider_record WHERE kind = 'incident 1'";
+    let amendments = scratch.query_lines(query).await;
+    assert_eq!(amendments.len(), 3, "{release}");
+
+    let site = Loopback::new();
+    site.collector_config(&connection(scratch));
+    let report = json_of(&mut compute_ha(&site, "incidents 1 --format json"));
+    let shown = report["incident"]["instances"].as_array().unwrap();
+    for amendment in amendments {
+        let amended = amendment.parse::<Json>().unwrap()["instance"].take();
+        let guest = shown.iter().find(|guest| guest["name"] == amended["name"]);
+        assert_eq!(guest.unwrap()["state"], amended["state"], "{release}");
+    }
+}
+
+async fn finish_the_evacuation(scratch: &Scratch, release: &str) {
+    let mut controller = Controller::start(scratch, FencedService::Silent).await;
+    // Each guest has to run for 30 s.
+    let limit = Duration::from_secs(90);
+    let incident = wait_within(limit, &format!("the evacuation of {release}"), || {
+        controller.report();
+        let incident = controller.json("incidents 1")["incident"].take();
+        if incident["state"] == "evacuated" {
+            Ok(incident)
+        } else {
+            Err(controller.decider.log())
+        }
+    });
+    let guests = incident["instances"].as_array().unwrap();
+    let recovered = guests.iter().filter(|guest| guest["state"] == "recovered");
+    assert_eq!(recovered.count(), 3, "{release}: {incident}");
+
+    // The fleet record had these evacuations only as amendments, and is now written whole.
+    let query = "SELECT record FROM ha_decider_record WHERE kind <> 'host'";
+    let records = scratch.query_lines(query).await;
+    assert_eq!(records.len(), 1, "{release}: {records:?}");
+    let fleet: Json = records[0].parse().unwrap();
+    let evacuations = fleet["evacuations"].as_object().unwrap();
+    assert_eq!(evacuations.len(), 3, "{release}: {fleet}");
+}
+
+on_each_engine! {
+    slow on MariaDB:
+    async fn an_evacuation_is_resumed_from_its_amendments(scratch: Scratch) {
+        let mut scratch = scratch;
+        for release in &releases_with(EVACUATING_DUMP) {
+            restore_incident(&mut scratch, release, EVACUATING_DUMP).await;
+            assert_amendments_are_shown(&scratch, release).await;
+            finish_the_evacuation(&scratch, release).await;
         }
     }
 }
@@ -240,8 +310,8 @@ mod quick {
     async fn every_released_field_and_metric_of_the_decider_is_still_offered() {
         for release in &releases_with(INCIDENT_DUMP) {
             let mut scratch = Scratch::sqlite();
-            restore_incident(&mut scratch, release).await;
-            let mut controller = Controller::start(&scratch).await;
+            restore_incident(&mut scratch, release, INCIDENT_DUMP).await;
+            let mut controller = Controller::start(&scratch, FencedService::Reporting).await;
             let site = &controller.site;
             let _dashboard =
                 Process::start(&mut compute_ha(site, "serve"), &site.path("serve.log"));
