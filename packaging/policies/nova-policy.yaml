@@ -38,10 +38,11 @@
 # Evacuate instances.
 "os_compute_api:os-evacuate": "role:admin or role:evacuator"
 
-# End an evacuation that Nova has lost, so that it can be repeated without an approval.
+# End an evacuation that Nova has lost, so that it can be repeated without an approval, and clear a task whose request
+# was deleted with a fenced host's queue.
 "os_compute_api:os-admin-actions:reset_state": "role:admin or role:evacuator"
 
-# Stop a stopped instance again that a repeated evacuation has started, and start those of a host that rebooted itself.
+# Stop a stopped instance again after a repeated evacuation or a reset, and start those of a host that rebooted itself.
 "os_compute_api:servers:stop": "rule:project_member_or_admin or role:evacuator"
 "os_compute_api:servers:start": "rule:project_member_or_admin or (role:evacuator and rule:os_compute_api:servers:stop)"
 

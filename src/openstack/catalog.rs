@@ -5,7 +5,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
@@ -81,18 +81,11 @@ fn is_match(endpoint: &Value, wanted: &Endpoint) -> bool {
         .is_none_or(|region| region == region_of(endpoint))
 }
 
-/// The endpoint URLs by service type.
-pub(super) fn urls(token: &Value) -> BTreeMap<String, BTreeSet<String>> {
-    let mut urls: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for service in array_items(token.pointer("/token/catalog")) {
-        let of_service = urls
-            .entry(string_field(service, "type").to_owned())
-            .or_default();
-        for endpoint in array_items(service.get("endpoints")) {
-            of_service.insert(string_field(endpoint, "url").to_owned());
-        }
-    }
-    urls
+/// The types of the services in the catalog.
+pub(super) fn service_types(token: &Value) -> BTreeSet<String> {
+    array_items(token.pointer("/token/catalog"))
+        .map(|service| string_field(service, "type").to_owned())
+        .collect()
 }
 
 /// The elements of a JSON array. Anything else counts as empty.

@@ -4,7 +4,7 @@
 //! services. The client logs in at its first call, and keeps the result as a session. It discards the session once the
 //! token is due for renewal or is rejected, or if the service does not respond.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,8 +61,7 @@ struct Session {
     token: HeaderValue,
     project: Option<Project>,
     has_service_role: bool,
-    /// The endpoint URLs by service type.
-    catalog: BTreeMap<String, BTreeSet<String>>,
+    service_types: BTreeSet<String>,
     logged_in_at: Instant,
     /// How long after `logged_in_at` the token is used before it is renewed.
     usable_for: Duration,
@@ -195,16 +194,7 @@ impl Client {
 
     /// The service types in the token's catalog.
     pub async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        let session = self.ensure_session(deadline).await?;
-        Ok(session.catalog.keys().cloned().collect())
-    }
-
-    /// The endpoint URLs in the token's catalog, by service type.
-    pub async fn catalog(
-        &self,
-        deadline: Instant,
-    ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
-        Ok(self.ensure_session(deadline).await?.catalog.clone())
+        Ok(self.ensure_session(deadline).await?.service_types.clone())
     }
 
     /// Checks that Keystone is up by requesting its version document. A response from another service is not enough,
@@ -317,7 +307,7 @@ impl Client {
             token,
             project: auth::project(&response.body),
             has_service_role: auth::has_role(&response.body, "service"),
-            catalog: catalog::urls(&response.body),
+            service_types: catalog::service_types(&response.body),
             logged_in_at,
             usable_for: auth::usable_for(&response.body),
         })

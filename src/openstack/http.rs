@@ -47,7 +47,7 @@ pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
 
 /// Appends `version` to the URL's path. An existing version segment, such as `v2.0`, and everything after it are
 /// removed first.
-pub fn with_version(mut url: Url, version: &str) -> Url {
+pub(crate) fn with_version(mut url: Url, version: &str) -> Url {
     let mut segments: Vec<&str> = url
         .path()
         .split('/')

@@ -6,7 +6,7 @@ use crate::lab::{Lab, wait_for};
 
 #[test]
 fn image_tags_and_aggregate_metadata_opt_instances_in() {
-    let lab = Lab::up(&["--credential", "restricted"]);
+    let lab = Lab::up(&[]);
     let [first, second] = lab.boot(["web:node-1:port", "db:node-2:port,boot-volume"]);
     lab.configure_deciders("opt_in = true");
     lab.wait_for_coverage(&first, "unprotected", &["opted_out"]);

@@ -42,8 +42,13 @@ fn recovers_from_each_failure(credential: &str) {
 }
 
 #[test]
-fn recovery_works_with_a_restricted_credential() {
+fn recovery_works_with_the_default_credential() {
     recovers_from_each_failure("restricted");
+}
+
+#[test]
+fn recovery_works_with_the_access_rules_of_0_7() {
+    recovers_from_each_failure("restricted-0.7");
 }
 
 #[test]

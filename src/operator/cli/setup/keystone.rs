@@ -6,7 +6,7 @@
 //! 2. [`AdminSession::complete_account_and_log_in`] creates the rest, and logs in as the decider's user.
 //! 3. [`UserSession::create_credential`] creates the application credential.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ha_app::secret;
@@ -14,10 +14,15 @@ use ha_model::Secret;
 use ha_openstack::{Call, Client, Credentials, Endpoint, Method, Reference, Settings};
 use ha_support::clock;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use super::access_rules::Rules;
+/// The roles of the decider's user. Neutron and Cinder let only the role `service` remove what an interrupted live
+/// migration has left.
+pub(super) const ROLES: [&str; 2] = ["admin", SERVICE_ROLE];
+
+/// The only role that setup creates. Keystone has bootstrapped it only since 2023.2.
+const SERVICE_ROLE: &str = "service";
 
 /// The value of the attribute `managed_by` on a user that setup created. Setup resets only such a user's password.
 const MANAGED_BY_SETUP: &str = "compute-ha";
@@ -46,9 +51,15 @@ pub(super) enum Error {
 pub(super) struct Account {
     pub(super) project: Option<String>,
     pub(super) user: Option<String>,
-    /// The names and IDs of the roles to grant.
-    pub(super) missing_roles: BTreeMap<&'static str, String>,
+    pub(super) missing_roles: Vec<MissingRole>,
     pub(super) credentials: Vec<Credential>,
+}
+
+/// A role that the user has yet to be granted.
+pub(super) struct MissingRole {
+    pub(super) name: &'static str,
+    /// `None` if the role has to be created first.
+    pub(super) id: Option<String>,
 }
 
 /// An application credential, without its secret.
@@ -59,8 +70,8 @@ pub(super) struct Credential {
     /// The host on which setup created the credential.
     #[serde(rename = "description")]
     pub(super) host: Option<String>,
-    #[serde(rename = "access_rules", default)]
-    pub(super) rules: Rules,
+    #[serde(default)]
+    access_rules: Vec<IgnoredAny>,
     #[serde(default)]
     roles: Vec<Role>,
 }
@@ -73,6 +84,10 @@ struct Role {
 impl Credential {
     pub(super) fn has_role(&self, name: &str) -> bool {
         self.roles.iter().any(|role| role.name == name)
+    }
+
+    pub(super) fn has_access_rules(&self) -> bool {
+        !self.access_rules.is_empty()
     }
 }
 
@@ -116,18 +131,15 @@ impl<'a> AdminSession<'a> {
         }
     }
 
-    /// The endpoint URLs by service type.
-    pub(super) async fn catalog(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
-        Ok(self.client.catalog(self.client.deadline()).await?)
+    /// The service types in Keystone's catalog.
+    pub(super) async fn service_types(&self) -> Result<BTreeSet<String>, Error> {
+        Ok(self.client.service_types(self.client.deadline()).await?)
     }
 
     /// Reads the account without changing anything.
-    pub(super) async fn read_account(
-        &self,
-        wanted_roles: &[&'static str],
-    ) -> Result<Account, Error> {
+    pub(super) async fn read_account(&self) -> Result<Account, Error> {
         self.check_domain_exists().await?;
-        let mut missing_roles = self.find_role_ids(wanted_roles).await?;
+        let mut missing_roles = self.find_roles().await?;
         let name_query = [("name", self.name), ("domain_id", self.domain)];
         let project = self.find("projects", &name_query).await?;
         let user = self.find("users", &name_query).await?;
@@ -142,7 +154,7 @@ impl<'a> AdminSession<'a> {
             && let Some(user) = &user
         {
             for granted in self.granted_roles(&project.id, &user.id).await? {
-                missing_roles.retain(|_, id| *id != granted.id);
+                missing_roles.retain(|role| role.id.as_ref() != Some(&granted.id));
             }
             credentials = self.credentials_of(&user.id).await?;
         }
@@ -159,19 +171,18 @@ impl<'a> AdminSession<'a> {
         Ok(())
     }
 
-    /// Returns the ID of each role by its name. Fails if a role does not exist.
-    async fn find_role_ids(
-        &self,
-        names: &[&'static str],
-    ) -> Result<BTreeMap<&'static str, String>, Error> {
-        let mut ids = BTreeMap::new();
-        for &name in names {
-            let Some(role) = self.find("roles", &[("name", name)]).await? else {
+    /// Looks up [`ROLES`]. Fails if one is missing that setup does not create.
+    async fn find_roles(&self) -> Result<Vec<MissingRole>, Error> {
+        let mut roles = Vec::new();
+        for name in ROLES {
+            let found = self.find("roles", &[("name", name)]).await?;
+            if found.is_none() && name != SERVICE_ROLE {
                 return Err(Error::NoRole(name));
-            };
-            ids.insert(name, role.id);
+            }
+            let id = found.map(|role| role.id);
+            roles.push(MissingRole { name, id });
         }
-        Ok(ids)
+        Ok(roles)
     }
 
     async fn granted_roles(&self, project_id: &str, user_id: &str) -> Result<Vec<Record>, Error> {
@@ -204,8 +215,12 @@ impl<'a> AdminSession<'a> {
             }
             None => self.create_user(&password).await?,
         };
-        for role in account.missing_roles.values() {
-            let path = ["projects", &project, "users", &user, "roles", role];
+        for role in &account.missing_roles {
+            let role_id = match &role.id {
+                Some(id) => id.clone(),
+                None => self.create("role", json!({"name": role.name})).await?,
+            };
+            let path = ["projects", &project, "users", &user, "roles", &role_id];
             send_request(&self.client, Method::PUT, &path, None).await?;
         }
         let credentials = Credentials::Password {
@@ -279,7 +294,7 @@ impl<'a> AdminSession<'a> {
         Ok(records.into_iter().next())
     }
 
-    /// Creates a project or a user, as `kind` selects, and returns its ID.
+    /// Creates a project, a user or a role, as `kind` selects, and returns its ID.
     async fn create(&self, kind: &str, fields: Value) -> Result<String, Error> {
         let collection = format!("{kind}s");
         let body = json!({kind: fields});
@@ -290,20 +305,14 @@ impl<'a> AdminSession<'a> {
 
 impl UserSession {
     /// Returns the new credential's ID and secret.
-    pub(super) async fn create_credential(
-        &self,
-        host: &str,
-        rules: &Rules,
-    ) -> Result<(String, Secret), Error> {
+    pub(super) async fn create_credential(&self, host: &str) -> Result<(String, Secret), Error> {
         #[derive(Deserialize)]
         struct Created {
             id: String,
             secret: String,
         }
         let name = format!("compute-ha-{}", clock::utc().unix_micros());
-        let body = json!({
-            "application_credential": {"name": name, "description": host, "access_rules": rules},
-        });
+        let body = json!({"application_credential": {"name": name, "description": host}});
         let path = ["users", &self.user_id, "application_credentials"];
         let response = send_request(&self.client, Method::POST, &path, Some(&body)).await?;
         let Created { id, secret } = parse_field(response, "application_credential")?;

@@ -3,14 +3,11 @@
 //! The *decider* is the daemon that evacuates failed hosts. It logs in with the `clouds.yaml` file that this command
 //! writes. Everything that can be checked is checked before the first change. The administrator's login is only read.
 //!
-//! The credential is a Keystone *application credential*. Its *access rules* limit it to the API routes that the
-//! decider needs, although its user has the role `admin`. The command can be repeated: an installed credential that is
-//! still current is only tested.
+//! The credential is a Keystone *application credential* with the roles `admin` and `service`, like Nova's own user.
+//! The command can be repeated: an installed credential that is still current is only tested.
 
-mod access_rules;
 mod ceph;
 mod keystone;
-mod services;
 mod verify;
 
 use std::fmt::Write as _;
@@ -29,8 +26,7 @@ use ha_support::log::Chain;
 use ha_support::text::printable;
 use serde_json::json;
 
-use self::access_rules::Rules;
-use self::keystone::{Account, AdminSession, Credential, UserSession};
+use self::keystone::{Account, AdminSession, Credential, ROLES, UserSession};
 
 /// The timeout of each OpenStack request.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,14 +69,12 @@ pub struct SetupArgs {
     #[arg(long, conflicts_with = "rotate")]
     prune: bool,
 
-    /// Do not restrict the credential, for clouds whose services reject access rules. Later runs keep it unrestricted;
-    /// to restrict it again, use --rotate without this flag
-    #[arg(long)]
+    /// Has no effect; accepted for commands written for 0.7
+    #[arg(long, hide = true)]
     no_access_rules: bool,
 
-    /// Also grant the role service, so that a failover succeeds in the middle of a live migration. A stolen
-    /// credential can then bypass its access rules
-    #[arg(long)]
+    /// Has no effect; accepted for commands written for 0.7
+    #[arg(long, hide = true)]
     service_role: bool,
 
     /// A Ceph administrator's ceph.conf; also creates the decider's Ceph user, which shortens a failover
@@ -137,26 +131,22 @@ impl Setup<'_> {
         let args = self.args;
         check_admin_login(self.admin).await?;
         let keystone = AdminSession::new(self.admin, &args.user, &args.domain, TIMEOUT);
-        let catalog = keystone.catalog().await.map_err(failed)?;
-        let rules = if args.no_access_rules {
-            Rules::new()
-        } else {
-            access_rules::for_catalog(&catalog).map_err(failed)?
-        };
-        let roles = wanted_roles(args);
-        let account = keystone.read_account(roles).await.map_err(failed)?;
+        let service_types = keystone.service_types().await.map_err(failed)?;
+        let account = keystone.read_account().await.map_err(failed)?;
         let installed = read_installed_credential(self.output, self.cloud_name, &account)?;
-        if catalog.contains_key(MASAKARI_SERVICE_TYPE) {
+        if service_types.contains(MASAKARI_SERVICE_TYPE) {
             print_line!(
                 "warning: this cloud runs Masakari; disable it before leaving observe mode"
             )?;
         }
 
+        let file = self.output_name();
         if let Some((login, credential)) = installed
-            && is_current(credential, &account, &rules, roles)
+            && is_current(credential, &account)
             && !args.rotate
         {
-            self.keep_credential(login, credential, &rules).await?;
+            print_line!("unchanged: the credential in {file} is current")?;
+            verify::test_credential(login).await?;
             self.set_up_ceph(ceph).await?;
             if args.prune {
                 prune_credentials(&keystone, &account, credential, args.dry_run).await?;
@@ -164,7 +154,6 @@ impl Setup<'_> {
             return Ok(());
         }
 
-        let file = self.output_name();
         if args.prune {
             return Err(failed(format!(
                 "{file} holds no current credential; run setup without --prune first"
@@ -172,7 +161,7 @@ impl Setup<'_> {
         }
         secret_file::check_writable(self.output)
             .map_err(|error| failed(format!("cannot write {file}: {error}")))?;
-        print_plan(args, &account, &rules, &file)?;
+        print_plan(args, &account, &file)?;
         if args.dry_run {
             // In a dry run, the Ceph step changes nothing either.
             return self.set_up_ceph(ceph).await;
@@ -181,39 +170,19 @@ impl Setup<'_> {
             .complete_account_and_log_in(&account)
             .await
             .map_err(failed)?;
-        self.create_credential(&user, &rules, ceph).await
-    }
-
-    /// Reports that the installed credential stays, and tests it.
-    async fn keep_credential(
-        &self,
-        login: Settings,
-        credential: &Credential,
-        wanted_rules: &Rules,
-    ) -> Result<(), DaemonError> {
-        let file = self.output_name();
-        print_line!("unchanged: the credential in {file} is current")?;
-        // `is_current` accepts other rules than the wanted ones only if the credential has none at all.
-        if credential.rules != *wanted_rules {
-            print_line!(
-                "note: it has no access rules; --rotate replaces it with a restricted one"
-            )?;
-        }
-        let has_rules = !credential.rules.is_empty();
-        verify::test_credential(login, has_rules, self.admin).await
+        self.create_credential(&user, ceph).await
     }
 
     /// Creates a credential, tests it and writes it to the output file. If a step fails, it is deleted again.
     async fn create_credential(
         &self,
         user: &UserSession,
-        rules: &Rules,
         ceph: Option<ceph::Step>,
     ) -> Result<(), DaemonError> {
         let file = self.output_name();
-        let created = user.create_credential(&files::host_name(), rules).await;
+        let created = user.create_credential(&files::host_name()).await;
         let (id, secret) = created.map_err(failed)?;
-        if let Err(error) = self.test_and_write(&id, secret, rules, ceph).await {
+        if let Err(error) = self.test_and_write(&id, secret, ceph).await {
             // Ignore a failure to print, so that the caller gets the original error.
             let _ = match user.delete_credential(&id).await {
                 Ok(()) => print_line!("deleted the new credential, and did not write {file}"),
@@ -240,7 +209,6 @@ impl Setup<'_> {
         &self,
         id: &str,
         secret: Secret,
-        rules: &Rules,
         ceph: Option<ceph::Step>,
     ) -> Result<(), DaemonError> {
         let text = render_clouds_yaml(self.cloud_name, self.admin, id, secret.expose());
@@ -256,8 +224,7 @@ impl Setup<'_> {
             },
             ..self.admin.clone()
         };
-        let has_rules = !rules.is_empty();
-        verify::test_credential(login, has_rules, self.admin).await?;
+        verify::test_credential(login).await?;
         self.set_up_ceph(ceph).await?;
         let file = self.output_name();
         secret_file::write(self.output, &text)
@@ -291,31 +258,14 @@ async fn check_admin_login(admin: &Settings) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// Returns the roles that the decider's user should have.
-fn wanted_roles(args: &SetupArgs) -> &'static [&'static str] {
-    if args.service_role {
-        &["admin", "service"]
-    } else {
-        &["admin"]
-    }
-}
-
-/// Whether an installed credential has the wanted rules and roles.
-fn is_current(credential: &Credential, account: &Account, rules: &Rules, roles: &[&str]) -> bool {
-    // A credential without rules is kept. The operator created it with `--no-access-rules`, probably because the cloud
-    // rejects access rules.
-    let are_rules_acceptable = credential.rules == *rules || credential.rules.is_empty();
-    let has_roles = roles.iter().all(|role| credential.has_role(role));
-    are_rules_acceptable && has_roles && account.missing_roles.is_empty()
+/// Whether an installed credential has all of [`ROLES`], and none of the access rules that releases up to 0.7 gave it.
+fn is_current(credential: &Credential, account: &Account) -> bool {
+    let has_roles = ROLES.iter().all(|role| credential.has_role(role));
+    has_roles && account.missing_roles.is_empty() && !credential.has_access_rules()
 }
 
 /// Prints the changes that lead to a new credential in the file `file`.
-fn print_plan(
-    args: &SetupArgs,
-    account: &Account,
-    rules: &Rules,
-    file: &str,
-) -> Result<(), DaemonError> {
+fn print_plan(args: &SetupArgs, account: &Account, file: &str) -> Result<(), DaemonError> {
     let prefix = if args.dry_run { "would" } else { "will" };
     let user = printable(&args.user);
     if account.project.is_none() {
@@ -324,16 +274,14 @@ fn print_plan(
     if account.user.is_none() {
         print_line!("{prefix} create the user {user}")?;
     }
-    if account.missing_roles.contains_key("admin") {
-        print_line!("{prefix} grant it the role admin in its project")?;
+    for role in &account.missing_roles {
+        let name = role.name;
+        if role.id.is_none() {
+            print_line!("{prefix} create the role {name}")?;
+        }
+        print_line!("{prefix} grant the user the role {name} in its project")?;
     }
-    if account.missing_roles.contains_key("service") {
-        print_line!("{prefix} grant it the role service in its project")?;
-    }
-    print_line!(
-        "{prefix} create a credential with {} access rules",
-        rules.len()
-    )?;
+    print_line!("{prefix} create a credential that is as powerful as Nova's own")?;
     print_line!("{prefix} write it to {file}")
 }
 

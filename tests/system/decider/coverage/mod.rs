@@ -228,15 +228,14 @@ mod quick {
     }
 
     #[test]
-    fn the_remedy_for_an_unverified_right_names_access_rules_on_sqlite() {
+    fn the_remedy_for_an_unverified_right_is_a_new_credential_on_sqlite() {
         let setup = Setup::start(ON_REQUEST);
         setup.fail("os-volumes", 500);
         let report = setup.json("").to_string();
         let doctor =
             crate::support::diagnostics::DiagnosticReport::by(&mut setup.command("doctor"));
-        for remedy in ["service_type", "--no-access-rules"] {
-            assert!(report.contains(remedy), "{report}");
-            doctor.expect(("host", "rights"), "warn", "attach volumes", remedy);
-        }
+        let remedy = "`compute-ha setup ADMIN_FILE`";
+        assert!(report.contains(remedy), "{report}");
+        doctor.expect(("host", "rights"), "warn", "attach volumes", remedy);
     }
 }

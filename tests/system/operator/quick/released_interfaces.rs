@@ -18,11 +18,22 @@ use crate::support::{LIMIT, program, query, run, sqlite3, wait_until};
 
 const DASHBOARD_PORT: u16 = 8780;
 
+/// Released flags that have no effect any more. They are accepted, but `--help` does not list them.
+const HIDDEN_FLAGS: [&str; 2] = [
+    "compute-ha setup --no-access-rules",
+    "compute-ha setup --service-role",
+];
+
 #[test]
 fn every_released_interface_is_still_offered() {
     let mut missing = released_lines("surface.txt");
     for line in flags(&missing) {
         missing.remove(&line);
+    }
+    for command in HIDDEN_FLAGS {
+        // An unknown flag is an error even if `--help` follows it.
+        help_of(command);
+        missing.remove(&format!("flag {command}"));
     }
 
     let site = Loopback::new();
@@ -101,8 +112,7 @@ fn flags(released: &BTreeSet<String>) -> Vec<String> {
         .collect();
     let mut lines = Vec::new();
     for command in commands {
-        let words: Vec<&str> = command.split(' ').chain(["--help"]).collect();
-        let help = run(Command::new(program(words[0])).args(&words[1..]));
+        let help = help_of(command);
         // In `--help`, a flag starts in the seventh column. Mentions in descriptions do not count.
         let flags = help
             .lines()
@@ -110,6 +120,12 @@ fn flags(released: &BTreeSet<String>) -> Vec<String> {
         lines.extend(flags.map(|flag| format!("flag {command} --{flag}")));
     }
     lines
+}
+
+/// Runs a command with `--help` after it, which must succeed.
+fn help_of(command: &str) -> String {
+    let words: Vec<&str> = command.split(' ').chain(["--help"]).collect();
+    run(Command::new(program(words[0])).args(&words[1..]))
 }
 
 fn columns(site: &Loopback) -> Vec<String> {

@@ -4,13 +4,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value as Json, json};
 
 use crate::decider::openstack::client;
 use crate::support::openstack::{OpenStack, Response};
+use crate::support::releases::fixture;
 use crate::support::{LIMIT, program, run_unchecked, write_private};
+
+/// The user that `setup` creates by default.
+const USER: &str = "compute-ha";
 
 /// Runs the command with this administrator's file, and checks its outcome and output.
 #[track_caller]
@@ -39,18 +42,27 @@ fn listed(lab: &OpenStack, path: &str, key: &str) -> Vec<Json> {
     found[key].as_array().unwrap().clone()
 }
 
-fn credentials(lab: &OpenStack) -> Vec<Json> {
-    let user = &listed(lab, "/users?name=compute-ha", "users")[0]["id"];
+/// The ID of the record with this name in one of Keystone's collections, such as `users`.
+fn id_of(lab: &OpenStack, collection: &str, name: &str) -> String {
+    let found = listed(lab, &format!("/{collection}?name={name}"), collection);
+    found[0]["id"].as_str().unwrap().to_owned()
+}
+
+/// Sends Keystone an administrator's request, which must succeed.
+#[track_caller]
+fn change(lab: &OpenStack, line: &str, body: &Json) {
+    let (status, response) = lab.request("admin", "keystone", line, body);
+    assert!(status < 300, "{line}: {response}");
+}
+
+fn credentials(lab: &OpenStack, user: &str) -> Vec<Json> {
+    let user = id_of(lab, "users", user);
     let key = "application_credentials";
-    listed(
-        lab,
-        &format!("/users/{}/{key}", user.as_str().unwrap()),
-        key,
-    )
+    listed(lab, &format!("/users/{user}/{key}"), key)
 }
 
 #[tokio::test]
-async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
+async fn setup_creates_rotates_and_prunes_a_credential() {
     let lab = OpenStack::start("[keystone_authtoken]\nservice_type = compute\n");
     let directory = tempfile::tempdir().unwrap();
     let (directory, admin) = (directory.path(), lab.clouds_yaml("admin", ""));
@@ -78,21 +90,18 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     ] {
         setup(directory, &login, arguments, Err(cause));
     }
-    setup(
+    rename_the_service_role(&lab);
+    let plan = setup(
         directory,
         &admin,
         "--dry-run",
         Ok("would create the user compute-ha"),
     );
+    assert!(plan.contains("would create the role service"), "{plan}");
+    assert!(listed(&lab, "/roles?name=service", "roles").is_empty());
     assert!(listed(&lab, "/projects?name=compute-ha", "projects").is_empty() && !file.exists());
 
     let printed = setup(directory, &admin, "", Ok("  may evacuate\n"));
-    for service in ["Nova", "Neutron", "Glance", "Placement"] {
-        assert!(
-            printed.contains(&format!("accepted by {service}")),
-            "{printed}"
-        );
-    }
     let first = written();
     let secret = first.rsplit('"').nth(1).unwrap();
     assert!(
@@ -100,18 +109,22 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
         "{printed}"
     );
     assert_eq!(client(&first, LIMIT).services().await.unwrap().len(), 3);
-    let rules = credentials(&lab)[0]["access_rules"].to_string();
-    assert!(rules.contains("/v2.1/servers/*/action"), "{rules}");
+    assert_only_credential_is_current(&lab, USER);
     let openrc = format!(
         "export OS_AUTH_URL={}\nexport OS_USERNAME=admin\nexport OS_PASSWORD=admin\nexport OS_PROJECT_NAME=admin\n",
         lab.url("keystone")
     );
     setup(directory, &openrc, "", Ok("unchanged"));
-    assert_eq!((written(), credentials(&lab).len()), (first.clone(), 1));
+    let old_flags = "--service-role --no-access-rules";
+    setup(directory, &admin, old_flags, Ok("unchanged"));
+    assert_eq!(
+        (written(), credentials(&lab, USER).len()),
+        (first.clone(), 1)
+    );
 
     assert_clusters(&lab, directory);
     assert_hidden_image_keeps_its_mark(&lab, &first, &instance).await;
-    assert_failures_behind_nova_are_fatal(&lab, directory);
+    assert_an_outage_behind_nova_is_fatal(&lab, directory);
     assert_ceph_login_is_tried(directory, &admin);
 
     let policy = fs::read_to_string(lab.path("etc/nova-policy.yaml")).unwrap();
@@ -121,7 +134,10 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     )
     .unwrap();
     setup(directory, &admin, "--rotate", Err("may not evacuate"));
-    assert_eq!((written(), credentials(&lab).len()), (first.clone(), 1));
+    assert_eq!(
+        (written(), credentials(&lab, USER).len()),
+        (first.clone(), 1)
+    );
     fs::write(lab.path("etc/nova-policy.yaml"), policy).unwrap();
 
     setup(directory, &admin, "--rotate", Ok("changed: copy"));
@@ -132,105 +148,104 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     client(&first, LIMIT).services().await.unwrap_err();
     client(&written(), LIMIT).services().await.unwrap();
 
-    let granted = "will grant it the role service";
-    setup(directory, &admin, "--service-role", Ok(granted));
-    setup(directory, &admin, "--service-role", Ok("unchanged"));
-    setup(directory, &admin, "--prune", Ok("deleted the credential"));
-    let roles = credentials(&lab)[0]["roles"].to_string();
-    assert!(roles.contains("\"service\""), "{roles}");
-
-    assert_rejected_rules_need_a_choice(&lab, directory);
+    for (user, roles, release) in [
+        ("rules-0.6", &["admin"][..], Some("0.6")),
+        ("rules-0.7", &["admin", "service"], Some("0.7")),
+        ("admin-only", &["admin"], None),
+    ] {
+        let rules = release.map_or("[]".to_owned(), |release| {
+            fixture(release, "access-rules.json")
+        });
+        let old = create_old_account(&lab, user, roles, &rules);
+        assert_replaced(&lab, user, &old).await;
+    }
 }
 
-/// Registers Placement as Cinder and as Barbican, whose keystonemiddleware thus has the wrong `service_type`.
-fn assert_rejected_rules_need_a_choice(lab: &OpenStack, directory: &Path) {
+/// Leaves Keystone without a role named `service`, as before 2023.2. Deleting it would revoke the services' tokens.
+fn rename_the_service_role(lab: &OpenStack) {
+    let line = format!("PATCH /roles/{}", id_of(lab, "roles", "service"));
+    let unlock = json!({"role": {"options": {"immutable": false}}});
+    change(lab, &line, &unlock);
+    change(lab, &line, &json!({"role": {"name": "renamed"}}));
+}
+
+#[track_caller]
+fn assert_only_credential_is_current(lab: &OpenStack, user: &str) {
+    let found = credentials(lab, user);
+    let [credential] = &found[..] else {
+        panic!("expected one credential: {found:?}");
+    };
+    let roles = credential["roles"].as_array().unwrap();
+    for name in ["admin", "service"] {
+        assert!(roles.iter().any(|role| role["name"] == name), "{roles:?}");
+    }
+    let rules = credential["access_rules"].as_array();
+    assert!(rules.is_none_or(Vec::is_empty), "{rules:?}");
+}
+
+/// A credential of an earlier release must work until `setup` has replaced and pruned it.
+async fn assert_replaced(lab: &OpenStack, user: &str, old: &str) {
     let admin = lab.clouds_yaml("admin", "");
-    let written = || fs::read_to_string(directory.join("decider/clouds.yaml")).unwrap();
-    let register = |kind: &str| {
-        let service = json!({"service": {"type": kind, "name": kind}});
-        let (_, created) = lab.request("admin", "keystone", "POST /services", &service);
-        let id = created["service"]["id"].as_str().unwrap().to_owned();
-        let endpoint = json!({"endpoint": {
-            "service_id": id, "interface": "public", "region_id": "RegionOne", "url": lab.url("placement"),
-        }});
-        lab.request("admin", "keystone", "POST /endpoints", &endpoint);
-        id
-    };
-    let assert_rejected = |arguments: &str, kind: &str| {
-        let before = (written(), credentials(lab).len());
-        let printed = setup(
-            directory,
-            &admin,
-            arguments,
-            Err("Cinder rejects its access rules"),
-        );
-        for text in [
-            &format!("`[keystone_authtoken] service_type = {kind}` for Cinder"),
-            "/etc/kolla/config/cinder.conf",
-            "service_type = key-manager` for Barbican",
-            "--no-access-rules",
-            "ceilometer_ha_access_rules: false",
-        ] {
-            assert!(printed.contains(text), "{text}: {printed}");
-        }
-        assert_eq!((written(), credentials(lab).len()), before);
-    };
-    let [cinder, _] = ["block-storage", "key-manager"].map(register);
-    assert_rejected("", "block-storage");
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let file = directory.join("old.yaml");
+    write_private(&file, old);
+    let arguments = format!("--user {user} --output old.yaml");
 
-    let restricted = written();
-    setup(
-        directory,
-        &admin,
-        "--no-access-rules",
-        Ok("with 0 access rules"),
-    );
-    let unrestricted = written();
-    assert_ne!(unrestricted, restricted);
-    setup(directory, &admin, "--no-access-rules", Ok("unchanged"));
-    setup(directory, &admin, "--prune", Ok("it has no access rules"));
-    assert_eq!((written(), credentials(lab).len()), (unrestricted, 1));
+    setup(directory, &admin, &arguments, Ok("changed: copy"));
+    client(old, LIMIT).services().await.unwrap();
 
-    let renamed = json!({"service": {"type": "volumev3"}});
-    lab.request(
-        "admin",
-        "keystone",
-        &format!("PATCH /services/{cinder}"),
-        &renamed,
-    );
-    assert_rejected("--rotate", "volumev3");
+    let prune = format!("{arguments} --prune");
+    setup(directory, &admin, &prune, Ok("deleted the credential"));
+    client(old, LIMIT).services().await.unwrap_err();
+    assert_only_credential_is_current(lab, user);
+    let new = fs::read_to_string(&file).unwrap();
+    client(&new, LIMIT).services().await.unwrap();
 }
 
-/// Nova answers 500 both if another service rejects the token and if that service is down.
-fn assert_failures_behind_nova_are_fatal(lab: &OpenStack, directory: &Path) {
-    let error = || Response::json(500, "", &Json::Null);
-    let is_first = AtomicBool::new(true);
-    let rejecting = lab.proxy(move |request, forward| {
-        // The administrator's request comes second.
-        if request.head.contains("os-floating-ip-pools") && is_first.swap(false, Ordering::Relaxed)
-        {
-            error()
-        } else {
-            forward(request)
-        }
+/// Creates a project, a user and a credential as an earlier `setup` did on this host. Returns the `clouds.yaml`.
+fn create_old_account(lab: &OpenStack, name: &str, roles: &[&str], rules: &str) -> String {
+    change(lab, "POST /projects", &json!({"project": {"name": name}}));
+    let user = json!({"name": name, "password": name, "managed_by": "compute-ha"});
+    change(lab, "POST /users", &json!({"user": user}));
+    let project = id_of(lab, "projects", name);
+    let user = id_of(lab, "users", name);
+    for role in roles {
+        let role = id_of(lab, "roles", role);
+        let grant = format!("PUT /projects/{project}/users/{user}/roles/{role}");
+        change(lab, &grant, &Json::Null);
+    }
+
+    let host = credentials(lab, USER)[0]["description"].take();
+    let rules: Json = serde_json::from_str(rules).unwrap();
+    let fields = json!({"name": name, "description": host, "access_rules": rules});
+    let line = format!("POST /users/{user}/application_credentials");
+    let body = json!({"application_credential": fields});
+    let (status, response) = lab.request(name, "keystone", &line, &body);
+    assert_eq!(status, 201, "{response}");
+    let created = &response["application_credential"];
+    let auth = json!({
+        "auth_url": lab.url("keystone"),
+        "application_credential_id": created["id"],
+        "application_credential_secret": created["secret"],
     });
+    let cloud = json!({"auth_type": "v3applicationcredential", "auth": auth});
+    json!({"clouds": {"compute-ha": cloud}}).to_string()
+}
+
+/// Neutron is down, so that Nova answers 500 for an instance's ports.
+fn assert_an_outage_behind_nova_is_fatal(lab: &OpenStack, directory: &Path) {
     let mut servers = lab.nova("GET /servers/detail", &Json::Null);
     servers["servers"][0]["addresses"] = json!({"net": [{"addr": "192.0.2.1"}]});
-    let down = lab.proxy(move |request, forward| match &request.head {
-        head if head.contains("os-floating-ip-pools") || head.contains("os-interface") => error(),
+    let proxy = lab.proxy(move |request, forward| match &request.head {
+        head if head.contains("os-interface") => Response::json(500, "", &Json::Null),
         head if head.contains("servers/detail") => Response::json(200, "", &servers),
         _ => forward(request),
     });
-    for (proxy, cause) in [
-        (rejecting, "service_type = network` for Neutron"),
-        (down, "the right to read ports is unverified"),
-    ] {
-        let admin = lab.clouds_yaml(
-            "admin",
-            &format!("compute_endpoint_override: {}", proxy.url),
-        );
-        setup(directory, &admin, "--rotate", Err(cause));
-    }
+    let endpoint = format!("compute_endpoint_override: {}", proxy.url);
+    let admin = lab.clouds_yaml("admin", &endpoint);
+    let cause = "the right to read ports is unverified";
+    setup(directory, &admin, "--rotate", Err(cause));
 }
 
 /// Uses a `ceph` program that reads the administrator's key, but is too old for the new one.
