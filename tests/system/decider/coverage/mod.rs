@@ -129,7 +129,10 @@ mod quick {
         assert_eq!(report["hosts"].as_array().unwrap().len(), 1);
         let findings = report["hosts"][0]["findings"].as_array().unwrap();
         let reasons = Vec::from_iter(findings.iter().map(|it| &it["reason"]));
-        assert_eq!(reasons, ["no_fence_device", "ping_only"]);
+        assert_eq!(
+            reasons,
+            ["no_fence_device", "ping_only", "broker_unverified"]
+        );
         assert!(report["warning"].is_null() && report["age_seconds"].as_f64() < Some(60.0));
         let unknown = setup.error("coverage --cached --host nod-1");
         assert!(unknown.contains("did you mean node-1"), "{unknown}");

@@ -42,7 +42,7 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     assert_eq!(findings(&report), ["marks_unread", "nobody_told"]);
     let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
     assert_eq!(
-        of_hosts, ["ping_only bmc_only"; 3],
+        of_hosts, ["ping_only bmc_only broker_unverified"; 3],
         "a disabled host is failed over too"
     );
 
