@@ -75,7 +75,7 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Returns the problem and its fix if an untrusted user or group owns the file or has access to it.
-fn describe_exposure(metadata: &Metadata) -> Option<String> {
+pub fn describe_exposure(metadata: &Metadata) -> Option<String> {
     let mode = metadata.mode() & 0o777;
     let others_have_access = mode & 0o006 != 0;
     let group_can_write = mode & 0o020 != 0;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use ha_model::Secret;
 
 use super::connection::{join_host_port, parse_host_port, percent_decode, percent_decode_query};
+use super::value::parse_bool;
 
 /// Maximum number of brokers in one configuration. Clusters have three or five.
 pub const BROKERS_MAX: usize = 16;
@@ -90,6 +91,38 @@ pub struct BrokerMember {
     pub user: String,
     /// The password.
     pub password: Secret,
+}
+
+impl BrokerSettings {
+    /// Builds the settings from a URL alone, for a client that declares nothing. The error never quotes the URL.
+    pub fn from_url(url: &str) -> Result<BrokerSettings, String> {
+        let transport = parse(url).map_err(|expected| format!("expected {expected}"))?;
+        if transport.members.is_empty() || transport.has_fragment {
+            return Err(format!("expected {EXPECTED}"));
+        }
+        let option = |name: &str| {
+            let mut options = transport.options.iter();
+            let (_, value) = options.rfind(|(key, _)| key == name)?;
+            Some(value.as_str())
+        };
+        let path = |name: &str| option(name).map(PathBuf::from);
+        let has_tls = match option("ssl") {
+            Some(value) => parse_bool(value).ok_or("expected ssl to be true or false")?,
+            None => false,
+        };
+        let tls = BrokerTls {
+            ca: path("ssl_ca_file"),
+            identity: path("ssl_cert_file").zip(path("ssl_key_file")),
+        };
+        Ok(BrokerSettings {
+            is_chosen: true,
+            is_usable: true,
+            tls: has_tls.then_some(tls),
+            members: transport.members,
+            virtual_host: transport.virtual_host.unwrap_or_else(|| "/".to_owned()),
+            ..BrokerSettings::default()
+        })
+    }
 }
 
 impl fmt::Display for BrokerMember {

@@ -13,7 +13,8 @@ use std::time::Duration;
 use ha_config::{BrokerMember, BrokerSettings};
 use ha_support::clock;
 use lapin::options::{
-    BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions, QueuePurgeOptions,
+    BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions, QueueDeleteOptions,
+    QueuePurgeOptions,
 };
 use lapin::types::FieldTable;
 use lapin::uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo};
@@ -277,6 +278,15 @@ impl Link {
         )
         .await
         .map(drop)
+    }
+
+    /// Deletes a queue with its messages, also those that a consumer has not acknowledged. It succeeds if there is no
+    /// such queue, but not if the queue is on a node that is down.
+    pub async fn delete_queue(&self, queue: &str) -> Result<(), BrokerError> {
+        let channel = self.channel().await?;
+        let deleting = channel.queue_delete(queue.into(), QueueDeleteOptions::default());
+        let doing = format!("failed to delete queue {queue}");
+        in_time(doing, REPLY_LIMIT, deleting).await.map(drop)
     }
 
     /// Closes the connection gracefully, waiting at most [`REPLY_LIMIT`].
