@@ -79,6 +79,17 @@ fn make_excerpts(lab: &OneNode) {
 }
 
 #[test]
+fn unit_copies_whether_nova_resumes_guests() {
+    let lab = OneNode::new();
+    let option = "resume_guests_state_on_host_boot = true";
+    let nova_conf = format!("[DEFAULT]\n{option}\ntransport_url = rabbit://nova:s3cret@broker\n");
+    write(&lab, "etc/nova/nova.conf", &nova_conf);
+    make_excerpts(&lab);
+    let excerpt = fs::read_to_string(lab.path("nova.conf")).unwrap();
+    assert_eq!(excerpt, format!("[DEFAULT]\n{option}\n"));
+}
+
+#[test]
 fn unit_copies_the_monitors_of_the_cluster_that_nova_names_and_no_secret() {
     let lab = OneNode::new();
     configure(&lab, "", "");
