@@ -34,7 +34,7 @@ enum Command {
     /// Write starter ceilometer_ha.conf and pipeline_ha.yaml files with a new secret; never overwrites
     Init(init::InitArgs),
 
-    /// Create the decider's OpenStack user and restricted credential, and test its rights; safe to repeat
+    /// Create the decider's OpenStack user and credential, and test its rights; safe to repeat
     Setup(setup::SetupArgs),
 
     /// Create or update the database, its tables, and the separate accounts of collector, decider and dashboard that
