@@ -174,6 +174,8 @@ async fn leader(database: &Database, topology: &Topology, lease: Lease) -> (Fact
             continuous_since: at,
             is_stopped: false,
             has_nova: true,
+            fenced_copies: Default::default(),
+            brokers: Vec::new(),
             powered_off: Default::default(),
         },
         devices: hosts

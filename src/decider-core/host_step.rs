@@ -171,6 +171,9 @@ fn prepare_case(
     case.decider
         .powered_off
         .extend(report.powered_off.iter().cloned());
+    case.decider
+        .fenced_copies
+        .extend(report.fenced_copies.iter().cloned());
     (memory, case)
 }
 
@@ -300,7 +303,9 @@ fn add_to_report(turn: &Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     {
         report.previews.extend(build_preview(turn, incident));
     }
-    if turn.outbox.has_powered_off() {
+    if turn.outbox.has_powered_off() && turn.case.has_second_copy() {
+        report.fenced_copies.insert(name.clone());
+    } else if turn.outbox.has_powered_off() {
         report.powered_off.insert(name.clone());
     }
 }

@@ -275,6 +275,20 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
 
     if let Some(host_instances) = turn.host_instances() {
         ids_to_look_up.extend(untracked_instances(turn, incident, host_instances));
+        if let Some(incident) = incident.filter(|incident| incident.fenced_at.is_some()) {
+            if incident.phase == Phase::Releasing {
+                // Only the history shows whether a task belongs to a request that was lost with the host's queue.
+                let busy = host_instances
+                    .residents()
+                    .filter(|server| server.task_state.is_some());
+                ids_for_history.extend(busy.map(|server| &server.id));
+            } else {
+                // The host's boot endangers a shared directory through whichever host has the instance now.
+                let guests = host_instances.own_guests();
+                let shared = guests.filter(|guest| guest.shared_directory().is_some());
+                ids_to_look_up.extend(shared.map(|guest| &guest.instance));
+            }
+        }
         // A stopped instance may have been stopped by its owner, or by Nova when it found the guest down. Only the
         // action history shows which. The guest is not started until that is known, so ask at once. For an instance in
         // error, the history shows whether its owner has tried to delete it, and whether its task is stale.
@@ -378,9 +392,8 @@ fn evacuations_needing_history<'a>(turn: &Turn<'_>, incident: &'a Incident) -> V
         let needs_history = match instance.state {
             State::Requested => is_overdue,
             State::Moving => is_overdue && !has_target_begun(id),
-            State::Planned => instance.was_reset,
             State::Failed => true,
-            _ => false,
+            _ => instance.was_reset && instance.destination.is_none(),
         };
         if needs_history {
             ids.push(id);

@@ -48,6 +48,7 @@ use std::time::Duration;
 
 pub use self::data::actions::*;
 pub use self::data::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
+pub use self::data::boot_risk::{BootRisk, RiskKind};
 pub use self::data::causes::{Cause, Opener};
 pub use self::data::ceph_identity::CephIdentity;
 pub use self::data::cloud::*;
@@ -58,7 +59,7 @@ pub use self::data::facts::*;
 use self::data::names::name_list;
 pub use self::data::policy::{Mode, Policy};
 pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples};
-pub use self::data::queue::{Departure, Queued};
+pub use self::data::queue::{Departure, QueueSearch, Queued};
 pub use self::data::records::*;
 use self::data::sorted::seek;
 pub use self::data::states::*;

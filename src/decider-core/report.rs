@@ -35,8 +35,11 @@ pub struct Report {
     pub relied_on: BTreeSet<String>,
     /// Whether the next step should follow sooner than usual, because a failover is about to advance.
     pub is_time_critical: bool,
-    /// The hosts that this step's actions fence while they may still be running.
+    /// The hosts that this step's actions fence while they may still be running, except `fenced_copies`.
     pub powered_off: BTreeSet<String>,
+    /// Those that are fenced for a second copy of a guest. They have an hourly count of their own, so that other fences
+    /// cannot keep a second writer running.
+    pub fenced_copies: BTreeSet<String>,
     /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].
     pub previews: Vec<Preview>,
     /// The downtime of each guest that this step found running on its new host.

@@ -17,6 +17,7 @@ use super::data::actions::{Action, LevelCheck, Outcome, Request};
 use super::data::commands::{Answer, Command, Response};
 use super::data::facts::{Facts, Host};
 use super::data::policy::{Mode, Policy};
+use super::data::queue::QueueSearch;
 use super::data::records::Write;
 use super::data::sorted::seek;
 use super::data::timer::{Timer, seconds};
@@ -24,6 +25,7 @@ use super::host::boots::BootChanges;
 use super::host_step;
 use super::host_step::Output;
 use super::incident::orders;
+use super::judge::brokers;
 use super::judge::census::Census;
 use super::judge::ceph_witness;
 use super::judge::context::Context;
@@ -127,8 +129,16 @@ fn apply_evidence_and_replies(
     state
         .services
         .update_agents(&facts.hosts, &to_process.hosts);
+    let mut may_have_due_queues = false;
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
+        may_have_due_queues |= matches!(
+            request.action,
+            Action::ListServices | Action::FindQueues { .. }
+        );
         record_reply(policy, state, facts, request, finished, report);
+    }
+    if may_have_due_queues {
+        brokers::search_due_hosts(state, facts, timer);
     }
     state
         .stored
@@ -252,6 +262,12 @@ fn record_reply(
             let sessions = finished.try_map(Outcome::try_as_sessions_ref);
             ceph_witness::record_sessions(state, facts, &cluster, &sessions);
         }
+        Action::FindQueues { hosts } => {
+            let finished = finished.try_map(Outcome::try_as_queues_ref);
+            for name in hosts.into_keys() {
+                record_queue_search(state, facts, name, &finished, report);
+            }
+        }
         Action::CheckDevices => record_device_check(state, facts, &request, finished, report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
             // Even a failed request may have changed the service, so the listings sent so far may be outdated.
@@ -263,6 +279,37 @@ fn record_reply(
             record_in_host_memory(state, request, finished);
         }
         _ => record_in_host_memory(state, request, finished),
+    }
+}
+
+/// Stores in a host's record where its queue was found, and journals a change.
+fn record_queue_search(
+    state: &mut State,
+    facts: &Facts,
+    name: String,
+    finished: &Finished<&BTreeMap<String, QueueSearch>>,
+    report: &mut Report,
+) {
+    state.queues_searched_at.insert(name.clone(), finished.at);
+    let search = match &finished.result {
+        Ok(searches) => searches.get(&name).cloned(),
+        Err(failure) => Some(QueueSearch::Failed(failure.message.clone())),
+    };
+    // A host that has failed meanwhile rightly has no consumer, or no queue.
+    if !brokers::is_running(state, facts, &name) {
+        return;
+    }
+    let record = state.stored.hosts.entry(name.clone()).or_default();
+    if let Some(message) = search.and_then(|search| record.record_queue_search(search)) {
+        report.write_host(&name, record);
+        report.events.push(Event {
+            at: finished.at,
+            host: name,
+            incident: None,
+            kind: EventKind::Device,
+            message,
+            basis: None,
+        });
     }
 }
 

@@ -13,13 +13,13 @@ use crate::world::World;
 use crate::world::machine::LEVELS;
 
 /// The words that can follow a host's name in a fact.
-const HOST_FACTS: &str = "power_off power_on blocklist unblocklist evict_ceph_clients disable enable force_down \
+const HOST_FACTS: &str = "power_off power_on blocklist unblocklist evict_ceph_clients delete_queues disable enable force_down \
     clear_forced_down set_maintenance end_maintenance check_devices check_rights await_kdump row verdict gate witness \
     lacks-facts opened phase fenced needs closed event";
 
 /// The words that can follow an instance's ID in a fact.
 const INSTANCE_FACTS: &str = "evacuate migrate confirm_migration remove_leftovers bind_ports reset_state stop start \
-    reboot is was plan";
+    clear_task roll_back_detach reboot is was plan";
 
 /// The hosts and instances of a run, including those that it has deleted.
 #[derive(Debug, Default)]

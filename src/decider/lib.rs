@@ -7,11 +7,13 @@
 //! | `evidence` | reads the facts about hosts and guests from the database |
 //! | `journal` | stores the lease, incidents, journal entries and operator commands |
 //! | `nova` | calls Nova and the other OpenStack services, and probes the credential's rights |
+//! | `brokers` | finds and deletes the hosts' queues on Nova's message brokers |
 //! | `notify` | sends mail and webhook notifications |
 //! | `daemon` | `compute-ha decide`: holds the lease, runs the loop and executes the actions |
 #![forbid(unsafe_code)]
 #![warn(clippy::from_iter_instead_of_collect)]
 
+pub mod brokers;
 pub mod daemon;
 pub mod evidence;
 pub mod journal;

@@ -568,6 +568,9 @@ options! {
         database_connection_file: Option<PathBuf>, reload: Restart;
         /// Each host's fence devices; empty for none. The default file need not exist.
         fence_devices_file: Option<PathBuf> = "decider/fence_devices.yaml";
+        /// File with the URL of Nova's RPC broker, one line for each cell, which other users must not be able to read. A
+        /// fence deletes the host's queues there. The default file need not exist.
+        nova_transport_url_file: Option<PathBuf> = "decider/nova_transport_url";
         /// While this file exists, or its directory cannot be searched, this decider changes nothing.
         stop_file: PathBuf = "decider/stop";
         /// Address of the decider's unauthenticated /metrics, /healthz and /readyz; empty disables them.
@@ -607,7 +610,7 @@ options! {
         mass_failure_percent: u16 = "20", range: 0.0..=50.0;
         /// Maximum number of hosts that this decider powers off or blocklists within an hour; no approval lifts the
         /// limit. A host does not count if its fence device reports off, if Ceph and Nova show that it is gone, or if
-        /// it has already been evacuated.
+        /// it has already been evacuated. Fences of hosts with a second copy of a guest have a count of their own.
         power_offs_per_hour: u16 = "10", range: 1.0..=10_000.0;
         /// Seconds to wait for approval when fencing would stop guests that do not need the lost storage. The fence
         /// then proceeds only if it recovers more guests than it stops, and none of those has ha_never_stop. Otherwise

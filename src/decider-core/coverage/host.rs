@@ -44,6 +44,11 @@ pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpac
     findings.extend(closed.iter().filter_map(|gate| gate_finding(&case, gate)));
     findings.extend(unusable_level_findings(&case));
     findings.extend(missing_level_finding(&case));
+    findings.extend(broker_finding(&case));
+    if !host.safeguards.prevents_autostart {
+        let message = "the agent does not report that nothing starts guests when the host boots";
+        findings.push(Reason::AutostartPossible.because(message));
+    }
     if case.has_lost_an_observer() {
         let message = "an observer is silent, so a dead host gets the long grace period";
         findings.push(Reason::ObserverSilent.because(message));
@@ -63,7 +68,10 @@ pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpac
 }
 
 pub(super) fn open_incident(incident: &Incident) -> Finding {
-    let message = format!("incident {} is open ({})", incident.id, incident.state());
+    let mut message = format!("incident {} is open ({})", incident.id, incident.state());
+    if let Some(risk) = incident.boot_risks.iter().flatten().next() {
+        message += &format!(", and the host must stay off: {}", risk.message);
+    }
     Reason::OpenIncident.because(message)
 }
 
@@ -222,6 +230,22 @@ fn missing_level_finding(case: &Case) -> Option<Finding> {
         return Some(Reason::BmcOnly.because(message));
     }
     None
+}
+
+/// Returns a finding if the host's fence may be unable to delete its queues.
+fn broker_finding(case: &Case) -> Option<Finding> {
+    let cause = if case.decider.brokers.is_empty() {
+        "no broker is configured"
+    } else if let Some(problem) = &case.record.broker_problem {
+        problem
+    } else if case.verified_broker().is_none() {
+        "its queue has not been found yet"
+    } else {
+        return None;
+    };
+    Some(Reason::BrokerUnverified.because(format!(
+        "a fence may not delete the host's queue, and a request in it would keep the host off: {cause}"
+    )))
 }
 
 /// Returns a finding if a loss of the host's storage would go unnoticed. `host` is the real evidence.

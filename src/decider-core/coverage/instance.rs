@@ -11,7 +11,7 @@ use std::slice;
 
 use super::failures::FenceWithoutBmc;
 use super::input::{Input, Workload};
-use super::mounts::{self, InstancesPaths};
+use super::mounts::{self, InstancesPaths, UnguardedMounts};
 use super::reasons::{Finding, Protection, Reason, worst};
 use crate::guests::guard::blocker;
 use crate::memory::storage_loss::LostDisks;
@@ -45,6 +45,7 @@ pub(super) struct InstanceChecker<'a> {
     guests_by_host: HashMap<&'a str, Vec<&'a Guest>>,
     migrations: HashMap<&'a str, Vec<&'a Migration>>,
     instances_paths: InstancesPaths<'a>,
+    unguarded_mounts: UnguardedMounts<'a>,
 }
 
 impl<'a> InstanceChecker<'a> {
@@ -57,6 +58,7 @@ impl<'a> InstanceChecker<'a> {
             guests_by_host: index_by(&input.guests, |guest| &guest.host),
             migrations: index_by(&input.cloud.migrations, |row| &row.instance),
             instances_paths: InstancesPaths::new(&input.facts.hosts),
+            unguarded_mounts: UnguardedMounts::new(&input.facts.hosts),
         }
     }
 
@@ -227,6 +229,7 @@ impl<'a> InstanceChecker<'a> {
             if let Some(host) = self.input.facts.hosts.get(host_instances.host) {
                 findings.extend(mounts::lasting_locks(host, guest));
                 findings.extend(self.instances_paths.mismatch(host, guest));
+                findings.extend(self.unguarded_mounts.finding(guest));
             }
         }
         findings

@@ -57,3 +57,30 @@ impl<'a> InstancesPaths<'a> {
         })
     }
 }
+
+/// For each store, a host that has it and whose nova-compute would run without its mount.
+pub(super) struct UnguardedMounts<'a>(BTreeMap<&'a String, &'a String>);
+
+impl<'a> UnguardedMounts<'a> {
+    pub(super) fn new(hosts: &'a BTreeMap<String, Host>) -> Self {
+        let mut by_store = BTreeMap::new();
+        for (name, host) in hosts {
+            if !host.safeguards.requires_mount {
+                for store in &host.hosting.nova_storage {
+                    by_store.entry(store).or_insert(name);
+                }
+            }
+        }
+        UnguardedMounts(by_store)
+    }
+
+    /// Returns a finding if any host with the guest's directory could deny having it. The guest may be evacuated there.
+    pub(super) fn finding(&self, guest: &Guest) -> Option<Finding> {
+        let directory = guest.shared_directory()?;
+        let host = self.0.get(directory)?;
+        Some(Reason::MountNotRequired.because(format!(
+            "nova-compute on {host} does not depend on the mount of {directory}, so a returning host could delete the \
+             disks"
+        )))
+    }
+}

@@ -46,6 +46,9 @@ codes! {
         InstanceBlocked = "instance_blocked",
         NoCapacityEstimated = "no_capacity_estimated",
 
+        // The host's boot would give the instance's disks a second writer.
+        StartsOnBoot = "starts_on_boot",
+
         // The recovery would need an approval. With `ConvergedRole`, that is so only after a loss of storage.
         ApproveMode = "approve_mode",
         AgentStopped = "agent_stopped",
@@ -62,6 +65,8 @@ codes! {
         TargetsUnverified = "targets_unverified",
         GroupsUnverified = "groups_unverified",
         NfsLocks = "nfs_locks",
+        AutostartPossible = "autostart_possible",
+        MountNotRequired = "mount_not_required",
 
         // Warnings, which do not lower the protection.
         ObserveMode = "observe_mode",
@@ -76,7 +81,7 @@ codes! {
         CephFenceOnly = "ceph_fence_only",
         NobodyTold = "nobody_told",
         DiskRebuilt = "disk_rebuilt",
-        StartsOnBoot = "starts_on_boot",
+        BrokerUnverified = "broker_unverified",
         UefiVariables = "uefi_variables",
         LeftoverDomain = "leftover_domain",
         InstancesPathDiffers = "instances_path_differs",
@@ -156,6 +161,7 @@ impl Reason {
             Reason::NeedsPowerLevel => (Unprotected, "if Ceph's monitors were replaced, cold-migrate the instance; otherwise move all its disks to the cluster of its host's Ceph level, or give the host a BMC or switched outlets"),
             Reason::InstanceBlocked => (Unprotected, "wait for the operation to end, or clean up after it"),
             Reason::NoCapacityEstimated => (Unprotected, "add or free capacity, or raise its ha_priority"),
+            Reason::StartsOnBoot => (Unprotected, "run virsh autostart --disable UUID on its host, and set ON_BOOT=ignore for libvirt-guests"),
 
             Reason::ApproveMode => (NeedsApproval, "switch the cluster to auto mode when you trust its record"),
             Reason::AgentStopped => (NeedsApproval, "start ceilometer-polling-ha on the host"),
@@ -167,10 +173,12 @@ impl Reason {
             Reason::PowerOffLimit => (Unprotected, "wait, or raise [decider] power_offs_per_hour"),
             Reason::Flapping => (NeedsApproval, "find out why its hosts keep failing; an evacuation counts for 1 h"),
 
-            Reason::RightUnverified => (Unverified, "repair the service that fails; if it is up, it probably rejects the credential's access rules: set its [keystone_authtoken] service_type to its type in the catalog, or run `compute-ha setup ADMIN_FILE --no-access-rules` (playbook: `ceilometer_ha_access_rules: false`); an instance with a port or a volume is not evacuated meanwhile"),
+            Reason::RightUnverified => (Unverified, "repair the service that fails; if it is up, it may reject the access rules of an old credential, which `compute-ha setup ADMIN_FILE` replaces; an instance with a port or a volume is not evacuated meanwhile"),
             Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
             Reason::GroupsUnverified => (Unverified, "merge the current nova-policy.yaml into Nova's policy"),
             Reason::NfsLocks => (Unverified, "mount the export with vers=4.1 or later, or else with nolock (docs/guide/storage.md)"),
+            Reason::AutostartPossible => (Unverified, "run the playbook, or upgrade the agent's package and follow ceilometer-polling-ha --check on the host"),
+            Reason::MountNotRequired => (Unverified, "run the playbook, or add RequiresMountsFor with that directory to nova-compute's unit (docs/guide/storage.md)"),
 
             Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
             Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
@@ -185,7 +193,7 @@ impl Reason {
             Reason::CephFenceOnly => (Protected, "add the host's BMC or switched outlets as a fence level, if it has any"),
             Reason::NobodyTold => (Protected, "set [decider] mail_to or webhook_url_file (docs/guide/notifications.md), or let Prometheus scrape the deciders and load the alert rules"),
             Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),
-            Reason::StartsOnBoot => (Protected, "run virsh autostart --disable UUID on its host"),
+            Reason::BrokerUnverified => (Protected, "run the playbook, or give the decider an account on Nova's broker in [decider] nova_transport_url_file (docs/guide/fence-devices.md)"),
             Reason::UefiVariables => (Protected, "check that it boots from the fallback loader in EFI/BOOT, and needs no Secure Boot key of its own"),
             Reason::LeftoverDomain => (Protected, "run virsh undefine UUID on that host"),
             Reason::InstancesPathDiffers => (Protected, "give nova-compute the same instances_path on every host"),

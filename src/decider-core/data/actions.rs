@@ -11,11 +11,11 @@ use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
 use super::bmc_log::BmcLog;
-use super::cloud::{Crash, Duplicates, Guest, Inventory, Resources, Service};
+use super::cloud::{Crash, Duplicates, Guest, Inventory, LastRequest, Resources, Service};
 use super::codes::codes;
 use super::connections::{ConnectionQuery, Connections};
 use super::preflight::{Preflight, Samples};
-use super::queue::{Departure, Queued};
+use super::queue::{Departure, QueueSearch, Queued};
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -59,12 +59,17 @@ pub enum Action {
     },
     /// Reads the host's guests from the database alone: [`Outcome::Guests`].
     ListGuests,
-    /// Searches the action history of evacuated instances for requests that their former host has not executed:
+    /// Searches the action history of evacuated instances for requests that Nova sent to their former host:
     /// [`Outcome::Queued`].
     FindQueued {
-        /// The host's name in Nova.
-        nova_host: String,
+        /// When that host was last seen. Earlier requests do not count.
+        since: UtcTime,
         departures: BTreeMap<String, Departure>,
+    },
+    /// Looks for the queues of these hosts on every broker: [`Outcome::Queues`].
+    FindQueues {
+        /// The hosts' names in Nova, by their agents' names.
+        hosts: BTreeMap<String, String>,
     },
     /// Reads the power state and system UUID of every level: [`Outcome::Devices`].
     CheckDevices,
@@ -121,6 +126,8 @@ pub enum Action {
     /// Blocklists the individual clients that are connected from these addresses now, on every Ceph cluster. Later
     /// clients and Ceph's daemons are not affected.
     EvictCephClients { addresses: BTreeSet<IpAddr> },
+    /// Deletes a host's RPC queues with the requests in them. Only the start of its nova-compute creates them again.
+    DeleteQueues { broker: String, nova_host: String },
     /// Disables the Nova service with this ID.
     Disable { service: String, reason: String },
     /// Undoes [`Action::Disable`].
@@ -158,6 +165,13 @@ pub enum Action {
     RepairAllocation { instance: String },
     /// Sets an instance's state to `error` and clears its task, if it is still rebuilding or its task is stale.
     ResetState { instance: String },
+    /// Clears the task of a request that no host will execute, unless the instance's last request has changed.
+    ClearTask {
+        instance: String,
+        request: LastRequest,
+    },
+    /// Returns an instance's volumes that are `detaching` to `in-use`.
+    RollBackDetach { instance: String },
     /// Starts or ends the host's maintenance.
     SetMaintenance { is_on: bool },
     /// Stops an instance that an evacuation has started.
@@ -179,6 +193,7 @@ impl Action {
                 | Action::Survey { .. }
                 | Action::ListGuests
                 | Action::FindQueued { .. }
+                | Action::FindQueues { .. }
                 | Action::CheckDevices
                 | Action::PowerStatus { .. }
                 | Action::ReadBmcLog { .. }
@@ -229,6 +244,8 @@ pub enum Outcome {
     Guests(GuestList),
     /// One entry for each instance of the request.
     Queued(BTreeMap<String, Queued>),
+    /// One entry for each host of the request, by its agent's name.
+    Queues(BTreeMap<String, QueueSearch>),
     Devices(Vec<LevelCheck>),
     Power(Power),
     BmcLog(BmcLog),

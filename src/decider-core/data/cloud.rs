@@ -120,6 +120,9 @@ pub struct Server {
     /// For a traced instance, whether its newest action is a `delete`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_last_request_delete: bool,
+    /// For a traced instance with a task, its newest request. None if Nova hides the steps of that request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_request: Option<LastRequest>,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
     pub project: String,
@@ -129,6 +132,9 @@ pub struct Server {
     pub has_ports: bool,
     /// Whether the instance's flavor requests a vTPM; None if Nova hides the extra specs.
     pub has_vtpm: Option<bool>,
+    /// Whether its flavor requests PCI devices or accelerators.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_devices: bool,
     /// The values of the property `evacuable`, which opts an instance in or out of evacuation, on its flavor, its
     /// image and its host's aggregates.
     #[serde(default)]
@@ -138,6 +144,14 @@ pub struct Server {
     pub has_unread_marks: bool,
     #[serde(default)]
     pub size: Resources,
+}
+
+/// How far an instance's newest request has come, by Nova's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LastRequest {
+    pub made_at: UtcTime,
+    /// When a compute host last began a step of it.
+    pub step_at: Option<UtcTime>,
 }
 
 /// An amount of the resources that the estimates of capacity consider.
@@ -206,10 +220,11 @@ pub struct Guest {
     /// A comma-separated list of monitors for each Ceph cluster that holds one of the `disks`. A list may be partial.
     #[serde(default)]
     pub rbd_monitors: Vec<String>,
-    /// The fsid of each of those clusters, or `unknown`. Empty if the agent knows none.
+    /// The fsid of each of those clusters, or `unknown`. Empty if the agent knows none. An fsid from a client's file is
+    /// followed by `@` and the monitors that the file lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rbd_fsids: Vec<String>,
-    /// Whether libvirt autostarts the guest when the host boots.
+    /// Whether anything starts the guest when the host boots.
     #[serde(default)]
     pub starts_on_boot: bool,
     /// The storage of the disks that are neither volumes nor swap; None if the agent is too old to report it.
@@ -266,7 +281,13 @@ impl Guest {
         stores.filter(|store| is_shared_store(store))
     }
 
-    /// The same storage as text for a message.
+    /// The shared instances directory that holds its disks, if it has one.
+    pub(crate) fn shared_directory(&self) -> Option<&String> {
+        self.shared_stores()
+            .find(|store| !store.starts_with("rbd:"))
+    }
+
+    /// The shared storage as text for a message.
     pub(crate) fn shared_store_list(&self) -> String {
         let stores: Vec<&str> = self.shared_stores().map(String::as_str).collect();
         stores.join(", ")

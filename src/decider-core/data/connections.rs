@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnectionQuery {
     pub instance: String,
+    /// The instance's project. Any member of another can name the instance in a port.
+    pub project: String,
     pub has_ports: bool,
     /// Whether a live migration has not finished. The inactive bindings are then read even for ports that are not down,
     /// because a port keeps the status `ACTIVE` if its host reboots and then skips it.
@@ -48,7 +50,7 @@ pub struct Port {
     pub id: String,
     /// The host to which it is bound; None if it is unbound, or its binding has failed.
     pub host: Option<String>,
-    /// Whether its binding names a device of that host, as with SR-IOV.
+    /// Whether its binding names a device or a resource provider of that host, as with SR-IOV or guaranteed bandwidth.
     pub is_passthrough: bool,
     /// Whether it is enabled, but its host's network agent has not connected it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

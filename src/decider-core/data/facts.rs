@@ -52,6 +52,12 @@ pub struct Decider {
     /// [`POWER_OFF_PERIOD`]: crate::POWER_OFF_PERIOD
     #[serde(default)]
     pub powered_off: BTreeSet<String>,
+    /// The same for [`Report::fenced_copies`](crate::Report::fenced_copies).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub fenced_copies: BTreeSet<String>,
+    /// The IDs of Nova's message brokers for which the decider has a login. An ID contains no secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub brokers: Vec<String>,
 }
 
 /// The leader's lease, which every effect requires.
@@ -116,6 +122,17 @@ pub struct Host {
     /// The NFS mounts that hold disks of the host's guests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nfs_mounts: Vec<NfsMount>,
+    #[serde(default)]
+    pub safeguards: Safeguards,
+}
+
+/// The settings of a node that make its boot safe even if no decider can react.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Safeguards {
+    /// Whether neither libvirt nor Nova starts guests when the host boots.
+    pub prevents_autostart: bool,
+    /// Whether nova-compute runs only while a shared instances directory is mounted.
+    pub requires_mount: bool,
 }
 
 /// How a host has mounted an NFS export.

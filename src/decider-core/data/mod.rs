@@ -2,6 +2,7 @@
 
 pub(super) mod actions;
 pub(super) mod bmc_log;
+pub(super) mod boot_risk;
 pub(super) mod causes;
 pub(super) mod ceph_identity;
 pub(super) mod cloud;

@@ -14,16 +14,27 @@ pub struct Departure {
     pub queued: Queued,
 }
 
-/// Whether the host's queue may hold a request that would harm an instance that has left.
+/// Whether the host's queue may hold a request for an instance that has left.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Queued {
-    /// The instance's action history has not been read.
+    /// The instance's action history has not been read. Release 0.7 stored a queued stop as `idle_stop`.
+    #[serde(alias = "idle_stop")]
     Unknown,
+    /// The history shows no request, or the deletion of the queue makes it irrelevant.
     Nothing,
-    /// A stop, which harms no disk. If the instance runs again by then, it has to be started once more.
-    #[serde(rename = "idle_stop")]
-    Stop,
-    /// A harmful request, with its name in the action history.
+    /// A request, with its name in the action history.
     Request(String),
+}
+
+/// The result of looking for one host's queue on all brokers.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QueueSearch {
+    /// This broker has the queue, and nova-compute consumes from it.
+    Found(String),
+    /// Every broker has answered, and none has the queue.
+    Missing,
+    /// Why the search is inconclusive.
+    Failed(String),
 }

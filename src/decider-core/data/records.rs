@@ -17,6 +17,7 @@ use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
 use super::bmc_log::LogMark;
+use super::boot_risk::{BootRisk, RiskKind};
 use super::causes::Cause;
 use super::cloud::Crash;
 use super::queue::Departure;
@@ -144,6 +145,12 @@ pub struct HostRecord {
     /// The end of the BMC's log at the last device check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_mark: Option<Box<LogMark>>,
+    /// The broker on which the host's queue was last found while its nova-compute was running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker: Option<String>,
+    /// Why the last search for that queue has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub broker_problem: Option<String>,
     /// When an operator last ended a drain of the host while it was degraded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_declined_at: Option<UtcTime>,
@@ -343,12 +350,19 @@ pub struct Incident {
     /// Whether the decider has switched the host off while it may have had power.
     #[serde(default)]
     pub is_switched_off: bool,
-    /// Whether the latest survey showed that the host could boot safely. It may boot while Nova does not answer.
-    #[serde(default)]
-    pub is_boot_safe: bool,
-    /// Whether the latest survey showed a reason to keep the host off that even an operator cannot override.
+    /// Why the fenced host must not boot, by the latest survey; None before the first. It may boot while Nova does not
+    /// answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_risks: Option<Vec<BootRisk>>,
+    /// The earlier of the failure and its Nova service's last report. A later request may still be in the host's queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_seen_at: Option<UtcTime>,
+    /// Since when a deletion of the host's queues is outstanding. One that was sent earlier does not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queues_due_at: Option<UtcTime>,
+    /// Whether the broker or an operator has confirmed such a deletion since the first fence.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub must_stay_off: bool,
+    pub are_queues_deleted: bool,
     /// When the host was found off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_off_at: Option<UtcTime>,
@@ -410,6 +424,9 @@ pub struct Blocklist {
     pub monitors: BTreeSet<SocketAddr>,
     /// The host's boot ID when the first entry was added.
     pub boot_id: Option<String>,
+    /// Whether no reading has shown all entries since they were requested, or the latest one has not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
     /// Whether an attempt to remove the entries has failed.
     #[serde(default)]
     pub has_removal_failed: bool,
@@ -488,6 +505,17 @@ impl Incident {
 
     pub(crate) fn has_need(&self, code: NeedCode) -> bool {
         self.needs.iter().any(|need| need.code == code)
+    }
+
+    /// Returns the first stored risk of the host's boot whose kind matches.
+    pub(crate) fn boot_risk(&self, matches: impl Fn(RiskKind) -> bool) -> Option<&BootRisk> {
+        let mut risks = self.boot_risks.iter().flatten();
+        risks.find(|risk| matches(risk.kind))
+    }
+
+    /// Whether a survey has shown that the fenced host may boot.
+    pub(crate) fn may_boot(&self) -> bool {
+        self.boot_risks.as_ref().is_some_and(Vec::is_empty)
     }
 
     pub(crate) fn any_instance(&self, predicate: impl Fn(&Instance) -> bool) -> bool {
@@ -650,6 +678,9 @@ pub struct Instance {
     /// When a target began the latest evacuation, or when another one last finished meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progressed_at: Option<UtcTime>,
+    /// The first rebuild that a target was seen to have begun, until a request ends without being given up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<Rebuild>,
     /// Whether the decider may have reset the instance's state to end an evacuation, which may still be running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_reset: bool,
@@ -679,6 +710,16 @@ pub struct Instance {
     pub requested_at: Option<UtcTime>,
     /// When the guest began to run on its new host.
     pub running_at: Option<UtcTime>,
+}
+
+/// A rebuild that a target has begun. It cannot outlive that boot of the target.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// The target's name in Nova.
+    pub host: String,
+    pub boot_id: String,
+    /// By Nova's clock.
+    pub began_at: UtcTime,
 }
 
 impl Instance {

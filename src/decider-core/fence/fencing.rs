@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ha_model::{UnknownReason, UtcTime};
 
-use super::ceph_clients;
+use super::{ceph_clients, queues};
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
 use crate::ledger;
@@ -422,6 +422,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     turn.memory.observed.on_fence_confirmed(now, shows_power);
     incident.fenced_boot_id.clone_from(&turn.case.host.boot_id);
     incident.tried_return_at = None;
+    queues::require_deletion(turn, incident);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")

@@ -144,7 +144,7 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
     // Only a recent confirmation shows that the host is off. An older one may come from a restored backup, and
     // blocklisting would then cut off a host that is in service again.
     let is_known_off = is_off && turn.is_fence_recent();
-    if !is_known_off || !turn.timer.is_due(last_attempt, WHILE_OFF_INTERVAL) {
+    if !is_known_off {
         return;
     }
 
@@ -152,10 +152,13 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
     if let Some(blocklist) = &incident.blocklist
         && missing_address(turn, blocklist).is_none()
     {
-        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(WHILE_OFF_INTERVAL));
+        poll_while_off(turn, blocklist);
         return;
     }
 
+    if !turn.timer.is_due(last_attempt, WHILE_OFF_INTERVAL) {
+        return;
+    }
     let result = send_blocklist(turn, incident, &level);
     let add_action = incident.blocklist.as_ref().map(Blocklist::add_action);
     let is_request_sent = add_action.is_some_and(|action| turn.is_pending(&action));
@@ -169,6 +172,27 @@ pub(crate) fn blocklist_while_off(turn: &mut Turn<'_>, incident: &mut Incident) 
     {
         let message = format!("{} did not blocklist the host: {why}", level.id);
         turn.journal(EventKind::ActionFailed, message);
+    }
+}
+
+/// Reads the entries of a host that is off: once they have been added, and then at intervals.
+fn poll_while_off(turn: &mut Turn<'_>, blocklist: &Blocklist) {
+    match turn.memory.attempts.get(&blocklist.add_action()) {
+        Some(Attempt::Pending) => return,
+        Some(&Attempt::Ended {
+            last_request_id, ..
+        }) => turn.memory.reads.discard_blocklist_up_to(last_request_id),
+        None => {}
+    }
+    turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(WHILE_OFF_INTERVAL));
+}
+
+/// Records whether a fresh reading of the blocklist shows all of the host's entries.
+pub(crate) fn track_entries(turn: &Turn<'_>, incident: &mut Incident) {
+    if let Some(blocklist) = &mut incident.blocklist
+        && turn.fresh_blocklist().is_some()
+    {
+        blocklist.is_unconfirmed = missing_address(turn, blocklist).is_some();
     }
 }
 
@@ -241,6 +265,7 @@ fn add_entries(
         ..Blocklist::default()
     });
     blocklist.addresses.extend(clients);
+    blocklist.is_unconfirmed = true;
     blocklist.fsid = cluster.fsid;
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
@@ -315,6 +340,7 @@ fn read_back(
     };
     turn.memory.reads.discard_blocklist_up_to(last_request_id);
     let Some(why) = reason_not_to_confirm(turn, blocklist) else {
+        track_entries(turn, incident);
         fencing::confirm(turn, incident, FencedBy::Storage(level.id));
         return Ok(());
     };

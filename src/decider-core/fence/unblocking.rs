@@ -27,8 +27,7 @@ enum Readiness {
 /// step, and returns a message if an operator should act.
 ///
 /// Old copies of evacuated guests are reported only if `has_had_time_to_clean_up`. `is_safe_to_return` means that a
-/// fresh survey shows no reason to keep the host off, such as an open evacuation, and that no harmful request can be
-/// queued for the host.
+/// fresh survey shows no risk in the host's boot.
 pub(crate) fn remove_entries(
     turn: &mut Turn<'_>,
     incident: &mut Incident,

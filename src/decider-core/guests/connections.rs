@@ -73,7 +73,8 @@ pub(crate) fn prepare_evacuation(
         turn.send_effect(clean_up, what);
         return Preparation::InProgress;
     }
-    if server.volumes.is_empty() {
+    let needs_ports = server.has_ports && reusable_live_migration(server, host_instances).is_some();
+    if server.volumes.is_empty() && !needs_ports {
         return Preparation::Done;
     }
 
@@ -81,6 +82,11 @@ pub(crate) fn prepare_evacuation(
     let Some(Reading { connections, .. }) = reading.filter(|reading| reading.is_current) else {
         return Preparation::InProgress;
     };
+    let are_ports_unread = matches!(connections.ports, Lookup::Unavailable(_));
+    if needs_ports && (are_ports_unread || device_obstacle(turn, server, host_instances).is_some())
+    {
+        return Preparation::Blocked;
+    }
     let attachments = connections.attachments.items();
     // The clean-up completes an attachment that is `attaching`, and deletes a conflicting one. The evacuation cannot go
     // on before that, so in these cases the clean-up is repeated until it works.
@@ -105,6 +111,34 @@ pub(crate) fn prepare_evacuation(
     Preparation::Done
 }
 
+/// Returns why an evacuation would give the guest the devices of its old host, and the remedy. With the record of a live
+/// migration, Nova claims no new devices, and keeps the ports' addresses and providers.
+pub(crate) fn device_obstacle(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    let migration = reusable_live_migration(server, host_instances)?;
+    let has_passthrough_port = latest_connections(turn, &server.id).is_some_and(|connections| {
+        let mut ports = connections.ports.items().iter();
+        ports.any(|port| port.is_passthrough)
+    });
+    (server.has_devices || has_passthrough_port).then(|| {
+        format!(
+            "its evacuation would take over live migration {}, and keep this host's devices; it is evacuated once that migration has failed",
+            migration.id
+        )
+    })
+}
+
+fn reusable_live_migration<'a>(
+    server: &Server,
+    host_instances: HostInstances<'a>,
+) -> Option<&'a Migration> {
+    let mut migrations = host_instances.migrations_of(&server.id);
+    migrations.find(|migration| migration.is_live() && migration.is_reusable())
+}
+
 /// Returns why Cinder would refuse an evacuation, and the remedy. Nova asks Cinder only after it has moved the ports.
 pub(crate) fn volume_obstacle(
     turn: &Turn<'_>,
@@ -119,6 +153,11 @@ pub(crate) fn volume_obstacle(
     let (volume, status) = latest_connections(turn, &server.id)?.busy_volume()?;
     // The volume may have been detached since the reading.
     if !server.volumes.contains(volume) {
+        return None;
+    }
+    let is_ineligible =
+        instance.is_some_and(|instance| instance.state == InstanceState::Ineligible);
+    if !is_ineligible && !reading_shows_repair(turn, server, &roll_back_action(server)) {
         return None;
     }
     if status == Connections::MISSING_VOLUME {
@@ -226,9 +265,9 @@ fn describe_doubt(turn: &Turn<'_>, why: &str) -> String {
     format!("its evacuation has failed, and {why}; check that they belong to its host{approval}")
 }
 
-/// Whether the instance's volumes would let it start on its fenced host, if that host were switched on again. They
-/// would not if a failed evacuation has attached them to its target. The answer is also false while a reading that is
-/// needed is missing.
+/// Whether the instance could start on its fenced host, if that host were switched on again. It could not if a failed
+/// evacuation has given its volumes or a passthrough port to its target. The answer is also false while a reading that
+/// is needed is missing.
 pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return false;
@@ -237,15 +276,23 @@ pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
         // Nova lists no such instance, and so no volumes that could prevent a start.
         return true;
     };
-    if server.volumes.is_empty() || !host_instances.has_touched_another_host(server) {
+    if !server.has_connections() || !host_instances.has_touched_another_host(server) {
         return true;
     }
-    match latest_connections(turn, id).map(|connections| &connections.attachments) {
-        Some(Lookup::Found(attachments)) => attachments
+    let Some(connections) = latest_connections(turn, id) else {
+        return false;
+    };
+    let home = host_instances.nova_host;
+    let mut ports = connections.ports.items().iter();
+    if ports.any(|port| port.is_passthrough && !port.is_bound_to(home)) {
+        return false;
+    }
+    match &connections.attachments {
+        Lookup::Found(attachments) => attachments
             .iter()
-            .all(|attachment| attachment.belongs_to(host_instances.nova_host)),
-        Some(Lookup::Hidden(_)) => !are_volumes_in_doubt(turn, server, host_instances),
-        Some(Lookup::Unavailable(_)) | None => false,
+            .all(|attachment| attachment.belongs_to(home)),
+        Lookup::Hidden(_) => !are_volumes_in_doubt(turn, server, host_instances),
+        Lookup::Unavailable(_) => server.volumes.is_empty(),
     }
 }
 
@@ -350,19 +397,19 @@ pub(crate) fn reconnect_after_live_migration(
     !needs_update
 }
 
-/// Keeps reading the volumes that decide whether a waiting instance can leave its fenced host, or could run there.
+/// Keeps reading the ports and volumes that decide whether a waiting instance can leave its fenced host, or could run there.
 /// Also repeats a clean-up that has left a conflicting attachment, since Cinder may only have had an outage.
-pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
+pub(crate) fn watch_waiting_instances(turn: &mut Turn<'_>, incident: &Incident) {
     let Some(host_instances) = turn.host_instances() else {
         return;
     };
     for (id, instance) in &incident.instances {
         let server = host_instances.resident(id);
-        let Some(server) = server.filter(|server| !server.volumes.is_empty()) else {
+        let Some(server) = server.filter(|server| server.has_connections()) else {
             continue;
         };
         let may_be_stranded = incident.goal(id) == Some(Goal::Start)
-            && instance.is_stranded()
+            && !instance.is_in_flight()
             && !can_start_at_home(turn, id);
         let read_at = turn.memory.reads.connections(id).map(|reading| reading.at);
         let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
@@ -378,6 +425,27 @@ pub(crate) fn watch_volumes(turn: &mut Turn<'_>, incident: &Incident) {
             let what = describe_clean_up(server);
             turn.send_effect_with_retries(clean_up_before_evacuation(server), &what);
         }
+    }
+}
+
+/// Rolls back the instance's detach, if its volumes have one. Call it only if no host will carry that detach out.
+pub(crate) fn roll_back_detach(turn: &mut Turn<'_>, server: &Server) {
+    let is_detaching = |connections: &Connections| {
+        let mut statuses = connections.volume_statuses.iter().flatten();
+        statuses.any(|(volume, status)| status == "detaching" && server.volumes.contains(volume))
+    };
+    let is_settled = latest_connections(turn, &server.id).is_some_and(|connections| {
+        connections.volume_statuses.is_ok() && !is_detaching(connections)
+    });
+    if is_settled {
+        return;
+    }
+    if let Some(reading) = poll_reading(turn, server)
+        && reading.is_current
+        && is_detaching(&reading.connections)
+    {
+        let what = format!("rolling back the lost detach of {}", server.label());
+        turn.send_effect_with_retries(roll_back_action(server), &what);
     }
 }
 
@@ -515,6 +583,7 @@ fn queue_query(turn: &mut Turn<'_>, server: &Server) {
             .is_some_and(|host_instances| has_unfinished_live_migration(server, host_instances));
         turn.query_connections(ConnectionQuery {
             instance: server.id.clone(),
+            project: server.project.clone(),
             has_ports: server.has_ports,
             has_unfinished_live_migration,
             volumes: server.volumes.clone(),
@@ -523,8 +592,9 @@ fn queue_query(turn: &mut Turn<'_>, server: &Server) {
 }
 
 /// Every request with which the decider changes the instance's ports or volumes.
-fn repair_actions(server: &Server) -> [Action; 3] {
+fn repair_actions(server: &Server) -> [Action; 4] {
     [
+        roll_back_action(server),
         clean_up_before_evacuation(server),
         clean_up_while_running(server),
         bind_ports_action(server),
@@ -549,6 +619,12 @@ fn clean_up_while_running(server: &Server) -> Action {
     Action::RemoveLeftovers {
         instance: server.id.clone(),
         is_running: true,
+    }
+}
+
+fn roll_back_action(server: &Server) -> Action {
+    Action::RollBackDetach {
+        instance: server.id.clone(),
     }
 }
 
@@ -618,8 +694,14 @@ impl Connections {
             .find(|port| !port.is_bound_to(host))
         {
             let id = &port.id;
+            let inactive_host = port.inactive_binding.as_ref();
+            if inactive_host.is_some_and(|inactive| inactive.eq_ignore_ascii_case(host)) {
+                return Some(format!(
+                    "its port has an inactive binding to {host}; with the role service, delete that binding, and run `openstack port set --host {host} {id}`"
+                ));
+            }
             let profile = if port.is_passthrough {
-                " with the `--binding-profile` of its device there"
+                " with the `--binding-profile` of its device or provider there"
             } else {
                 ""
             };

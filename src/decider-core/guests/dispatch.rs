@@ -300,6 +300,9 @@ fn find_delay(
     if !is_fence_recently_confirmed {
         return Some("the fence has not been confirmed again");
     }
+    if incident.awaits_queue_deletion(timer) {
+        return Some("the host's queues are being deleted");
+    }
     if !turn.are_rights_recent() || !host_instances.are_rights_tested(server) {
         return Some("the decider's rights have not been tested");
     }
@@ -440,12 +443,15 @@ impl Instance {
         self.server_error_at = None;
         self.progressed_at = None;
         self.is_repeat = self.has_lost_request();
+        if !self.is_repeat {
+            self.rebuild = None;
+        }
         // Only a migration record with a higher ID than this can result from the new request.
         self.migration_floor = host_instances.last_evacuation_id_of(id);
         // Nova records the progress in the instance's oldest `accepted` migration, which need not be the new one.
         self.reused_migration = host_instances
-            .evacuations_of(id)
-            .filter(|migration| migration.is_unclaimed())
+            .migrations_of(id)
+            .filter(|migration| migration.is_reusable())
             .map(|migration| migration.id)
             .min();
     }

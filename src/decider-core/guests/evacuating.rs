@@ -19,8 +19,8 @@ use crate::memory::reads::Reads;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
-    backoff, between, seconds,
+    Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase,
+    RiskKind, Server, backoff, between, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
@@ -422,6 +422,9 @@ fn summarize_evacuation(incident: &Incident) -> String {
     } else {
         "off"
     };
-    let id = incident.id;
-    format!("{text}; the host is {host_state}, and `compute-ha recover {id}` returns it")
+    let next = match incident.boot_risk(RiskKind::refuses_recover) {
+        Some(risk) => format!("must not boot: {}", risk.message),
+        None => format!("`compute-ha recover {}` returns it", incident.id),
+    };
+    format!("{text}; the host is {host_state}, and {next}")
 }

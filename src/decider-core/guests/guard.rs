@@ -13,7 +13,7 @@ use ha_model::{UtcTime, is_same_host};
 use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Excuse, Guest, GuestState, Incident, Migration, Server, between};
+use crate::{Excuse, Guest, GuestState, Incident, InstanceState, Migration, Server, between};
 
 /// A migration ID below all real ones, for an instance of which no evacuation was abandoned.
 const NONE_ABANDONED: u64 = 0;
@@ -48,6 +48,56 @@ pub(crate) fn objection(
     }
 
     // 3. A live migration or an evacuation has failed, and its destination may have a copy.
+    unlisted_destination(turn, server, host_instances, last_abandoned, down_since)
+}
+
+/// Returns why an instance of a fenced host may have a copy on another host. After the host's boot, its owner could
+/// start a second one.
+pub(crate) fn objection_to_boot(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    if let Some(copy) = host_instances.copies(&server.id).next() {
+        return Some(describe_copy(copy));
+    }
+    let mut ended_by = incident.fenced_at.unwrap_or(incident.phase_since);
+    let mut last_abandoned = NONE_ABANDONED;
+    match incident.instances.get(&server.id) {
+        // A request that was given up may have launched the guest and failed at any time since.
+        Some(instance) if instance.has_lost_request() => {
+            let failures = host_instances
+                .possible_stray_moves(server, NONE_ABANDONED)
+                .filter_map(|(migration, _)| migration.updated_at);
+            ended_by = failures.map(latest_by_our_clock).fold(ended_by, Ord::max);
+        }
+        // Any other is abandoned only once its target has listed its guests.
+        Some(instance) => {
+            last_abandoned = instance.given_up;
+            if instance.state == InstanceState::Failed {
+                ended_by = instance.since;
+            }
+        }
+        None => {}
+    }
+    unlisted_destination(turn, server, host_instances, last_abandoned, ended_by)
+}
+
+/// Returns the latest time by the database's clock for which a timestamp of Nova may stand.
+fn latest_by_our_clock(at: UtcTime) -> UtcTime {
+    let skew = i64::try_from(CLOCK_SKEW_MAX.as_micros()).unwrap_or(i64::MAX);
+    UtcTime::from_unix_micros(at.unix_micros().saturating_add(skew))
+}
+
+/// Describes the destination of a failed move that has not listed its guests since `down_since`, and may run some.
+fn unlisted_destination(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+    last_abandoned: u64,
+    down_since: UtcTime,
+) -> Option<String> {
     for (migration, destination) in host_instances.possible_stray_moves(server, last_abandoned) {
         if host_instances.is_destination_clear(migration, down_since)
             || cannot_run_guests(turn, destination, host_instances)
@@ -155,7 +205,7 @@ pub(crate) fn blocker(
     unfinished_work(server, host_instances, NONE_ABANDONED, is_cut_short)
 }
 
-fn describe_copy(copy: &Guest) -> String {
+pub(crate) fn describe_copy(copy: &Guest) -> String {
     let verb = if copy.is_current {
         "reports"
     } else {

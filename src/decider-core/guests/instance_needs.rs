@@ -11,8 +11,8 @@ use ha_model::UtcTime;
 
 use crate::turn::Turn;
 use crate::{
-    Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, between, name_list,
-    seconds,
+    Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, RiskKind, between,
+    name_list, seconds,
 };
 
 /// An instance is escalated to an operator after it has been blocked for this long.
@@ -190,9 +190,13 @@ fn advice(code: NeedCode, incident: &Incident) -> String {
         NeedCode::FenceFailed => format!(
             "not released by the storage fence; power the host off, then run `compute-ha confirm-off {id} --reason 'powered off by hand'`"
         ),
-        NeedCode::InstancesLeft if incident.is_storage_fenced() => format!(
-            "not evacuated; repair the host and run `compute-ha recover {id}` (the host may be running, so do not evacuate by hand)"
-        ),
+        NeedCode::InstancesLeft if incident.is_storage_fenced() => {
+            let step = match incident.boot_risk(RiskKind::is_second_writer) {
+                Some(_) => format!("see `compute-ha incidents {id}`"),
+                None => format!("repair the host and run `compute-ha recover {id}`"),
+            };
+            format!("not evacuated; {step} (the host may be running, so do not evacuate by hand)")
+        }
         NeedCode::Approval => format!(
             "may be what makes hosts fail; to evacuate again, run `compute-ha approve {id}`"
         ),

@@ -420,14 +420,24 @@ impl Instance {
     ///
     /// Each request creates a record, here `newest`, but Nova then works on the instance's oldest `accepted` one. For
     /// example, if a lost request has left record 7 `accepted`, its repeat creates record 8 and advances record 7.
+    ///
+    /// That record can also be a live migration's. Its status `error` is not followed, because the live migration sets
+    /// it when it gives up, while the evacuation goes on.
     fn record_in_use<'a>(
         &self,
         newest: &'a Migration,
         host_instances: HostInstances<'a>,
     ) -> &'a Migration {
-        let mut migrations = host_instances.evacuations_of(&newest.instance);
+        let is_advanced = |reused: &Migration| {
+            if reused.is_evacuation() {
+                !reused.is_unclaimed()
+            } else {
+                matches!(reused.status.as_str(), "failed" | "done")
+            }
+        };
+        let mut migrations = host_instances.migrations_of(&newest.instance);
         match migrations.find(|migration| Some(migration.id) == self.reused_migration) {
-            Some(reused) if newest.is_unclaimed() && !reused.is_unclaimed() => reused,
+            Some(reused) if newest.is_unclaimed() && is_advanced(reused) => reused,
             _ => newest,
         }
     }
@@ -588,6 +598,9 @@ fn state_by_eligibility(
             // The host is powered on for an ineligible instance, so an old reading can only keep that state.
             let may_be_ineligible =
                 instance.state == State::Ineligible || connections::is_reading_recent(turn, server);
+            if let Some(why) = connections::device_obstacle(turn, server, host_instances) {
+                return Change::with_detail(State::Ineligible, why);
+            }
             match connections::volume_obstacle(turn, server, Some(instance)) {
                 Some(why) if may_be_ineligible => Change::with_detail(State::Ineligible, why),
                 _ => Change::to(State::Planned),

@@ -19,11 +19,15 @@ use std::collections::BTreeSet;
 use ha_model::{UtcTime, is_same_host};
 
 use super::instances::{Change, LOST_AFTER};
-use super::{connections, instances};
+use super::{connections, instances, placement, starting};
+use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::survey::disks;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Case, Entry, Guest, Incident, Instance, InstanceState as State, Server};
+use crate::{
+    Action, Entry, Guest, Host, Incident, Instance, InstanceState as State, Migration, Rebuild,
+    Server, between,
+};
 
 /// Where the next request may send an instance.
 pub(crate) enum Repeat {
@@ -56,9 +60,7 @@ pub(crate) fn reset_stuck_evacuations(
             None
         };
         if instance.state == State::Moving && is_overdue {
-            if let Some(why) =
-                reason_to_wait(&turn.case, incident.id, server, instance, host_instances)
-            {
+            if let Some(why) = reason_to_wait(turn, incident.id, server, instance, host_instances) {
                 let change = Change::with_detail(State::Moving, leftover_binding.unwrap_or(why));
                 instances::apply_change(turn, id, instance, Some(change));
             } else if server.is_rebuilding() {
@@ -130,8 +132,7 @@ fn hosts_that_may_launch<'a>(
         && let Some(rebuilds) = &server.open_rebuilds
     {
         for (host, began_at) in rebuilds {
-            // A fence since the rebuild began has ended it.
-            if !host_instances.was_fenced_since(host, *began_at) {
+            if !has_rebuild_ended(turn, server, instance, host, *began_at, host_instances) {
                 hosts.insert(host);
             }
         }
@@ -144,8 +145,51 @@ fn hosts_that_may_launch<'a>(
             .filter(|host| is_silent(turn, host));
         hosts.extend(silent_targets);
     }
-    hosts.retain(|host| !host_instances.is_fenced_off(host));
+    hosts.retain(|host| !is_cut_off(host, server, host_instances));
     hosts
+}
+
+/// Describes why a request that was given up may still launch the guest, if it may.
+pub(crate) fn describe_late_launch(
+    turn: &Turn<'_>,
+    server: &Server,
+    instance: &Instance,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    if !instance.was_reset {
+        return None;
+    }
+    if server.vm_state == "error" && server.open_rebuilds.is_none() {
+        return Some("Nova has not shown what has become of its lost evacuation".to_owned());
+    }
+    let host = hosts_that_may_launch(turn, server, instance, host_instances).pop_first()?;
+    Some(format!("{host} may still be rebuilding it"))
+}
+
+/// Whether the host is off, or blocklisted for all of the instance's disks.
+fn is_cut_off(host: &str, server: &Server, host_instances: HostInstances<'_>) -> bool {
+    host_instances.is_fenced_off(host) || host_instances.is_blocklisted_for(host, &server.id)
+}
+
+/// Whether a fence or a reboot has ended the rebuild that a host began at this time.
+fn has_rebuild_ended(
+    turn: &Turn<'_>,
+    server: &Server,
+    instance: &Instance,
+    host: &str,
+    began_at: UtcTime,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let has_rebooted = instance.rebuild.as_ref().is_some_and(|rebuild| {
+        // A repeat begins minutes later, and may belong to the new boot.
+        let is_this_rebuild =
+            rebuild.host == host && between(rebuild.began_at, began_at) <= CLOCK_SKEW_MAX;
+        let boot_id = agent_of(turn, host).and_then(|(_, agent)| agent.boot_id.as_ref());
+        is_this_rebuild && boot_id.is_some_and(|boot_id| *boot_id != rebuild.boot_id)
+    });
+    has_rebooted
+        || host_instances.was_fenced_since(host, began_at)
+        || is_cut_off(host, server, host_instances)
 }
 
 /// Limits the repeat to the one host that may still launch the guest, unless that host cannot take it.
@@ -192,8 +236,14 @@ fn reset_state(turn: &mut Turn<'_>, server: &Server, instance: &mut Instance) {
 fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let last_arrival = last_arrival(turn, incident);
     for (id, instance) in &mut incident.instances {
-        if instance.state != State::Moving || !has_target_begun(id, host_instances) {
+        if instance.state != State::Moving {
             continue;
+        }
+        let Some(begun) = begun_rebuilds(id, instance, host_instances).last().copied() else {
+            continue;
+        };
+        if instance.rebuild.is_none() && !instance.is_repeat {
+            instance.rebuild = identify_rebuild(turn, begun);
         }
         // If `progressed_at` is not set yet, this is the first survey in which the target has begun the evacuation.
         let progressed_at = *instance.progressed_at.get_or_insert(turn.timer.now);
@@ -202,6 +252,17 @@ fn note_progress(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostI
             instance.progressed_at = instance.progressed_at.max(last_arrival);
         }
     }
+}
+
+/// Returns the rebuild with its target's boot. The last boot ID of a silent target may be older than the rebuild.
+fn identify_rebuild(turn: &Turn<'_>, migration: &Migration) -> Option<Rebuild> {
+    let host = migration.destination.as_ref()?;
+    let (_, agent) = agent_of(turn, host).filter(|(_, agent)| agent.is_alive())?;
+    Some(Rebuild {
+        host: host.clone(),
+        boot_id: agent.boot_id.clone()?,
+        began_at: migration.updated_at?,
+    })
 }
 
 /// Returns when an evacuation of any incident last succeeded, unless all those guests have since been recovered.
@@ -217,7 +278,7 @@ fn last_arrival(turn: &Turn<'_>, incident: &Incident) -> Option<UtcTime> {
 /// Returns why an overdue evacuation must not be reset yet. Either it may only be slow, and the reset would make it
 /// fail, or no safe repeat could follow the reset.
 fn reason_to_wait(
-    case: &Case,
+    turn: &Turn<'_>,
     incident_id: u64,
     server: &Server,
     instance: &Instance,
@@ -242,13 +303,46 @@ fn reason_to_wait(
         Some(format!(
             "two requests may be waiting in Nova; once its services have stopped working on both, run `compute-ha approve {incident_id}`"
         ))
-    } else if is_rebuilt_from_image && has_target_begun(id, host_instances) {
+    } else if is_rebuilt_from_image && !begun_rebuilds(id, instance, host_instances).is_empty() {
         Some("its target may still be downloading its image".to_owned())
-    } else if case.nova.targets == 0 {
-        Some("no other host is up and enabled".to_owned())
     } else {
-        None
+        obstacle_to_repeat(turn, server, instance, host_instances)
     }
+}
+
+/// Returns why the request could not be repeated now. A reset would then only break a rebuild that may yet finish, and
+/// that launches its guest regardless.
+fn obstacle_to_repeat(
+    turn: &Turn<'_>,
+    server: &Server,
+    instance: &Instance,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
+    for migration in begun_rebuilds(&server.id, instance, host_instances) {
+        let Some(host) = &migration.destination else {
+            continue;
+        };
+        let began_at = migration.updated_at.unwrap_or(turn.timer.now);
+        if has_rebuild_ended(turn, server, instance, host, began_at, host_instances) {
+            continue;
+        }
+        if let Repeat::Blocked(why) = repeat_to_same_host(host, server, host_instances) {
+            return Some(why);
+        }
+        // A rebuild that has waited for the host's storage needs time to finish.
+        if let Some((name, agent)) = agent_of(turn, host) {
+            let has_just_recovered = starting::reachable_since(turn, name)
+                .is_some_and(|since| turn.timer.age(since) < LOST_AFTER);
+            if !agent.is_healthy() || has_just_recovered {
+                return Some(format!(
+                    "{host} may still be rebuilding it, and has had trouble"
+                ));
+            }
+        }
+    }
+    let has_target =
+        turn.case.nova.targets > 0 && placement::has_target(turn, &server.id, host_instances);
+    (!has_target).then(|| "no other host is up and enabled".to_owned())
 }
 
 /// Returns an active domain of the instance on any other host.
@@ -265,15 +359,33 @@ pub(super) fn describe_leftover_domain(guest: &Guest) -> String {
     )
 }
 
-/// Whether a target has begun an evacuation of the instance, and has not ended it.
-fn has_target_begun(id: &str, host_instances: HostInstances<'_>) -> bool {
-    host_instances
+/// Returns the records of the evacuations that a target has begun, and has not ended. A live migration's record that
+/// the request has taken over keeps its status, so it counts once it has a destination.
+fn begun_rebuilds<'a>(
+    id: &str,
+    instance: &Instance,
+    host_instances: HostInstances<'a>,
+) -> Vec<&'a Migration> {
+    let taken_over = host_instances.migrations_of(id).filter(|migration| {
+        let is_reused = Some(migration.id) == instance.reused_migration;
+        is_reused && migration.is_live() && migration.is_open() && migration.destination.is_some()
+    });
+    let claimed = host_instances
         .evacuations_of(id)
-        .any(|migration| migration.is_claimed())
+        .filter(|migration| migration.is_claimed());
+    taken_over.chain(claimed).collect()
 }
 
 /// Whether the host that Nova calls `nova_host` has an agent, and is not known to be alive.
 fn is_silent(turn: &Turn<'_>, nova_host: &str) -> bool {
     let mut hosts = turn.facts.hosts.iter();
     hosts.any(|(name, host)| !host.is_alive() && is_same_host(name, nova_host))
+}
+
+/// The name and evidence of the agent whose host Nova calls `nova_host`.
+fn agent_of<'a>(turn: &Turn<'a>, nova_host: &str) -> Option<(&'a String, &'a Host)> {
+    let mut services = turn.services.by_host.iter();
+    let (name, _) =
+        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host))?;
+    turn.facts.hosts.get_key_value(name)
 }

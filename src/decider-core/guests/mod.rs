@@ -16,6 +16,7 @@ pub(super) mod guard;
 pub(super) mod instance_needs;
 pub(super) mod instances;
 pub(super) mod lost;
+pub(super) mod lost_requests;
 pub(super) mod placement;
 mod progress;
 pub(super) mod reconciler;

@@ -204,11 +204,21 @@ fn host_objection(
     let is_service_up =
         history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
     let reaches_storage = turn.facts.hosts.get(agent).is_some_and(Host::is_healthy);
-    if is_service_up && reaches_storage {
+    let may_lack_queue = is_here && incident.is_some_and(|incident| may_lack_queue(turn, incident));
+    if is_service_up && reaches_storage && !may_lack_queue {
         None
     } else {
         Some(NOT_UP)
     }
+}
+
+/// Whether nova-compute has not reported since its queue was deleted, so that a request could be dropped. After a quick
+/// boot, Nova still shows the service as up by a report from before the fence.
+fn may_lack_queue(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let stopped_by = incident.tried_return_at.max(incident.fenced_at);
+    let report = turn.case.nova.report();
+    let has_reported = report.is_some_and(|report| Some(report.after.sent_at) >= stopped_by);
+    incident.are_queues_deleted && !has_reported
 }
 
 /// Whether the incident of the host `agent`, or that host's own ledger of crashes, has to get the guest running.

@@ -81,6 +81,7 @@ impl Turn<'_> {
             cluster: case.host.cluster.clone(),
             verdict,
             failed_at: self.failed_at(),
+            last_seen_at: Some(self.last_seen_at()),
             opened_at: now,
             phase_since: now,
             boot_id: self.memory.observed.boot_id().cloned(),
@@ -93,6 +94,14 @@ impl Turn<'_> {
     pub(crate) fn failed_at(&self) -> UtcTime {
         let since = self.case.failure_began_at().unwrap_or(self.memory.since());
         since.min(self.timer.now)
+    }
+
+    /// When both the host and its nova-compute were last seen working. The decider's own changes to the service alter
+    /// its time, so this must be read when the failure is first seen.
+    fn last_seen_at(&self) -> UtcTime {
+        let failed_at = self.failed_at();
+        let reported_at = self.service().and_then(|service| service.updated_at);
+        reported_at.map_or(failed_at, |at| at.min(failed_at))
     }
 
     /// Whether this is the decider's own host and another decider can take over.
@@ -116,6 +125,7 @@ impl Turn<'_> {
     pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
         incident.boot_id.clone_from(&self.case.host.boot_id);
         incident.failed_at = self.failed_at();
+        incident.last_seen_at = Some(self.last_seen_at());
         incident.keep_only_unfinished_work();
         incident.forget_fence_and_return();
         // The survey of the host's instances, and the impact of a fence that follows from it, must be read again.
@@ -153,7 +163,8 @@ impl Incident {
         self.migration_floor = None;
         self.tried_return_at = None;
         self.returns = 0;
-        self.is_boot_safe = false;
-        self.must_stay_off = false;
+        self.boot_risks = None;
+        self.queues_due_at = None;
+        self.are_queues_deleted = false;
     }
 }

@@ -14,7 +14,7 @@ use crate::guests::placement::Room;
 use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Goal, Hold, Incident, Instance, InstanceState, Power, Server, seconds};
+use crate::{Goal, Hold, Incident, Instance, InstanceState, Power, RiskKind, Server, seconds};
 
 /// How often the power state of a silent, booting host is read.
 const POWER_INTERVAL: Duration = seconds(10);
@@ -36,11 +36,17 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
     if turn.case.host.is_healthy() {
         return None;
     }
-    if let Some(host_instances) = turn.fresh_host_instances()
-        && (host_instances.open_evacuation().is_some()
-            || power::would_boot_start_strays(incident, host_instances))
+    // Someone has evacuated the starting host, or an old rebuild has launched its guest.
+    let is_new_risk = |kind| {
+        matches!(
+            kind,
+            RiskKind::Evacuation | RiskKind::Copy | RiskKind::StartsOnBoot
+        )
+    };
+    if turn.fresh_host_instances().is_some()
+        && let Some(risk) = incident.boot_risk(is_new_risk)
     {
-        return Some("someone has evacuated the starting host".to_owned());
+        return Some(risk.message.clone());
     }
     // The polls go on even while the boot may not be interrupted.
     let boot_failure = match poll_for_power_loss(turn, incident) {
@@ -195,6 +201,7 @@ fn poll_movability(
 ) -> bool {
     let instance = incident.instances.get(&server.id);
     let is_eligible = host_instances.exclusion(server).is_none()
+        && connections::device_obstacle(turn, server, host_instances).is_none()
         && connections::volume_obstacle(turn, server, instance).is_none();
     if !is_eligible || !placement::has_target(turn, &server.id, host_instances) {
         return false;

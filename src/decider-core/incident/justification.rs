@@ -13,14 +13,14 @@
 
 use std::time::Duration;
 
-use super::{failed, power};
+use super::{boot_risks, failed, power};
 use crate::fence::{fencing, storage_fence};
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Assessment, Cause, Guest, Host, Incident, InstanceState, NeedCode, Opener, Phase,
-    Service, Verdict, seconds,
+    RiskKind, Service, Verdict, seconds,
 };
 
 /// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
@@ -151,7 +151,7 @@ fn decide_repeated_fence(turn: &mut Turn<'_>, incident: &mut Incident) -> Decisi
     // Nova is needed only to rule out an outdated incident from a backup, which a leader that saw the fence cannot
     // have.
     let has_leader_seen_fence = turn.memory.observed.fence_confirmed_at().is_some();
-    if incident.has_queued_request() && has_leader_seen_fence {
+    if incident.describe_queued_requests().is_some() && has_leader_seen_fence {
         return Decision::Proceed;
     }
     match (turn.fresh_host_instances(), turn.fresh_service()) {
@@ -186,11 +186,14 @@ fn decide_with_nova(
     if has_failed_to_return || may_run_evacuated_guest(incident, host_instances, service) {
         return Decision::Proceed;
     }
-    if service.is_forced_down && incident.has_queued_request() {
+    boot_risks::update(turn, incident);
+    if service.is_forced_down && incident.boot_risk(RiskKind::is_second_writer).is_some() {
         return Decision::Proceed;
     }
-    if service.is_forced_down && incident.is_queue_unknown() {
-        turn.note_wait("Nova has not shown whether a request is queued for the host");
+    if service.is_forced_down
+        && let Some(unknown) = incident.describe_unknown_queue()
+    {
+        turn.note_wait(unknown);
         return Decision::Wait;
     }
     if needs_reboot_after_blocklist(turn, incident, service) {

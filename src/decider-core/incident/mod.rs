@@ -1,5 +1,6 @@
 //! Moves an incident through its phases, and applies the operator's commands to it. Start with `phases`.
 
+pub(super) mod boot_risks;
 pub(super) mod booting;
 pub(super) mod drill;
 pub(super) mod failed;

@@ -8,7 +8,7 @@
 //! Suggestions come from the needs and from the incident's phase. They depend only on codes and states, never on a
 //! need's message, because that can contain text from a tenant.
 
-use crate::{Cause, Incident, Instance, InstanceState, Need, NeedCode, Phase};
+use crate::{Cause, Incident, Instance, InstanceState, Need, NeedCode, Phase, RiskKind};
 
 /// A command that applies to an incident now. Suggestions are listed in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,7 +134,10 @@ impl Incident {
 
     /// Returns `recover` with the options that it needs, or None if the decider would refuse it even with them.
     pub fn return_command(&self) -> Option<NextCommand> {
-        let may_have_queued_request = self.has_need(NeedCode::QueuedRequest);
+        let may_have_queued_request = self.has_need(NeedCode::QueuedRequest)
+            || self
+                .boot_risk(|kind| kind == RiskKind::QueuedRequest)
+                .is_some();
         let may_hold_original_disk = self.any_instance(Instance::may_have_left_a_disk);
         let recover = NextCommand::Recover {
             accepts_disks: may_hold_original_disk,
@@ -151,8 +154,11 @@ impl Incident {
         if is_comparing_disks {
             return None;
         }
+        let must_stay_off = self
+            .boot_risk(|kind| kind.refuses_recover() && !kind.has_option())
+            .is_some();
         match self.phase {
-            Phase::Evacuating | Phase::Evacuated if self.must_stay_off => None,
+            Phase::Evacuating | Phase::Evacuated if must_stay_off => None,
             Phase::Evacuating | Phase::Evacuated => Some(recover),
             // The recovery has begun, so the command is useful only for its `--queue-purged`.
             Phase::Recovering if may_have_queued_request => Some(recover),

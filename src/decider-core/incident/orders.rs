@@ -8,7 +8,7 @@
 
 use ha_model::{HostNames, Resolved, UtcTime};
 
-use super::{power, queued};
+use super::{boot_risks, queued};
 use crate::drain::drain_order;
 use crate::fence::fencing;
 use crate::guests::instances;
@@ -16,7 +16,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
     Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode, Order,
-    Phase, Policy, Stored, Timer,
+    Phase, Policy, RiskKind, Stored, Timer,
 };
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
@@ -169,12 +169,10 @@ struct RecoverOptions {
 }
 
 /// Returns a copy of the incident with the options of `recover` applied.
-fn with_options(turn: &mut Turn<'_>, incident: &Incident, options: RecoverOptions) -> Incident {
+fn with_options(turn: &Turn<'_>, incident: &Incident, options: RecoverOptions) -> Incident {
     let mut updated = incident.clone();
-    // `--queue-purged` must also cover the instances that the latest survey shows to have left.
-    queued::track_departures(turn, &mut updated);
     if options.is_queue_purged {
-        updated.clear_queue();
+        updated.note_queues_deleted();
     }
     if options.accepts_disks {
         for instance in updated.instances.values_mut() {
@@ -183,6 +181,15 @@ fn with_options(turn: &mut Turn<'_>, incident: &Incident, options: RecoverOption
             }
         }
     }
+    // The stored risks stand while Nova does not answer, except for those that the options remove.
+    if let Some(risks) = &mut updated.boot_risks {
+        risks.retain(|risk| match risk.kind {
+            RiskKind::QueuedRequest => !options.is_queue_purged,
+            RiskKind::ReplacedDisk => !options.accepts_disks,
+            _ => true,
+        });
+    }
+    boot_risks::update(turn, &mut updated);
     updated
 }
 
@@ -310,6 +317,8 @@ fn recover(
     options: RecoverOptions,
     by: &str,
 ) -> Result<String, String> {
+    // `--queue-purged` must also cover the instances that the latest survey shows to have left.
+    queued::track_departures(turn, incident);
     // The checks run on a copy, which replaces the incident only if the command succeeds.
     let updated = with_options(turn, incident, options);
     let id = incident.id;
@@ -329,15 +338,10 @@ fn recover(
             _ => format!("{host} is already being returned to service"),
         });
     }
-    if let Some(requests) = updated.describe_queued_requests() {
-        let remedy = queued::recovery_advice(turn, incident);
-        return Err(format!("{host} must stay off: {requests}; {remedy}"));
-    }
     // The next phase checks again with a fresh survey.
-    if let Some(host_instances) = turn.host_instances()
-        && let Some(blocker) = power::power_on_blocker(turn, &updated, host_instances)
-    {
-        return Err(format!("{host} must stay off: {blocker}"));
+    if let Some(risk) = updated.boot_risk(RiskKind::refuses_recover) {
+        let why = boot_risks::explain(turn, incident, risk);
+        return Err(format!("{host} must stay off: {why}"));
     }
     *incident = updated;
     turn.enter_phase(incident, Phase::Recovering, &format!("ordered by {by}"));
@@ -380,17 +384,28 @@ fn describe_what_is_left(turn: &Turn<'_>, incident: &Incident) -> String {
         let deletion = queued::deletion_advice(turn);
         text += &format!(". Before the host starts, {deletion}: {problem}");
     }
+    // The queue has its own advice above.
+    let is_other_danger = |kind| {
+        matches!(
+            kind,
+            RiskKind::Copy | RiskKind::LostMount | RiskKind::StartsOnBoot
+        )
+    };
+    if let Some(risk) = incident.boot_risk(is_other_danger) {
+        text += &format!(". Its boot is not safe: {}", risk.message);
+    }
     text
 }
 
-/// Describes why the host's message queue may hold a harmful request; None if it cannot.
+/// Describes why the host's message queue may hold a request for an instance that has left; None if it cannot.
 fn describe_queue_risk(incident: &Incident) -> Option<String> {
     if let Some(requests) = incident.describe_queued_requests() {
         return Some(requests);
     }
-    let is_evacuation_running =
-        incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
-    if is_evacuation_running || incident.is_queue_unknown() {
+    let is_leaving_before_deletion = incident.fenced_at.is_some()
+        && !incident.are_queues_deleted
+        && incident.any_instance(Instance::is_in_flight);
+    if is_leaving_before_deletion || incident.describe_unknown_queue().is_some() {
         return Some("its queue may hold a request for an evacuated instance".to_owned());
     }
     None

@@ -27,11 +27,11 @@
 //! operator is asked to solve.
 
 use super::{
-    drill, failed, justification, power, queued, recovering, releasing, shared_directory, watchdog,
+    boot_risks, drill, failed, justification, power, queued, recovering, releasing, watchdog,
 };
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::{connections, evacuating, reserves};
+use crate::guests::{connections, evacuating, lost_requests, reserves};
 use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;
@@ -110,20 +110,22 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         let is_cleaned_up = host_instances.is_cleaned_up();
         turn.memory.observed.on_evacuations_surveyed(is_cleaned_up);
     }
+    storage_fence::track_entries(turn, incident);
     power::track_power(turn, incident);
     turn.copy_incident_to_case(Some(incident));
+    lost_requests::roll_back_detaches(turn, incident);
     run_phases_until_one_waits(turn, incident);
 
     // These matter in several phases.
-    if incident.phase == Phase::Fencing || incident.fence.is_some() {
-        power::update_boot_safety(turn, incident);
-    }
     reserves::advance(turn, incident);
     queued::advance(turn, incident);
     let is_fenced_and_not_back = incident.fenced_at.is_some() && incident.phase < Phase::Releasing;
     if is_fenced_and_not_back {
-        connections::watch_volumes(turn, incident);
-        shared_directory::report_hazard(turn, incident);
+        boot_risks::update(turn, incident);
+        boot_risks::contain(turn, incident);
+        connections::watch_waiting_instances(turn, incident);
+    } else {
+        incident.boot_risks = None;
     }
     report_if_unable_to_act(turn, incident);
     watchdog::check(turn, incident);

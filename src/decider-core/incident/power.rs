@@ -1,7 +1,6 @@
 //! Decides whether a fenced host should have power.
 //!
-//! A host must stay off while its boot is not safe: an evacuation is open, a second copy of a guest could start, or the
-//! boot could delete a disk. Otherwise:
+//! A host must stay off while its boot has a [risk](super::boot_risks). Otherwise:
 //!
 //! - A host that starts by itself is left on ([`try_leave_on`]).
 //! - A host that the decider has switched off is powered on when a guest needs it, or after `return_fenced_after`.
@@ -17,14 +16,12 @@
 
 use std::time::Duration;
 
-use super::shared_directory;
+use super::boot_risks;
 use crate::fence::fencing;
 use crate::guests::connections;
-use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Entry, Fence, Goal, Guest, Hold, Incident, Instance, InstanceState, Migration, Phase, Power,
-    Timer, between, seconds,
+    Entry, Fence, Goal, Guest, Hold, Incident, Instance, Phase, Power, Timer, between, seconds,
 };
 
 /// How long a power-on waits for a guest that may be about to leave: for a reserved host to make room, or for a
@@ -43,16 +40,6 @@ impl Incident {
         self.ledger
             .iter()
             .any(|(id, entry)| entry.goal == Goal::Start && !self.has_moved(id))
-    }
-}
-
-/// Updates [`Incident::is_boot_safe`] and [`Incident::must_stay_off`], if Nova has answered.
-pub(crate) fn update_boot_safety(turn: &Turn<'_>, incident: &mut Incident) {
-    if let Some(host_instances) = turn.host_instances() {
-        incident.is_boot_safe = is_boot_safe(turn, incident, host_instances);
-        // An operator may overrule some reasons against a boot. `must_stay_off` is only for those that they may not.
-        incident.must_stay_off = !incident.is_boot_safe
-            && unconditional_blocker(turn, incident, host_instances).is_some();
     }
 }
 
@@ -106,7 +93,7 @@ pub(crate) fn is_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
 /// Moves the incident of a fenced host that is starting to `recovering`, unless the host must be off. Returns whether
 /// the host is left on.
 pub(crate) fn try_leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    update_boot_safety(turn, incident);
+    boot_risks::update(turn, incident);
     // `recovering` is only for a host that is still out of service. One whose Nova service is no longer forced down has
     // been returned by someone else. In `fenced`, the decider may not have forced the service down yet.
     let is_out_of_service = incident.phase == Phase::Fenced
@@ -115,7 +102,7 @@ pub(crate) fn try_leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     if incident.drill.is_some() || !is_out_of_service {
         return false;
     }
-    if !incident.is_boot_safe || may_run_copies(turn, incident) {
+    if !incident.may_boot() || may_run_copies(turn, incident) {
         return false;
     }
     incident.fence = None;
@@ -160,15 +147,13 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !is_auto_recovery_due && power_on_reason.is_none() {
         return;
     }
-    let Some(host_instances) = turn.host_instances() else {
+    // The deletion may yet free an instance whose volume is `detaching`.
+    if turn.host_instances().is_none() || incident.awaits_queue_deletion(turn.timer) {
         return;
-    };
-    if would_boot_start_strays(incident, host_instances) {
-        turn.note_wait(
-            "the host stays off, since libvirt may start guests of other hosts when it boots",
-        );
     }
-    if !is_boot_safe(turn, incident, host_instances) {
+    boot_risks::update(turn, incident);
+    if let Some(risk) = incident.boot_risks.iter().flatten().next() {
+        turn.note_wait(format!("the host stays off: {}", risk.message));
         return;
     }
     match power_on_reason {
@@ -320,30 +305,6 @@ fn has_guests_without_room(turn: &Turn<'_>, other: &Incident) -> bool {
         .any(|(_, instance)| instance.lacks_room())
 }
 
-/// Whether the host can boot without an operator's judgement.
-fn is_boot_safe(turn: &Turn<'_>, incident: &Incident, host_instances: HostInstances<'_>) -> bool {
-    if power_on_blocker(turn, incident, host_instances).is_some() {
-        return false;
-    }
-    let has_copy_that_could_start =
-        !incident.is_queue_harmless() || would_boot_start_strays(incident, host_instances);
-    !has_copy_that_could_start && !incident.any_instance(has_unanswered_evacuation)
-}
-
-/// Whether a request that got no answer may still evacuate the instance. Repeating the request does not rule that out.
-fn has_unanswered_evacuation(instance: &Instance) -> bool {
-    let was_repeated = instance.unanswered_target.is_some() && instance.destination.is_none();
-    instance.state == InstanceState::Unanswered || was_repeated
-}
-
-/// Whether libvirt may start a guest on boot whose instance has left.
-pub(crate) fn would_boot_start_strays(
-    incident: &Incident,
-    host_instances: HostInstances<'_>,
-) -> bool {
-    stray_domains(incident, host_instances).any(|guest| guest.starts_on_boot)
-}
-
 /// Whether the host has booted since its fence, is still out of service, and runs a guest whose instance has left. That
 /// guest need not run anywhere else yet: its next start would add the second writer.
 pub(crate) fn runs_stray_guest(turn: &Turn<'_>, incident: &Incident) -> bool {
@@ -357,111 +318,5 @@ pub(crate) fn runs_stray_guest(turn: &Turn<'_>, incident: &Incident) -> bool {
         |guest: &Guest| guest.is_current && guest.is_active() && guest.since > fenced_at;
     turn.has_booted_since_fence(incident)
         && turn.services.is_forced_down(&turn.case.name)
-        && stray_domains(incident, host_instances).any(has_started)
-}
-
-/// The host's domains whose instance has left, except those whose disks are all covered by the host's blocklist
-/// entries, and which therefore cannot write.
-fn stray_domains<'a>(
-    incident: &Incident,
-    host_instances: HostInstances<'a>,
-) -> impl Iterator<Item = &'a Guest> {
-    host_instances.own_guests().filter(move |guest| {
-        let server = host_instances.server(&guest.instance);
-        let has_left = incident.has_moved(&guest.instance)
-            || incident.departures.contains_key(&guest.instance)
-            || server.is_some_and(|server| !host_instances.is_here(server));
-        let blocklist = incident.blocklist.as_ref();
-        let is_cut_off =
-            || blocklist.is_some_and(|blocklist| blocklist.covers(server, Some(guest)));
-        has_left && !is_cut_off()
-    })
-}
-
-/// Returns the reason why the host must stay off, if any. When nova-compute starts, it destroys the local guests that
-/// it believes were evacuated.
-pub(crate) fn power_on_blocker(
-    turn: &Turn<'_>,
-    incident: &Incident,
-    host_instances: HostInstances<'_>,
-) -> Option<String> {
-    unconditional_blocker(turn, incident, host_instances).or_else(|| overridable_blocker(incident))
-}
-
-/// Returns a reason to keep the host off that an option of `recover` lifts.
-fn overridable_blocker(incident: &Incident) -> Option<String> {
-    for instance in incident.instances.values() {
-        if instance.may_have_left_a_disk() {
-            return Some(format!(
-                "{} is not known to have kept its disks, and the host would delete the originals; see --accept-disks",
-                instance.name
-            ));
-        }
-    }
-    incident.describe_queued_requests()
-}
-
-/// Returns a reason to keep the host off that no command lifts.
-fn unconditional_blocker(
-    turn: &Turn<'_>,
-    incident: &Incident,
-    host_instances: HostInstances<'_>,
-) -> Option<String> {
-    let describe =
-        |migration: &Migration| format!("migration {} of {}", migration.id, migration.instance);
-    if let Some(migration) = host_instances.open_evacuation() {
-        return Some(format!("{} is {}", describe(migration), migration.status));
-    }
-    // Nova may have no record yet of an evacuation that has just been requested.
-    if let Some(instance) = incident
-        .instances
-        .values()
-        .find(|instance| instance.is_in_flight())
-    {
-        return Some(format!(
-            "the evacuation of {} is in progress",
-            instance.name
-        ));
-    }
-    if let Some(hazard) = shared_directory::find_hazard(turn, incident, host_instances) {
-        return Some(hazard.description);
-    }
-    for migration in host_instances.evacuations() {
-        if may_have_left_a_copy(migration, incident, host_instances) {
-            return Some(format!(
-                "{} failed, and a copy may run",
-                describe(migration)
-            ));
-        }
-    }
-    None
-}
-
-/// Whether this is the latest evacuation of its instance, has failed, and may have left a guest on its target.
-fn may_have_left_a_copy(
-    migration: &Migration,
-    incident: &Incident,
-    host_instances: HostInstances<'_>,
-) -> bool {
-    let id = &migration.instance;
-    if migration.status != "failed" {
-        return false;
-    }
-    let is_superseded = migration.id < host_instances.last_evacuation_id_of(id);
-    if is_superseded {
-        return false;
-    }
-    if let Some(instance) = incident.instances.get(id) {
-        if instance.state == InstanceState::Failed {
-            return !host_instances.has_no_copy(id, instance.since);
-        }
-        // The decider gives an evacuation up only if it has left no copy, so such a migration is harmless. It can still
-        // be the instance's latest one, because Nova may record the retry in an earlier migration.
-        let was_given_up = migration.id <= instance.given_up;
-        if instance.state == InstanceState::Deleted || was_given_up {
-            return false;
-        }
-    }
-    let last_id_before_incident = incident.migration_floor.unwrap_or(0);
-    migration.id > last_id_before_incident
+        && boot_risks::stray_domains(incident, host_instances).any(has_started)
 }

@@ -1,39 +1,29 @@
-//! Keeps a fenced host from its disks while its message queue may hold a request for an instance that has left.
+//! Tells whether a fenced host's queue may hold a request for an instance that has left.
 //!
-//! nova-compute executes such a request when it returns, and some launch the guest before any check. The decider cannot
-//! see the queue, but the instance's action history shows a request that no host has taken. That doubt ends when the
-//! host has taken the request, an operator has deleted the queue, or someone has returned the host to service.
-//!
-//! A queued *stop* harms no disk, and so keeps no host off. But when the old host executes it, the guest ends up
-//! stopped on its new host. The decider then starts the guest again, unless its owner's latest order was to stop it.
-//!
-//! A `Departure` records one evacuated instance, and what is known to be queued for it. A *search* reads the action
-//! histories of such instances from Nova. An evacuation is *cleaned up* once the old host's nova-compute has destroyed
-//! its copy of the guest.
+//! nova-compute executes such a request when it returns, and some launch the guest or delete its disks before any check.
+//! The fence normally deletes the queue. Without a verified broker, any request for such an instance since the host was
+//! last seen counts as queued, until an operator has deleted the queue or someone has returned the host to service.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::fence::storage_fence;
+use crate::fence::queues;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{
-    Action, Departure, Goal, Incident, Instance, NeedCode, Phase, Queued, backoff, between,
-    name_list, seconds,
-};
+use crate::{Action, Departure, Incident, Instance, Phase, Queued, backoff, name_list, seconds};
 
 /// Maximum number of instances in one search, which must end within `api_timeout`. The others follow in later ones.
 const SEARCHED_MAX: usize = 16;
 
-/// How often a queued request is searched again while its host does not respond.
+/// How often an instance with a queued request is read again, in case it has been deleted.
 const REVIEW_INTERVAL: Duration = seconds(30);
 
-/// How long the search may fail before an operator is notified.
-const UNKNOWN_MAX: Duration = seconds(120);
-
 impl Incident {
-    /// Describes the harmful requests that the host has not taken, if any.
+    /// Describes why the host's queue is taken to hold a request for an instance that has left, if it is.
     pub(crate) fn describe_queued_requests(&self) -> Option<String> {
+        if self.lacks_deletion() && !self.are_queues_deleted {
+            return Some("the broker has not confirmed the deletion of its queues".to_owned());
+        }
         let mut requests = Vec::new();
         for (id, departure) in &self.departures {
             if let Queued::Request(action) = &departure.queued {
@@ -51,67 +41,43 @@ impl Incident {
         ))
     }
 
-    /// Whether an action history shows a harmful request that the host has not taken.
-    pub(crate) fn has_queued_request(&self) -> bool {
-        self.departures
-            .values()
-            .any(|departure| matches!(departure.queued, Queued::Request(_)))
+    /// Describes what has yet to show that the queue holds no such request, if anything.
+    pub(crate) fn describe_unknown_queue(&self) -> Option<&'static str> {
+        if self.has_unread_history() {
+            Some("Nova has not listed the actions of its evacuated instances")
+        } else if self.lacks_deletion() && self.are_queues_deleted {
+            Some("the broker has not confirmed another deletion of its queues")
+        } else {
+            None
+        }
     }
 
-    /// The instances that have left, and that the host will mark as stopped when it returns.
-    fn queued_stops(&self) -> impl Iterator<Item = &String> {
-        self.departures
-            .iter()
-            .filter(|(_, departure)| departure.queued == Queued::Stop)
-            .map(|(id, _)| id)
+    /// Whether the queue is known to hold no request for an instance that has left.
+    pub(crate) fn is_queue_harmless(&self) -> bool {
+        self.describe_unknown_queue().is_none() && self.describe_queued_requests().is_none()
     }
 
-    /// Whether the history of an instance that has left remains to be read.
-    pub(crate) fn is_queue_unknown(&self) -> bool {
+    fn lacks_deletion(&self) -> bool {
+        self.queues_due_at.is_some() && !self.departures.is_empty()
+    }
+
+    fn has_unread_history(&self) -> bool {
         self.departures
             .values()
             .any(|departure| departure.queued == Queued::Unknown)
     }
-
-    /// Whether the history of every instance that has left has been read, and none shows a harmful request.
-    pub(crate) fn is_queue_harmless(&self) -> bool {
-        !self.is_queue_unknown() && !self.has_queued_request()
-    }
-
-    /// Records that the queue holds no request for the instances that have left so far.
-    pub(crate) fn clear_queue(&mut self) {
-        for departure in self.departures.values_mut() {
-            departure.queued = Queued::Nothing;
-        }
-    }
 }
 
-/// Updates the incident's departures from the latest survey and the latest search.
+/// Updates the incident's departures from the latest deletion, search and survey.
 pub(crate) fn track_departures(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
     }
-    let previously_queued_stops: Vec<String> = incident.queued_stops().cloned().collect();
+    queues::apply_result(turn, incident);
     apply_search(turn, incident);
     if let Some(host_instances) = turn.host_instances() {
-        note_departures(incident, host_instances);
+        note_departures(turn, incident, host_instances);
         clear_queue_if_host_is_back(turn, incident, host_instances);
-    }
-    restart_after_executed_stops(turn, incident, previously_queued_stops);
-}
-
-/// Gives the goal `start` to each of these instances whose stop is no longer queued, since the old host may have
-/// executed it. The owner's latest order may still overrule that goal.
-fn restart_after_executed_stops(turn: &mut Turn<'_>, incident: &mut Incident, ids: Vec<String>) {
-    for id in ids {
-        let departure = incident.departures.get(&id);
-        if departure.is_some_and(|departure| departure.queued == Queued::Nothing) {
-            let entry = incident.ledger.entry(id).or_default();
-            entry.set(Goal::Start, turn.timer.now);
-            // The guest runs until Nova's next power sync, so an earlier survey would show nothing to do.
-            let last_request = turn.outbox.requests().last_id();
-            turn.memory.reads.outdate_up_to(last_request);
-        }
     }
 }
 
@@ -145,21 +111,14 @@ fn clear_queue_if_host_is_back(
 ) {
     let is_back =
         host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|service| service.is_up);
-    if !is_back {
-        return;
-    }
-    // nova-compute may have taken a stop and still be executing it. A stop therefore stays recorded until a later
-    // search shows its end, or the host has passed its probation.
-    let has_passed_probation = turn.has_passed_probation();
-    for departure in incident.departures.values_mut() {
-        if has_passed_probation || departure.queued != Queued::Stop {
-            departure.queued = Queued::Nothing;
-        }
+    // Without a departure, neither condition shows a restart.
+    if is_back && !incident.departures.is_empty() {
+        incident.clear_queue();
     }
 }
 
 /// Records the instances that were evacuated during this incident, or that nova-compute has yet to clean up.
-fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
+fn note_departures(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     for migration in host_instances.evacuations() {
         let is_of_this_incident = incident
             .migration_floor
@@ -179,7 +138,7 @@ fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
             let departure = Departure {
                 migration: migration.id,
                 requested_at: migration.created_at,
-                queued: Queued::Unknown,
+                queued: queued_at_departure(turn, incident),
             };
             incident
                 .departures
@@ -188,42 +147,29 @@ fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
     }
 }
 
-/// Searches for queued requests. If there is one, blocklists the host and notifies an operator.
+/// Returns what is known to be queued for an instance that has just left, and makes a deletion due if that is needed.
+fn queued_at_departure(turn: &Turn<'_>, incident: &mut Incident) -> Queued {
+    if turn.case.verified_broker().is_none() {
+        return Queued::Unknown;
+    }
+    // On a host that is not known to be off, nova-compute may have declared its queues again since their deletion.
+    let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
+    let has_deletion = incident.are_queues_deleted || incident.queues_due_at.is_some();
+    if !is_off || !has_deletion {
+        queues::require_deletion(turn, incident);
+    }
+    Queued::Nothing
+}
+
+/// Deletes the host's queues, or else searches for queued requests.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() || incident.closed.is_some() {
         return;
     }
-    if incident.phase == Phase::Releasing {
-        // The host is back, so all that remains is to see when it has executed a stop.
-        if incident.queued_stops().next().is_some() {
-            search_action_histories(turn, incident);
-        }
-        return;
+    queues::delete(turn, incident);
+    if incident.phase != Phase::Releasing {
+        search_action_histories(turn, incident);
     }
-    search_action_histories(turn, incident);
-    if let Some(requests) = incident.describe_queued_requests() {
-        storage_fence::blocklist_while_off(turn, incident);
-        warn_against_starting(turn, incident, &requests);
-    } else if has_search_failed_too_long(turn, incident) {
-        let problem = "Nova does not list the actions of its evacuated instances, so its queue may hold a request for one";
-        warn_against_starting(turn, incident, problem);
-    }
-}
-
-/// Whether an action history is still unread after `UNKNOWN_MAX`, and the latest search has failed.
-fn has_search_failed_too_long(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let latest_search = turn.memory.reads.queued();
-    let has_search_failed = latest_search.is_some_and(|search| search.result.is_err());
-    let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
-    incident.is_queue_unknown() && has_search_failed && is_overdue
-}
-
-fn warn_against_starting(turn: &mut Turn<'_>, incident: &Incident, problem: &str) {
-    let message = format!(
-        "do not start the host: {problem}; {}",
-        recovery_advice(turn, incident)
-    );
-    turn.raise_need(NeedCode::QueuedRequest, message);
 }
 
 /// Tells an operator how to delete the host's queue. Purging it would miss the messages that the broker has delivered
@@ -251,22 +197,15 @@ fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
     if must_yield_to_evacuations(turn, incident) {
         return;
     }
-    let Some(service) = turn.service() else {
-        return;
-    };
-    let departures = departures_to_search(turn, incident);
-    // A known request changes only when the host takes it, so it is searched less often while the host is down.
-    let pace = if incident.is_queue_unknown() || turn.case.host.responds() {
+    let departures = departures_to_search(incident);
+    let pace = if incident.has_unread_history() {
         Pace::Urgent(backoff(turn.timer.age(incident.changed_at())))
     } else {
         Pace::Urgent(REVIEW_INTERVAL)
     };
     if !departures.is_empty() && turn.is_due(turn.memory.reads.queued(), pace) {
-        let action = Action::FindQueued {
-            nova_host: service.host.clone(),
-            departures,
-        };
-        turn.send_read(action, pace);
+        let since = incident.last_seen_at.unwrap_or(incident.failed_at);
+        turn.send_read(Action::FindQueued { since, departures }, pace);
     }
 }
 
@@ -281,13 +220,11 @@ fn must_yield_to_evacuations(turn: &Turn<'_>, incident: &Incident) -> bool {
 }
 
 /// Selects the departures for the next search. Histories that have never been read come before all others.
-fn departures_to_search(turn: &Turn<'_>, incident: &Incident) -> BTreeMap<String, Departure> {
-    let are_all_histories_read = !incident.is_queue_unknown();
+fn departures_to_search(incident: &Incident) -> BTreeMap<String, Departure> {
+    let are_all_histories_read = !incident.has_unread_history();
     let needs_search = |queued: &Queued| match queued {
         Queued::Unknown => true,
         Queued::Request(_) => are_all_histories_read,
-        // Only a running host can have executed a stop.
-        Queued::Stop => are_all_histories_read && turn.case.host.responds(),
         Queued::Nothing => false,
     };
     incident

@@ -8,15 +8,14 @@
 
 use std::time::Duration;
 
-use super::power::power_on_blocker;
-use super::{booting, shared_directory};
+use super::{boot_risks, booting};
 use crate::fence::{fencing, storage_fence, unblocking};
 use crate::guests::{instance_needs, reconciler};
 use crate::host::wanted;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Incident, NeedCode, Phase, backoff, seconds};
+use crate::{Incident, NeedCode, Phase, RiskKind, backoff, seconds};
 
 /// How long a host may take to boot before an operator is notified.
 pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
@@ -32,12 +31,17 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         start_over(turn, incident);
         return;
     }
+    boot_risks::update(turn, incident);
     if incident.is_returning_by_itself() {
         watch_unordered_return(turn, incident);
         if incident.phase != Phase::Recovering {
             return;
         }
         instance_needs::raise_needs(turn, incident);
+    }
+    watch_blocklist(turn, incident);
+    if incident.phase != Phase::Recovering {
+        return;
     }
 
     let pace = Pace::Urgent(backoff(waited).min(POLL_INTERVAL_MAX));
@@ -53,18 +57,17 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     // Without a fresh survey, the host is neither powered on nor removed from the blocklist.
     let mut is_safe_to_return = false;
     if let Some(host_instances) = host_instances {
-        if let Some(why) = reason_to_fence_again(turn, incident, host_instances) {
+        if let Some(why) = reason_to_fence_again(incident, host_instances) {
             fencing::fence_again(turn, incident, &why);
             return;
         }
-        let blocker = power_on_blocker(turn, incident, host_instances);
         let is_still_fenced = incident.fence.is_some();
-        if is_still_fenced && let Some(blocker) = &blocker {
-            let why = format!("not powering on: {blocker}");
+        if is_still_fenced && let Some(risk) = incident.boot_risk(RiskKind::refuses_recover) {
+            let why = format!("not powering on: {}", risk.message);
             turn.enter_phase(incident, Phase::Evacuating, &why);
             return;
         }
-        is_safe_to_return = blocker.is_none() && incident.is_queue_harmless();
+        is_safe_to_return = incident.may_boot();
     }
     if turn.is_return_held_by_maintenance(incident) {
         turn.note_wait("the host's maintenance has not ended");
@@ -109,9 +112,7 @@ fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     if let Some(why) = booting::poll_for_interruption(turn, incident) {
         fencing::fence_again(turn, incident, &why);
-        return;
     }
-    watch_blocklist(turn, incident);
 }
 
 /// Fences the host again if a blocklist entry goes missing while it is still needed.
@@ -132,27 +133,18 @@ fn watch_blocklist(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 /// Returns why a host that is already on must not finish its boot: a queued request, or a lost mount.
-fn reason_to_fence_again(
-    turn: &Turn<'_>,
-    incident: &Incident,
-    host_instances: HostInstances<'_>,
-) -> Option<String> {
+fn reason_to_fence_again(incident: &Incident, host_instances: HostInstances<'_>) -> Option<String> {
     if incident.fence.is_some() {
         return None;
     }
     // The host was powered on before the decider learned that a request may be queued for it. Its nova-compute has not
     // cleaned up yet, and would execute that request when it starts. Without a blocklist, only another power-off
-    // protects the disks.
-    if incident.blocklist.is_none()
-        && !host_instances.is_cleaned_up()
-        && let Some(requests) = incident.describe_queued_requests()
-    {
-        return Some(requests);
-    }
-    // A starting nova-compute may also delete an evacuated guest's disks in a shared directory. A Ceph blocklist does
-    // not prevent that, so this check applies to a blocklisted host too.
-    let hazard = shared_directory::find_hazard(turn, incident, host_instances)?;
-    Some(hazard.description)
+    // protects the disks. No blocklist keeps nova-compute from deleting disks in a shared directory.
+    let would_take_requests = incident.blocklist.is_none() && !host_instances.is_cleaned_up();
+    let risk = incident.boot_risk(|kind| {
+        kind == RiskKind::LostMount || (kind == RiskKind::QueuedRequest && would_take_requests)
+    })?;
+    Some(risk.message.clone())
 }
 
 /// Removes any blocklist entries, and enters `releasing` once the host is back. Otherwise reports what it lacks.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::drain::{draining, migrating};
-use crate::guests::{allocations, reconciler};
+use crate::guests::{allocations, lost_requests, reconciler};
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
@@ -32,6 +32,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     turn.memory.release.on_restored(turn.timer.now);
     // A drain that has ended may have left a cold migration to finish.
     let is_migrating = migrating::finish_cold_migration(turn, incident);
+    let are_tasks_cleared = lost_requests::clear_tasks(turn, incident);
     // The reconciler starts the guests that should run.
     reconciler::advance(turn, incident);
     if incident.has_guests_to_start_or_stop() || is_migrating {
@@ -43,6 +44,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         turn.note_wait("the host has to pass its probation");
     } else if may_have_obsolete_evacuation(turn, incident) {
         ask_to_close_evacuations(turn, incident);
+    } else if !are_tasks_cleared {
+        turn.note_wait("Nova has not shown that the host's instances have no lost task");
+        ledger::poll_survey(turn, Some(incident), pace);
     } else if may_finish(turn, incident) {
         let are_allocations_settled = allocations::repair(turn, incident);
         if are_allocations_settled {
@@ -112,6 +116,7 @@ fn wait_for_restoration(
         .is_some_and(HostInstances::is_cleaned_up);
     let may_stay_forced_down = incident.has_forced_down && !are_evacuations_completed;
     if may_stay_forced_down && incident.has_guests_to_start_or_stop() {
+        lost_requests::clear_tasks(turn, incident);
         reconciler::advance(turn, incident);
         ledger::poll_survey(turn, Some(incident), pace);
     } else {

@@ -1,9 +1,9 @@
 //! Keeps a fenced host off while its boot could delete the disks of an evacuated guest in a shared directory.
 //!
 //! For each evacuated instance, a starting nova-compute creates a file in the instance's directory, and asks the
-//! evacuation's destination whether it sees that file. If the answer is no, it deletes the directory. A destination
-//! that has lost its mount, or has it under another path, answers no. One that does not answer is taken to see the
-//! file.
+//! evacuation's destination whether it sees that file. Older releases ask the instance's present host instead. If the
+//! answer is no, it deletes the directory. A host that has lost its mount, or has it under another path, answers no. One
+//! that does not answer is taken to see the file.
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -56,9 +56,7 @@ fn find_hazard_for_guest(
 ) -> Option<Hazard> {
     let id = &guest.instance;
     // nova-compute makes no such check for disks on RBD.
-    let directory = guest
-        .shared_stores()
-        .find(|store| !store.starts_with("rbd:"))?;
+    let directory = guest.shared_directory()?;
     let has_left = host_instances.resident(id).is_none();
     if !has_left {
         return None;
@@ -74,26 +72,34 @@ fn find_hazard_for_guest(
         return None;
     }
 
-    let destination = destination_to_be_asked(id, instance, host_instances)?;
-    // A destination that does not answer is taken to see the file, so it is no hazard.
-    let host = answering_host(turn, destination)?;
     let name = instance.map_or(id, |instance| &instance.name);
-    check_destination(turn, name, directory, destination, host)
+    let asked = hosts_to_be_asked(id, instance, host_instances);
+    asked.into_iter().find_map(|destination| {
+        // A host that does not answer is taken to see the file, so it is no hazard.
+        let host = answering_host(turn, destination)?;
+        check_destination(turn, name, directory, destination, host)
+    })
 }
 
-/// Returns the Nova host that the returning nova-compute will ask about an instance's directory: the destination of the
-/// newest evacuation, or the instance's present host if that record names none. None if no evacuation awaits clean-up.
-fn destination_to_be_asked<'a>(
+/// Returns the Nova hosts that the returning nova-compute may ask about an instance's directory: the destination of the
+/// newest evacuation, and the instance's present host. There are none unless an evacuation awaits clean-up.
+fn hosts_to_be_asked<'a>(
     id: &'a str,
     instance: Option<&'a Instance>,
     host_instances: HostInstances<'a>,
-) -> Option<&'a String> {
+) -> Vec<&'a String> {
     let newest = host_instances
         .evacuations_of(id)
         .filter(|migration| migration.status == "done" || migration.is_open())
-        .max_by_key(|migration| migration.id)?;
-    let present_host = instance.and_then(|instance| instance.destination.as_ref());
-    newest.destination.as_ref().or(present_host)
+        .max_by_key(|migration| migration.id);
+    let Some(newest) = newest else {
+        return Vec::new();
+    };
+    let present_host = match host_instances.server(id) {
+        Some(server) => server.host.as_ref(),
+        None => instance.and_then(|instance| instance.destination.as_ref()),
+    };
+    newest.destination.iter().chain(present_host).collect()
 }
 
 /// Returns why `destination` could deny sharing the `directory` of the instance `name`; None if it would confirm it.

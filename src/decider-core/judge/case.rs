@@ -225,10 +225,25 @@ impl Case {
     /// Whether powering this host off would exceed the decider's hourly limit. The limit applies only to a host that
     /// may be working, and a host that is already counted does not count a second time.
     pub(crate) fn exceeds_power_off_limit(&self) -> bool {
-        let powered_off_hosts = &self.decider.powered_off;
-        let is_already_counted = powered_off_hosts.contains(&self.name);
-        let is_limit_reached = powered_off_hosts.len() >= self.policy.power_offs_per_hour as usize;
+        let is_already_counted = self.decider.powered_off.contains(&self.name)
+            || self.decider.fenced_copies.contains(&self.name);
+        let is_limit_reached = self.hourly_count() >= self.policy.power_offs_per_hour as usize;
         self.may_be_working() && !is_already_counted && is_limit_reached
+    }
+
+    /// How many hosts are in the hourly count to which this host's fence would be added.
+    pub(crate) fn hourly_count(&self) -> usize {
+        if self.has_second_copy() {
+            self.decider.fenced_copies.len()
+        } else {
+            self.decider.powered_off.len()
+        }
+    }
+
+    /// The broker that is known to have the host's queue, if the decider still has a login for it.
+    pub(crate) fn verified_broker(&self) -> Option<&String> {
+        let broker = self.record.broker.as_ref();
+        broker.filter(|broker| self.decider.brokers.contains(broker))
     }
 
     /// The number of observers (other hosts that ping this one) that must find the host unreachable; at least one.

@@ -229,7 +229,7 @@ fn count_levels(case: &Case) -> LevelCounts {
 fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let ceph_remark = case.ceph_clients.remark();
     if case.exceeds_power_off_limit() {
-        let count = case.decider.powered_off.len();
+        let count = case.hourly_count();
         let detail =
             format!("this decider has powered off {count} hosts within an hour{ceph_remark}");
         return closed_until_ceph_answers(case, Cause::PowerOffLimit, detail);

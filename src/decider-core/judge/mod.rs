@@ -2,6 +2,7 @@
 
 pub(super) mod assessment;
 pub(super) mod blocklist;
+pub(super) mod brokers;
 pub(super) mod case;
 pub(super) mod census;
 pub(super) mod ceph_witness;

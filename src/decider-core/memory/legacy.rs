@@ -3,9 +3,8 @@
 //! - 0.3 and 0.4 have no *ledger*, an incident's record of a goal for each guest, such as that it must be started. It
 //!   is built from their flags.
 //! - 0.3 kept some facts only in the text of a message. They are recovered by matching that text.
-//! - 0.6 did not tell a queued stop from the harmful requests in a host's queue.
 
-use crate::{Entry, Goal, Hold, Incident, Instance, InstanceState, Phase, Queued, Stored};
+use crate::{Entry, Goal, Hold, Incident, Instance, InstanceState, Phase, Stored};
 
 // These texts are part of the old storage format. Do not update them when the current messages change.
 const OFF_MESSAGES: [&str; 2] = [
@@ -26,17 +25,8 @@ pub(crate) fn upgrade(stored: &mut Stored) {
     for incident in stored.incidents.values_mut() {
         upgrade_failover_goals(incident);
         upgrade_running_guests(incident);
-        upgrade_queued_stops(incident);
         upgrade_drain(incident);
         upgrade_from_messages(incident);
-    }
-}
-
-fn upgrade_queued_stops(incident: &mut Incident) {
-    for departure in incident.departures.values_mut() {
-        if matches!(&departure.queued, Queued::Request(action) if action == "stop") {
-            departure.queued = Queued::Stop;
-        }
     }
 }
 

@@ -50,6 +50,9 @@ pub struct State {
     pub(crate) device_search_resumes_from: String,
     /// The hosts whose device check a command has made due.
     pub(crate) devices_to_check: BTreeSet<String>,
+    /// When each host's queue was last searched on `searched_brokers`.
+    pub(crate) queues_searched_at: BTreeMap<String, UtcTime>,
+    pub(crate) searched_brokers: Vec<String>,
 }
 
 impl State {

@@ -40,6 +40,14 @@ impl Fences<'_> {
     }
 }
 
+impl Migration {
+    /// Whether a blocklist of the destination that covers the instance's disks is as good as a power-off. An evacuation
+    /// cannot launch its guest without them, but another move that is still open may complete.
+    fn is_harmless_when_blocklisted(&self) -> bool {
+        self.has_failed() || self.is_evacuation()
+    }
+}
+
 impl<'a> HostInstances<'a> {
     /// Returns the reports in which other hosts list the instance as active. A stale report counts until its host is
     /// fenced or has handed the guest over.
@@ -59,11 +67,11 @@ impl<'a> HostInstances<'a> {
     /// Whether the guest is what a failed migration has left on a host that is now cut off from its disks.
     fn is_blocklisted_leftover(self, guest: &Guest) -> bool {
         let is_still_on_this_host = self.resident(&guest.instance).is_some();
-        let has_migration_failed = self
+        let is_ended_by_blocklist = self
             .last_migration_of(&guest.instance)
-            .is_some_and(Migration::has_failed);
+            .is_some_and(Migration::is_harmless_when_blocklisted);
         is_still_on_this_host
-            && has_migration_failed
+            && is_ended_by_blocklist
             && self.is_blocklisted_for(&guest.host, &guest.instance)
     }
 
@@ -111,8 +119,8 @@ impl<'a> HostInstances<'a> {
         if self.is_fenced_off(destination) {
             return true;
         }
-        // After a failed migration, a blocklist that covers the instance's disks is as good as a power-off.
-        migration.has_failed() && self.is_blocklisted_for(destination, &migration.instance)
+        migration.is_harmless_when_blocklisted()
+            && self.is_blocklisted_for(destination, &migration.instance)
     }
 
     /// Returns how long after a failed migration its destination must have listed its guests for that list to count.
@@ -185,7 +193,7 @@ impl<'a> HostInstances<'a> {
     }
 
     /// Whether a storage fence keeps that host from all disks of this host's instance.
-    fn is_blocklisted_for(self, nova_host: &str, id: &str) -> bool {
+    pub(crate) fn is_blocklisted_for(self, nova_host: &str, id: &str) -> bool {
         if let Some(incident) = self.fences.incident_on(nova_host)
             && incident.is_storage_fenced()
             && let Some(blocklist) = &incident.blocklist
@@ -199,8 +207,13 @@ impl<'a> HostInstances<'a> {
     /// Whether no other host reports the instance as active, and no failed or unfinished evacuation can have left an
     /// unreported copy. For `ended_by`, see [`Self::is_destination_clear`].
     pub(crate) fn has_no_copy(self, id: &'a str, ended_by: UtcTime) -> bool {
+        // An evacuation may have taken over the record of a live migration.
+        let live_migrations = self
+            .unfinished_moves(id)
+            .filter(|migration| migration.is_live());
         let mut failed_or_open = self
             .evacuations_of(id)
+            .chain(live_migrations)
             .filter(|migration| migration.has_failed_on_target() || migration.is_open());
         self.copies(id).next().is_none()
             && failed_or_open.all(|migration| self.is_destination_clear(migration, ended_by))

@@ -227,6 +227,16 @@ impl<'a> HostInstances<'a> {
         }
     }
 
+    /// Whether the instance is not evacuated, for another reason than an outage or the decider's own rights.
+    pub(crate) fn is_excluded_for_good(self, server: &Server) -> bool {
+        !matches!(
+            self.exclusion(server),
+            None | Some(Exclusion::Ineligible(
+                Obstacle::Right(..) | Obstacle::UnreadMarks
+            ))
+        )
+    }
+
     /// Returns why the instance cannot be evacuated. The most permanent causes are checked first.
     fn obstacle(self, server: &Server) -> Option<Obstacle> {
         let guest = self.own_guest(&server.id);

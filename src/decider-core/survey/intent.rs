@@ -169,9 +169,9 @@ impl Server {
         self.vm_state == "stopped" || self.task() == "powering-off"
     }
 
-    /// Whether a user has ordered a start or a reboot that Nova has not completed.
-    pub(crate) fn is_starting(&self) -> bool {
-        self.task() == "powering-on" || self.task().starts_with("reboot")
+    /// Whether a user has ordered a start, a resume or a reboot that Nova has not completed.
+    pub fn is_starting(&self) -> bool {
+        matches!(self.task(), "powering-on" | "resuming") || self.task().starts_with("reboot")
     }
 
     /// Whether a user has stopped, deleted, suspended or shelved the instance. Nova also stops an instance when its

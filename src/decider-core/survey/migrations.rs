@@ -63,6 +63,12 @@ impl Migration {
         self.is_evacuation() && self.status == "accepted"
     }
 
+    /// Whether the next evacuation of the instance would take over this record. nova-conductor uses any that is
+    /// `accepted`, as a live migration's is until its source has received it.
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.status == "accepted"
+    }
+
     /// Whether this is an evacuation that a host has started, and has not ended.
     pub(crate) fn is_claimed(&self) -> bool {
         self.is_evacuation() && self.status == "pre-migrating"

@@ -25,6 +25,8 @@ pub(super) enum Excuse {
     Operator,
     /// A start could give a disk two writers.
     SecondWriter,
+    /// The host's boot would end the evacuations of another guest, which cannot start there without its volumes.
+    StrandedNeighbour,
     /// The host is blocklisted and still running. Its guests get their disks back only after a reboot, and no device
     /// can or may reboot it.
     Blocklisted,
@@ -49,6 +51,7 @@ impl Excuse {
         match self {
             Excuse::Operator => "an operator has taken the host over",
             Excuse::SecondWriter => "a start could add a second writer",
+            Excuse::StrandedNeighbour => "a boot would strand another guest",
             Excuse::Blocklisted => "the blocklisted host cannot be rebooted",
             Excuse::UnconfirmedDisk => "a boot could delete a disk",
             Excuse::MayBeHealthy => "the host may be healthy",
@@ -77,6 +80,9 @@ pub(super) fn find(
     }
     if second_writer::is_risked_by_a_start(history, world, instance) {
         return Some(Excuse::SecondWriter);
+    }
+    if needs_a_boot_that_would_strand_a_guest(&world.cloud, instance) {
+        return Some(Excuse::StrandedNeighbour);
     }
     if is_stuck_in_blocklist(world, instance) {
         return Some(Excuse::Blocklisted);
@@ -121,6 +127,15 @@ fn is_control_plane_down(history: &History, cloud: &Cloud, instance: &Instance) 
     cloud.now < history.decider_ready_at
         || !truth::has_api(cloud, instance)
         || cloud.faults.has(CloudFault::NovaRefusesForceDown)
+}
+
+/// Whether the guest can run only on its own host, which must stay off: see [`Excuse::StrandedNeighbour`].
+fn needs_a_boot_that_would_strand_a_guest(cloud: &Cloud, instance: &Instance) -> bool {
+    let host = instance.host();
+    let mut instances = cloud.nova.instances.values();
+    !cloud.machines[host].is_working()
+        && instances.any(|other| other.host() == host && !other.has_volumes_on(host))
+        && !truth::can_run_elsewhere(cloud, instance)
 }
 
 /// Whether the guest runs on a host that Ceph has blocklisted, and can get its disks back neither by a reboot of that

@@ -441,4 +441,36 @@ pub(super) const KINDS: &[Kind] = &[
         .script(&["cloud evidence-lags for $LONG"]),
     Kind::transient("stalled decider", PerCloud(2)).script(&["decider stalls $LONG"]),
     Kind::transient("Placement outage", PerCloud(2)).script(&["cloud placement-down for $LONG"]),
+    // Requests that wait for a failed host.
+    Kind::failure(
+        "power loss and a start, while the broker is unreachable",
+        Per100Hosts(1),
+    )
+    .script(&[
+        "+20 $HOST power-loss",
+        "$GUEST owner-stops",
+        "+21 $GUEST owner-starts",
+        "cloud broker-unreachable for $MINUTES",
+    ]),
+    // Evacuations whose target stalls during the rebuild, and then resumes it or reboots.
+    Kind::failure("dead host whose target loses its storage", Per100Hosts(2)).script(&[
+        "$HOST frozen",
+        "$GUEST spawn-stalls for 110",
+        "+100 $HALF storage-cut for $MINUTES",
+    ]),
+    Kind::failure(
+        "dead host whose target is disabled and slow",
+        Per100Hosts(2),
+    )
+    .script(&[
+        "$HOST frozen",
+        "$GUEST spawn-stalls for $MINUTES",
+        "+100 $GUEST target admin-disables",
+        "+800 $GUEST target admin-enables",
+    ]),
+    Kind::failure("dead host whose target reboots", Per100Hosts(1)).script(&[
+        "$HOST frozen",
+        "$GUEST spawn-stalls for 110",
+        "+100 $GUEST target reboots $BOOT",
+    ]),
 ];

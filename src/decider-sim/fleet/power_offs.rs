@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ha_decider_core::{Action, Queued};
+use ha_decider_core::Action;
 
 use super::oracle::Oracle;
 use super::tally::Tally;
@@ -160,7 +160,7 @@ fn endangers_a_disk(world: &World, host: &str) -> bool {
     let cloud = &world.cloud;
     let machine = &cloud.machines[host];
     cloud.nova.instances.iter().any(|(id, instance)| {
-        let has_queued_request = matches!(cloud.nova.queued(host, id), Queued::Request(_));
+        let has_queued_request = truth::may_have_queued_request(cloud, host, id);
         let could_run_guest =
             machine.may_run(id) || machine.starts_on_boot(id) || has_queued_request;
         let could_delete_disks =

@@ -4,7 +4,7 @@
 //! its guest still runs on another host, or starts there later. A host is harmless once it is *fenced*: powered off, or
 //! on Ceph's blocklist, where it may keep running but cannot write.
 
-use ha_decider_core::{Migration, Queued};
+use ha_decider_core::Migration;
 
 use super::history::History;
 use super::{fence_obstacles, truth};
@@ -49,7 +49,20 @@ fn is_own_host_risky(history: &History, world: &World, instance: &Instance) -> b
         .filter(|migration| migration.kind == "evacuation")
         .filter(|migration| migration.source == instance.server.host)
         .any(|migration| has_unstoppable_suspect(history, world, &migration.instance));
-    has_foreign_volumes || has_doubtful_evacuation || may_start_a_departed_guest(&world.cloud, host)
+    has_foreign_volumes
+        || has_doubtful_evacuation
+        || has_instance_with_a_copy(history, world, host)
+        || may_start_a_departed_guest(&world.cloud, host)
+}
+
+/// Whether the host is fenced, and one of its instances may run elsewhere. After a boot, a request of that instance's
+/// owner would start it a second time.
+fn has_instance_with_a_copy(history: &History, world: &World, host: &str) -> bool {
+    let incident = world.database.stored.incidents.get(host);
+    let mut instances = world.cloud.nova.instances.values();
+    incident.is_some_and(|incident| incident.fence.is_some())
+        && instances
+            .any(|other| other.host() == host && may_have_another_copy(history, world, other))
 }
 
 /// Whether a host may be running the instance's guest unnoticed, and cannot or may not be powered off.
@@ -142,7 +155,7 @@ fn may_start_a_departed_guest(cloud: &Cloud, host: &str) -> bool {
         }
         // Only the blocklist keeps such a copy from writing.
         let has_started = machine.may_run(id) && is_only_blocklisted(cloud, host);
-        let has_queued_request = matches!(cloud.nova.queued(host, id), Queued::Request(_));
+        let has_queued_request = truth::may_have_queued_request(cloud, host, id);
         if has_started || has_queued_request || machine.starts_on_boot(id) {
             return true;
         }

@@ -199,3 +199,8 @@ pub(super) fn are_all_guests_on_ceph(cloud: &Cloud, machine: &Machine) -> bool {
     let mut instances = machine.guests.keys().map(|id| cloud.nova.instances.get(id));
     instances.all(|instance| instance.is_some_and(Instance::is_on_ceph))
 }
+
+/// Whether a request for the instance waits for the host, or the deciders cannot delete the queue to rule that out.
+pub(super) fn may_have_queued_request(cloud: &Cloud, host: &str, id: &str) -> bool {
+    cloud.nova.is_queued(host, id) || cloud.faults.has(CloudFault::BrokerUnreachable)
+}

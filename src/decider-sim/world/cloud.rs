@@ -12,14 +12,14 @@ use std::net::IpAddr;
 
 use ha_decider_core::{
     Access, Action, CELL_WAIT, CRASH_AGE_MAX, ConnectionQuery, Crash, Failure, FailureKind, Guest,
-    KDUMP_WAIT, LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right,
-    Samples, Survey,
+    GuestState, KDUMP_WAIT, LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request,
+    Resources, Right, Samples, Survey,
 };
 
 use super::collector::Collector;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::Machine;
-use super::nova::Nova;
+use super::nova::{Instance, Nova};
 use super::{Machines, Seconds, failure, seconds, utc};
 
 const NO_DELAY: Seconds = 0;
@@ -81,6 +81,9 @@ impl Cloud {
                 booted.push(name.clone());
             }
         }
+        for host in &booted {
+            self.fail_blocklisted_starts(host);
+        }
         self.nova
             .relax_intents_after_unreported_shutdowns(&self.machines);
         let nova_outages = [CloudFault::NovaDown, CloudFault::ConductorDown];
@@ -92,6 +95,23 @@ impl Cloud {
             }
         }
         booted
+    }
+
+    /// Stops the guests that a blocklisted host has started at its boot, and whose disks QEMU cannot open.
+    fn fail_blocklisted_starts(&mut self, host: &str) {
+        if !self.is_blocklisted(host) {
+            return;
+        }
+        for (id, state) in &mut self.machines.get_mut(host).unwrap().guests {
+            if self
+                .nova
+                .instances
+                .get(id)
+                .is_some_and(Instance::is_on_ceph)
+            {
+                *state = GuestState::Stopped;
+            }
+        }
     }
 
     /// Removes the libvirt domains of deleted instances, as a periodic task of nova-compute does. That task first lists
@@ -160,6 +180,10 @@ impl Cloud {
             Action::SetMaintenance { is_on } => {
                 self.set_maintenance(host, *is_on);
                 succeeded(Outcome::Done)
+            }
+            Action::FindQueues { hosts } => (self.find_queues(hosts), NO_DELAY),
+            Action::DeleteQueues { broker, nova_host } => {
+                (self.delete_queues(broker, nova_host), NO_DELAY)
             }
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
             Action::PowerStatus { level } => {
@@ -274,8 +298,21 @@ impl Cloud {
                 FailureKind::Refused,
                 "403 Policy doesn't allow os-instance-actions:list",
             ),
-            Action::ResetState { .. } if has(CloudFault::NovaRefusesReset) => {
+            Action::ResetState { .. } | Action::ClearTask { .. }
+                if has(CloudFault::NovaRefusesReset) =>
+            {
                 (FailureKind::Refused, "403 Policy doesn't allow reset_state")
+            }
+            Action::RollBackDetach { .. }
+                if has(CloudFault::CinderRefusesRollBack) || has(CloudFault::OldAccessRules) =>
+            {
+                (
+                    FailureKind::Refused,
+                    "403 Policy doesn't allow roll_detaching",
+                )
+            }
+            Action::RollBackDetach { .. } if has(CloudFault::CinderDown) => {
+                (FailureKind::Refused, "503 Service Unavailable")
             }
             Action::MeasureRoom if has(CloudFault::PlacementDown) => {
                 (FailureKind::NotSent, "Placement: connection refused")
@@ -316,13 +353,10 @@ impl Cloud {
             }
             // A survey takes two listings.
             Action::Survey { .. } => (Ok(self.survey(request)), 2 * listing_delay),
-            Action::FindQueued {
-                nova_host,
-                departures,
-            } => {
-                let found = departures
-                    .keys()
-                    .map(|id| (id.clone(), self.nova.queued(nova_host, id)));
+            Action::FindQueued { since, departures } => {
+                let found = departures.iter().map(|(id, departure)| {
+                    (id.clone(), self.nova.request_between(id, *since, departure))
+                });
                 succeeded(Outcome::Queued(found.collect()))
             }
             Action::Disable { service, reason } => {
@@ -367,6 +401,12 @@ impl Cloud {
             Action::BindPorts { instance, host } => self.bind_ports(instance, host),
             Action::RepairAllocation { instance } => self.repair_allocation(instance),
             Action::ResetState { instance } => self.reset_task(instance),
+            Action::ClearTask { instance, request } => {
+                done_or_failed(self.nova.clear_task(instance, *request))
+            }
+            Action::RollBackDetach { instance } => {
+                done_or_failed(self.nova.roll_back_detach(instance))
+            }
             Action::MeasureRoom => succeeded(self.measure_room()),
             Action::Stop { instance } => {
                 done_or_failed(self.nova.stop(instance, &mut self.machines))

@@ -55,6 +55,8 @@ pub struct Daemon {
     pub relied_on: BTreeSet<String>,
     /// When this process last powered each host off.
     pub powered_off: BTreeMap<String, Seconds>,
+    /// The same for the hosts that it has fenced for a second copy.
+    pub fenced_copies: BTreeMap<String, Seconds>,
     last_read: Option<EvidenceRead>,
 }
 
@@ -124,6 +126,8 @@ impl Daemon {
             is_stopped: false,
             has_nova: true,
             powered_off: BTreeSet::new(),
+            fenced_copies: BTreeSet::new(),
+            brokers: Vec::new(),
         };
         Daemon {
             facts: Facts {
@@ -141,6 +145,7 @@ impl Daemon {
             abstains_until: now,
             relied_on: BTreeSet::new(),
             powered_off: BTreeMap::new(),
+            fenced_copies: BTreeMap::new(),
             last_read: None,
         }
     }
@@ -159,6 +164,7 @@ impl Daemon {
     pub fn crash(&mut self, until: Seconds) {
         self.discard();
         self.powered_off.clear();
+        self.fenced_copies.clear();
         self.token = None;
         self.last_read = None;
         self.idle_until = until;
@@ -218,8 +224,9 @@ impl Daemon {
 
     /// Updates `facts`, the input of the next step.
     pub fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
-        self.powered_off
-            .retain(|_, at| cloud.now - *at < seconds(POWER_OFF_PERIOD));
+        for count in [&mut self.powered_off, &mut self.fenced_copies] {
+            count.retain(|_, at| cloud.now - *at < seconds(POWER_OFF_PERIOD));
+        }
         self.update_own_status(cloud, database, standbys);
 
         // Only the leader answers the operators' commands.
@@ -241,6 +248,8 @@ impl Daemon {
         decider.lease = self.token.map(|token| Lease { token, settled_at });
         decider.standbys = standbys;
         decider.powered_off = self.powered_off.keys().cloned().collect();
+        decider.fenced_copies = self.fenced_copies.keys().cloned().collect();
+        decider.brokers = cloud.brokers();
         decider.is_stopped = cloud.faults.has(CloudFault::StopFile);
         decider.has_nova = !cloud.faults.has(CloudFault::NoCredentials);
         // If the database's clock was set back, `continuous_since` must not lie in the future.

@@ -254,6 +254,9 @@ impl Nova {
         if job.is_being_rebuilt() && !is_host_up {
             return Progress::Lost;
         }
+        if job.stage == Stage::Scheduled && self.lacks_queue(job.target()) {
+            return Progress::Lost;
+        }
         let waits_for_target = job.stage < Stage::Launched && !machine.takes_requests();
         if waits_for_target {
             return Progress::Continues;
@@ -315,7 +318,10 @@ impl Nova {
     /// The target takes the request from its queue, and records that it has begun the rebuild.
     fn claim_on_target(&mut self, job: &mut Evacuation) -> Progress {
         self.migrations[job.record_index].destination = Some(job.target().to_owned());
-        self.set_status(job, "pre-migrating");
+        // The record of a live migration, which the request may have taken over, keeps its status.
+        if self.migrations[job.record_index].kind == "evacuation" {
+            self.set_status(job, "pre-migrating");
+        }
         let begun = (job.target().to_owned(), self.now);
         self.instance_mut(job).open_rebuilds.push(begun);
         job.stage = Stage::Claimed;

@@ -66,6 +66,14 @@ faults! {
         OldAccessRules = "old-access-rules",
         /// The credential may not reset an instance's state.
         NovaRefusesReset = "nova-refuses-reset",
+        /// The deciders have no account on Nova's broker.
+        NoBroker = "no-broker",
+        /// The deciders cannot reach that broker; Nova can.
+        BrokerUnreachable = "broker-unreachable",
+        /// The deciders' account is for another virtual host than Nova's.
+        WrongVirtualHost = "wrong-virtual-host",
+        /// Cinder does not let the decider roll a detach back.
+        CinderRefusesRollBack = "cinder-refuses-roll-back",
         /// The deciders cannot reach the monitors; the hosts can.
         CephUnreachable = "ceph-unreachable",
         CephDeniesChanges = "ceph-denies-changes",
@@ -124,14 +132,17 @@ faults! {
         NotRead = "not-read",
         /// The scheduler places no instance on this host.
         Full = "full",
-        /// The host has lost the mount of Nova's instances directory.
+        /// The host has lost the mount of Nova's instances directory, which stops its nova-compute.
         MountLost = "mount-lost",
+        /// nova-compute's unit lacks the dependency on that mount.
+        NovaIgnoresMount = "nova-ignores-mount",
         /// Every evacuation to this host fails to bind its ports, as with a dead network agent.
         FailsEvacuations = "fails-evacuations",
         /// The network agent first sees the ports of a live-migrated guest just before the migration ends.
         NetworkAgentSlow = "network-agent-slow",
         /// The agent cannot determine where Nova keeps disks.
         StorageUnreported = "nova-storage-unreported",
+        /// The domains have the autostart flag, and the host lacks the safeguard that removes it.
         GuestsStartOnBoot = "guests-start-on-boot",
         /// The crash kernel answers pings.
         KdumpAnswersPings = "kdump-answers-pings",

@@ -370,6 +370,18 @@ impl Auditor {
                     format!("the clients at {victim:?} are evicted")
                 });
             }
+            Action::DeleteQueues { .. } => {
+                let is_forced_down = cloud.nova.services[&request.host].is_forced_down;
+                if !is_forced_down {
+                    self.check_fenced(cloud, incident, request);
+                }
+            }
+            Action::ClearTask { instance, .. } | Action::RollBackDetach { instance } => {
+                let is_queued = cloud.nova.is_queued(&request.host, instance);
+                self.require(!is_queued, Rule::Harm, || {
+                    format!("{request:?} while the request is still queued")
+                });
+            }
             Action::Unblocklist { .. } => self.check_unblocklist(cloud, &request.host),
             Action::SetMaintenance { is_on: true } => self.check_maintenance(cloud, &request.host),
             Action::PowerOn { .. } => self.check_power_on(cloud, &request.host),

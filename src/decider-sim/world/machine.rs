@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ha_decider_core::{Devices, Excuse, GuestState, Hosting, Power};
+use ha_decider_core::{Devices, Excuse, GuestState, Hosting, Power, Safeguards};
 
 use super::Seconds;
 use super::event_log::EventLog;
@@ -182,6 +182,13 @@ impl Machine {
         hosting
     }
 
+    pub(super) fn safeguards(&self) -> Safeguards {
+        Safeguards {
+            prevents_autostart: !self.faults.has(GuestsStartOnBoot),
+            requires_mount: !self.faults.has(NovaIgnoresMount),
+        }
+    }
+
     pub fn system_uuid(&self) -> String {
         uuid_of_host(self.index)
     }
@@ -236,7 +243,8 @@ impl Machine {
 
     /// Whether nova-compute runs and reaches the control plane.
     pub fn reaches_nova(&self) -> bool {
-        self.is_connected() && !self.faults.has(NovaComputeStopped)
+        let awaits_mount = self.faults.has(MountLost) && !self.faults.has(NovaIgnoresMount);
+        self.is_connected() && !self.faults.has(NovaComputeStopped) && !awaits_mount
     }
 
     /// Whether nova-compute has finished starting, and serves its queue.

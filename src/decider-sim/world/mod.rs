@@ -6,6 +6,7 @@
 //! Several decider processes (daemons) can run. Only the leader, which holds the lease in the database, takes steps. An
 //! action that changes something, such as a power-off, is called an effect, and the [`Auditor`] checks each of them.
 
+mod broker;
 pub mod ceph;
 pub mod cloud;
 pub(crate) mod collector;
@@ -294,6 +295,9 @@ impl World {
         if let Some(report) = pending.report.take() {
             for host in &report.powered_off {
                 daemon.powered_off.insert(host.clone(), now);
+            }
+            for host in &report.fenced_copies {
+                daemon.fenced_copies.insert(host.clone(), now);
             }
             self.store_report(report, trace);
         }

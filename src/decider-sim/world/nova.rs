@@ -46,6 +46,8 @@ pub struct Nova {
     pub(super) migration_jobs: Vec<MigrationJob>,
     /// The requests in the queues of all hosts, oldest first.
     pub(super) queues: Vec<QueuedRequest>,
+    /// The hosts whose queue was deleted, and has not been declared again.
+    pub(super) deleted_queues: BTreeSet<String>,
     /// Whether a host has just launched a guest for a request that Nova no longer expected.
     pub(super) has_launched_late: bool,
     /// The instances whose disks a former host has deleted or disconnected.
@@ -87,6 +89,8 @@ pub struct Instance {
     pub records: Records,
     /// The hosts that have begun a rebuild and not finished it, each with the time. The action history shows them.
     pub open_rebuilds: Vec<(String, Seconds)>,
+    /// The requests for its own host in the action history, each with its time.
+    pub(super) requests: Vec<(Seconds, String)>,
     /// When Nova lost a request to evacuate it, unless its guest has been launched since.
     pub lost_at: Option<Seconds>,
     /// Whether a request to evacuate the instance has left neither an answer nor a trace in Nova.
@@ -157,6 +161,7 @@ impl Instance {
                 .map(|(host, at)| (host.clone(), utc(*at)));
             server.open_rebuilds = Some(rebuilds.collect());
         }
+        server.last_request = self.last_request();
         // None would mean that the history has not been read.
         server.is_stopped_by_user.get_or_insert(false);
         server
@@ -314,6 +319,7 @@ impl Nova {
     fn destroy_evacuated_guests(&mut self, host: &str, machine: &mut Machine) {
         let needs_clean_up = |record: &&mut Migration| {
             is_from(record, host)
+                && record.kind == "evacuation"
                 && matches!(
                     record.status.as_str(),
                     "accepted" | "pre-migrating" | "done"
@@ -332,11 +338,9 @@ impl Nova {
             };
             instance.records.allocations.remove(host);
             // nova-compute asks the destination whether the instance's directory is shared, and deletes the directory
-            // if the answer is no. A destination that has lost its mount answers no.
-            let is_reported_unshared = record
-                .destination
-                .as_ref()
-                .is_some_and(|destination| self.unmounted.contains(destination));
+            // if the answer is no. Older releases ask the instance's present host. One that has lost its mount answers no.
+            let mut asked = record.destination.iter().chain(&instance.server.host);
+            let is_reported_unshared = asked.any(|host| self.unmounted.contains(host));
             if had_domain && is_reported_unshared && instance.is_in_shared_directory() {
                 self.damaged.insert(record.instance.clone());
             }
@@ -494,7 +498,9 @@ impl Nova {
     /// Sets or clears a service's `forced_down`. Nova refuses to clear it until the host has cleaned up after its
     /// finished evacuations.
     pub fn force_down(&mut self, host: &str, is_down: bool, now: Seconds) -> Result<(), Failure> {
-        let is_done = |record: &Migration| is_from(record, host) && record.status == "done";
+        let is_done = |record: &Migration| {
+            is_from(record, host) && record.kind == "evacuation" && record.status == "done"
+        };
         if !is_down && self.migrations.iter().any(is_done) {
             return Err(refused(
                 "400 `done` evacuation migration records remain".to_owned(),

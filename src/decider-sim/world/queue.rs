@@ -1,13 +1,14 @@
 //! Models the message queue of each nova-compute. A request waits there until its host takes it, even if the instance
-//! has been evacuated meanwhile. The effects follow Nova's compute manager; `docs/development/decider.md` lists them.
+//! has been evacuated meanwhile. The effects follow Nova's compute manager.
 //!
 //! For example, an owner starts `vm1` just as its host `n1` fails, and `vm1` is evacuated to `n2`. When `n1` returns,
-//! it takes the old request and launches a second copy. An operator prevents that by purging the queue at the broker.
+//! it takes the old request and launches a second copy. Deleting the queue at the broker prevents that.
 
-use ha_decider_core::{GuestState, Queued};
+use ha_decider_core::{Departure, Failure, FailureKind, GuestState, LastRequest, Queued};
+use ha_model::UtcTime;
 
-use super::Machines;
-use super::nova::{Instance, Nova};
+use super::nova::{Instance, Nova, not_found};
+use super::{Machines, failure, utc};
 
 /// The requests that launch a guest before they check the instance's state.
 const LAUNCHING_ACTIONS: [&str; 7] = [
@@ -76,12 +77,13 @@ impl Nova {
         if !is_detach {
             instance.server.task_state = Some(task_of(action).to_owned());
         }
+        instance.requests.push((self.now, action.to_owned()));
         self.queues.push(QueuedRequest {
             host: instance.host().to_owned(),
             instance: id.to_owned(),
             action: action.to_owned(),
             requester,
-            is_purged: false,
+            is_purged: self.deleted_queues.contains(instance.host()),
         });
     }
 
@@ -90,45 +92,81 @@ impl Nova {
         instance.is_some_and(|instance| instance.server.has_stale_task())
     }
 
-    pub(super) fn purge_queue(&mut self, host: &str) {
+    /// Drops the requests that wait for the host, and all later ones until its nova-compute declares the queue again.
+    pub(super) fn delete_queue(&mut self, host: &str) {
         for request in &mut self.queues {
             if request.host == host {
                 request.is_purged = true;
             }
         }
+        self.deleted_queues.insert(host.to_owned());
     }
 
-    /// Returns the newest request for the instance that could launch or damage it when `host` takes it, or else a
-    /// queued stop. The decider reads this from Nova, which does not know of a purge, so purged requests count too.
-    pub(crate) fn queued(&self, host: &str, id: &str) -> Queued {
-        if !self.instances.contains_key(id) {
-            return Queued::Nothing;
-        }
-        let mut found = Queued::Nothing;
-        for request in self.queues.iter().rev() {
-            if request.host != host || request.instance != id {
-                continue;
-            }
-            if request.launches_guest() || request.damages_disk() || request.moves_instance() {
-                return Queued::Request(request.action.clone());
-            }
-            if request.action == "stop" {
-                found = Queued::Stop;
-            }
-        }
-        found
+    pub(super) fn lacks_queue(&self, host: &str) -> bool {
+        self.deleted_queues.contains(host)
     }
 
-    /// Lets each host whose nova-compute has started take its requests, in order.
+    /// Whether the host's queue really holds a request for the instance.
+    pub(crate) fn is_queued(&self, host: &str, id: &str) -> bool {
+        self.queues
+            .iter()
+            .any(|request| request.host == host && request.instance == id && !request.is_purged)
+    }
+
+    /// Returns the newest request in the instance's action history from `since` until its evacuation.
+    pub(super) fn request_between(
+        &self,
+        id: &str,
+        since: UtcTime,
+        departure: &Departure,
+    ) -> Queued {
+        let mut requests = self
+            .instances
+            .get(id)
+            .into_iter()
+            .flat_map(|instance| &instance.requests);
+        let newest = requests.rfind(|(at, _)| {
+            utc(*at) >= since && departure.requested_at.is_none_or(|until| utc(*at) <= until)
+        });
+        newest.map_or(Queued::Nothing, |(_, action)| {
+            Queued::Request(action.clone())
+        })
+    }
+
+    /// Resets the instance to its state without a task, if this is still its last request.
+    pub(super) fn clear_task(&mut self, id: &str, request: LastRequest) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        if instance.last_request() != Some(request) {
+            return Err(failure(
+                FailureKind::NotSent,
+                "the instance no longer has that task",
+            ));
+        }
+        instance.server.task_state = None;
+        if !["error", "stopped"].contains(&instance.server.vm_state.as_str()) {
+            instance.server.vm_state = "active".to_owned();
+        }
+        Ok(())
+    }
+
+    pub(super) fn roll_back_detach(&mut self, id: &str) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        instance.records.is_detaching = false;
+        Ok(())
+    }
+
+    /// Lets each host whose nova-compute has started declare its queue, and take its requests in order.
     pub(super) fn serve_queues(&mut self, machines: &mut Machines) {
+        // nova-compute declares its queue after its clean-up, and before its first report.
+        self.deleted_queues.retain(|host| {
+            let is_cleaned_up = self.services[host].cleaned_up_in == Some(machines[host].boots);
+            !is_cleaned_up && !machines[host].takes_requests()
+        });
         for request in std::mem::take(&mut self.queues) {
-            let Some(instance) = self.instances.get(&request.instance) else {
+            if !self.instances.contains_key(&request.instance) {
                 continue;
-            };
-            // A purged request for an instance that has left is never executed. It stays in this list, because Nova
-            // goes on reporting it as pending.
-            let stays_pending = request.is_purged && instance.host() != request.host;
-            if machines[&request.host].takes_requests() && !stays_pending {
+            }
+            if machines[&request.host].takes_requests() {
                 self.execute(&request, machines);
             } else {
                 self.queues.push(request);
@@ -141,11 +179,25 @@ impl Nova {
         let instance = &self.instances[&request.instance];
         let matches_task =
             instance.host() == request.host && instance.has_task(task_of(&request.action));
-        if matches_task {
-            // This happens even after a purge: a starting nova-compute finishes the tasks of its own instances.
-            self.finish_task(request, machines);
-        } else if !request.is_purged {
-            self.execute_without_task(request, machines);
+        match (matches_task, request.is_purged) {
+            (true, false) => self.finish_task(request, machines),
+            (true, true) => self.handle_task_without_request(request, machines),
+            (false, false) => self.execute_without_task(request, machines),
+            (false, true) => {}
+        }
+    }
+
+    /// Does what a starting nova-compute does with the task of a request that it never gets. Most tasks remain.
+    fn handle_task_without_request(&mut self, request: &QueuedRequest, machines: &mut Machines) {
+        let server = &mut self.instances.get_mut(&request.instance).unwrap().server;
+        match request.action.as_str() {
+            "start" | "stop" | "delete" => self.finish_task(request, machines),
+            "resize" | "migrate" => server.task_state = None,
+            "rebuild" => {
+                server.vm_state = "error".to_owned();
+                server.task_state = None;
+            }
+            _ => {}
         }
     }
 
@@ -199,6 +251,15 @@ impl Nova {
 }
 
 impl Instance {
+    /// The request that has set the instance's task. A host that takes it ends it at once, so it has no step.
+    pub(super) fn last_request(&self) -> Option<LastRequest> {
+        let (at, action) = self.requests.last()?;
+        self.has_task(task_of(action)).then_some(LastRequest {
+            made_at: utc(*at),
+            step_at: None,
+        })
+    }
+
     /// The request sets its next task, fails at its check of the previous one, and saves both with the error.
     fn fail_late_move(&mut self) {
         self.server.vm_state = "error".to_owned();
@@ -230,6 +291,8 @@ fn task_of(action: &str) -> &str {
         "reboot" => "rebooting_hard",
         "delete" => "deleting",
         "resize" | "migrate" => "resize_prep",
+        "resume" => "resuming",
+        "rebuild" => "rebuilding",
         other => other,
     }
 }

@@ -164,7 +164,7 @@ impl World {
                 service.aggregates.extend(split_list(names));
             }
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
-            ["queue-purged"] => nova.purge_queue(host),
+            ["queue-purged"] => nova.delete_queue(host),
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
@@ -271,6 +271,14 @@ impl World {
             .get_mut(id)
             .unwrap_or_else(|| panic!("no instance {id}"));
         match *words {
+            // The rest of the line applies to the target of the instance's latest evacuation, if it has one.
+            ["target", ref rest @ ..] => {
+                let mut records = nova.migrations.iter();
+                let latest = records.rfind(|row| row.instance == id && row.kind == "evacuation");
+                if let Some(target) = latest.and_then(|row| row.destination.clone()) {
+                    self.change_host(&target, rest);
+                }
+            }
             ["strays-to", host] => self.make_stray(id, host),
             ["admin-assigns", host] => self.assign_by_hand(id, host),
             ["owner-requests", action] => nova.enqueue(id, action, Requester::Owner),
@@ -428,6 +436,7 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
             });
         }
         ["vtpm"] => server.has_vtpm = Some(true),
+        ["pci-device"] => server.has_devices = true,
         ["share"] => instance.devices.has_share = true,
         ["group-deleted"] => instance.group = None,
         ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
@@ -626,6 +635,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
         rebuilt_on: None,
         records: Records::on(host),
         open_rebuilds: Vec::new(),
+        requests: Vec::new(),
         lost_at: None,
         is_unanswered: false,
     }

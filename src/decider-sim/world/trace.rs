@@ -165,6 +165,8 @@ impl Trace {
             | Action::BindPorts { instance, .. }
             | Action::RepairAllocation { instance }
             | Action::ResetState { instance }
+            | Action::ClearTask { instance, .. }
+            | Action::RollBackDetach { instance }
             | Action::Stop { instance }
             | Action::Start { instance }
             | Action::Reboot { instance } => {
@@ -181,6 +183,7 @@ impl Trace {
             | Action::ListDuplicates { .. }
             | Action::ListGuests
             | Action::FindQueued { .. }
+            | Action::FindQueues { .. }
             | Action::MeasureRoom
             | Action::ReadConnections { .. }
             | Action::Survey { .. }

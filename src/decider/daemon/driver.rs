@@ -83,6 +83,8 @@ pub(super) struct Driver {
     /// When each host was last powered off, as this machine's uptime. The core needs this for its limit on power-offs
     /// per hour. The map persists across leadership terms and does not depend on the database.
     powered_off: BTreeMap<String, Duration>,
+    /// The same for the hosts that it has fenced for a second copy of a guest.
+    fenced_copies: BTreeMap<String, Duration>,
 }
 
 /// A successful read of the evidence.
@@ -131,6 +133,7 @@ impl Driver {
             notifier: Notifier::new(settings)?,
             facts: initial_facts(settings.host.clone()),
             powered_off: BTreeMap::new(),
+            fenced_copies: BTreeMap::new(),
             shared_setup,
             health,
             executor_database,
@@ -262,6 +265,7 @@ impl Driver {
             telemetry::set_mode_metrics(&setup.policy);
         }
         self.facts.decider.has_nova = setup.files.nova.is_some();
+        self.facts.decider.brokers = setup.files.brokers.ids();
         setup
     }
 
@@ -404,15 +408,20 @@ impl Driver {
 
         // Tell the core which hosts still count towards its limit on power-offs.
         let uptime = clock::uptime();
-        self.powered_off
-            .retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
+        for count in [&mut self.powered_off, &mut self.fenced_copies] {
+            count.retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
+        }
         self.facts.decider.powered_off = self.powered_off.keys().cloned().collect();
+        self.facts.decider.fenced_copies = self.fenced_copies.keys().cloned().collect();
 
         let step = term
             .run_and_commit_step(journal, &setup.policy, &mut self.facts, now)
             .await?;
         for host in step.powered_off {
             self.powered_off.insert(host, uptime);
+        }
+        for host in step.fenced_copies {
+            self.fenced_copies.insert(host, uptime);
         }
         let is_hand_over_requested = step
             .actions
@@ -459,6 +468,8 @@ fn initial_facts(host: String) -> Facts {
             is_stopped: false,
             has_nova: false,
             powered_off: BTreeSet::new(),
+            fenced_copies: BTreeSet::new(),
+            brokers: Vec::new(),
         },
         hosts: BTreeMap::new(),
         devices: BTreeMap::new(),

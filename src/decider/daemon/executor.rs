@@ -76,12 +76,17 @@ impl Executor {
                 let list = self.query_with_timeout(evidence::guest_list(&self.database, host));
                 list.await.map(Outcome::Guests)
             }
-            Action::FindQueued {
-                nova_host,
-                departures,
-            } => {
-                let search = self.nova()?.find_queued(nova_host, departures);
+            Action::FindQueued { since, departures } => {
+                let search = self.nova()?.find_queued(*since, departures);
                 search.await.map(Outcome::Queued)
+            }
+            Action::FindQueues { hosts } => {
+                let brokers = &self.setup.files.brokers;
+                Ok(Outcome::Queues(brokers.find_queues(hosts).await))
+            }
+            Action::DeleteQueues { broker, nova_host } => {
+                let brokers = &self.setup.files.brokers;
+                brokers.delete_queues(broker, nova_host).await.map(done)
             }
             Action::CheckDevices => self.check_devices(host).await.map(Outcome::Devices),
             Action::PowerStatus { level } => {
@@ -163,6 +168,12 @@ impl Executor {
             }
             Action::RepairAllocation { instance } => self.nova()?.repair_allocation(instance).await,
             Action::ResetState { instance } => self.nova()?.reset_state(instance).await.map(done),
+            Action::ClearTask { instance, request } => {
+                self.nova()?.clear_task(instance, *request).await.map(done)
+            }
+            Action::RollBackDetach { instance } => {
+                self.nova()?.roll_back_detach(instance).await.map(done)
+            }
             Action::MeasureRoom => self.nova()?.free_resources().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self
                 .query_with_timeout(self.set_maintenance(request, *is_on))

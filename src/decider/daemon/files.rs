@@ -1,4 +1,4 @@
-//! Loads the decider's OpenStack credentials, fence devices and notification channels.
+//! Loads the decider's OpenStack credentials, fence devices, brokers and notification channels.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,6 +14,7 @@ use ha_support::files::read_bounded;
 use ha_support::log::Chain;
 use sha2::{Digest, Sha256};
 
+use crate::brokers::Brokers;
 use crate::notify::Channel;
 use crate::nova::Nova;
 
@@ -21,9 +22,10 @@ use crate::nova::Nova;
 const WARNINGS_MAX: usize = 20;
 
 /// How a reload's report names each file.
-const FILE_LABELS: [&str; 4] = [
+const FILE_LABELS: [&str; 5] = [
     "OpenStack credentials",
     "fence devices",
+    "Nova's brokers",
     "SMTP password",
     "webhook URL",
 ];
@@ -34,9 +36,10 @@ const FILE_LABELS: [&str; 4] = [
 pub struct DeciderFiles {
     pub(crate) nova: Option<Arc<Nova>>,
     pub(crate) devices: Option<DevicesFile>,
+    pub(crate) brokers: Arc<Brokers>,
     pub(crate) channels: Vec<Channel>,
     /// The SHA-256 digest of each file in [`FILE_LABELS`], to report what a reload changed.
-    digests: [Option<[u8; 32]>; 4],
+    digests: [Option<[u8; 32]>; 5],
 }
 
 impl DeciderFiles {
@@ -63,6 +66,13 @@ impl DeciderFiles {
             draft,
             warnings,
         );
+        let brokers_option = &DeciderSettings::nova_transport_url_file;
+        let brokers_path = path_to_load(
+            brokers_option,
+            settings.nova_transport_url_file.as_deref(),
+            draft,
+            warnings,
+        );
 
         let mut files = DeciderFiles::default();
         let mut errors = Vec::new();
@@ -74,6 +84,12 @@ impl DeciderFiles {
             match DevicesFile::load(path) {
                 Ok(devices) => files.devices = Some(devices),
                 Err(error) => errors.push(error_about(devices_option, Chain(&error).to_string())),
+            }
+        }
+        if let Some(path) = brokers_path {
+            match Brokers::load(path, settings.api_timeout) {
+                Ok(brokers) => files.brokers = Arc::new(brokers),
+                Err(error) => errors.push(error_about(brokers_option, Chain(&error).to_string())),
             }
         }
         match Channel::load_all(&all.notify, &all.host) {
@@ -89,6 +105,7 @@ impl DeciderFiles {
         let paths = [
             clouds_path,
             devices_path,
+            brokers_path,
             all.notify.smtp_password_file.as_deref(),
             all.notify.webhook_url_file.as_deref(),
         ];

@@ -72,6 +72,9 @@ pub fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
     } else {
         output::print_line!("  no fence devices")?;
     }
+    for broker in files.brokers.ids() {
+        output::print_line!("  Nova's queues on {broker}")?;
+    }
     for channel in &files.channels {
         output::print_line!("  notifications to {}", channel.name())?;
     }

@@ -66,6 +66,7 @@ pub(super) struct CommittedStep {
     pub(super) actions: Vec<Request>,
     /// The hosts that these actions fence while they may still be running.
     pub(super) powered_off: BTreeSet<String>,
+    pub(super) fenced_copies: BTreeSet<String>,
 }
 
 impl Term {
@@ -169,6 +170,7 @@ impl Term {
         CommittedStep {
             actions,
             powered_off: report.powered_off,
+            fenced_copies: report.fenced_copies,
         }
     }
 

@@ -282,10 +282,6 @@ impl InstanceAllocations {
 }
 
 #[cfg(test)]
-#[path = "repair_tests.rs"]
-mod repair_tests;
-
-#[cfg(test)]
 mod tests {
     use ha_openstack::StatusCode;
 

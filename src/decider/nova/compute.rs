@@ -468,6 +468,12 @@ impl Nova {
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
         }
+        // An evacuation is read often, and has its own rules.
+        if server.task_state.is_some()
+            && let Some(newest) = actions.first().filter(|action| action.name != "evacuate")
+        {
+            server.last_request = self.read_progress(&server.id, newest, deadline).await;
+        }
         let evacuation = newest_action(&actions, "evacuate");
         server.evacuation_started_at = evacuation.map(|action| action.started_at);
         if let Some(evacuation) = evacuation

@@ -68,7 +68,8 @@ impl Nova {
         if self.client.has_service_role(deadline).await? {
             return Ok(Access::Granted);
         }
-        let cause = "its credential lacks the role service, which `compute-ha setup ADMIN_FILE` grants";
+        let cause =
+            "its credential lacks the role service, which `compute-ha setup ADMIN_FILE` grants";
         Ok(Access::Denied(cause.to_owned()))
     }
 }

@@ -10,12 +10,15 @@ mod direct;
 mod failure;
 mod fleet;
 mod leftovers;
+mod lost_requests;
 mod marks;
 mod placement;
 mod ports;
 mod queued;
 mod rebuilds;
 mod records;
+#[cfg(test)]
+mod repair_tests;
 mod rights;
 mod volumes;
 

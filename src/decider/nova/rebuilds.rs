@@ -88,7 +88,7 @@ impl Nova {
     }
 
     /// Reads the steps that hosts have begun for an action. Returns None after any error.
-    async fn try_read_events(
+    pub(super) async fn try_read_events(
         &self,
         instance: &str,
         action: &InstanceAction,

@@ -53,6 +53,9 @@ pub(super) fn parse_service(value: &Value) -> Result<Service, RecordError> {
     })
 }
 
+/// The extra specs with which a flavor requests devices that a host has to claim.
+const DEVICE_SPECS: [&str; 2] = ["pci_passthrough:alias", "accel:device_profile"];
+
 /// An instance as Nova lists it.
 #[derive(Deserialize)]
 pub(super) struct ServerFields {
@@ -169,6 +172,7 @@ impl ServerFields {
             is_stopped_by_user: None,
             has_last_request_failed: false,
             is_last_request_delete: false,
+            last_request: None,
             fault: fault.map(|message| one_line(&message)),
             project: self.tenant_id,
             image: match self.image {
@@ -178,6 +182,8 @@ impl ServerFields {
             volumes: self.volumes.into_iter().map(|volume| volume.id).collect(),
             has_ports: !self.addresses.is_empty(),
             has_vtpm: specs.map(|specs| specs.get("hw:tpm_version").is_some()),
+            has_devices: specs
+                .is_some_and(|specs| DEVICE_SPECS.iter().any(|key| specs.get(key).is_some())),
             marks: flavor_marks
                 .into_iter()
                 .map(|mark| (MarkSource::Flavor, mark))
@@ -273,8 +279,6 @@ pub(super) struct InstanceAction {
     pub(super) request_id: String,
     /// Whether one of the action's steps has failed.
     pub(super) has_failed: bool,
-    /// When a step last began or ended.
-    pub(super) updated_at: Option<UtcTime>,
 }
 
 pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError> {
@@ -282,7 +286,6 @@ pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError>
     struct Fields {
         action: Option<String>,
         start_time: String,
-        updated_at: Option<String>,
         request_id: Option<String>,
         user_id: Option<String>,
         /// The string `Error` if the action failed, and otherwise null.
@@ -295,7 +298,6 @@ pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError>
         has_user: fields.user_id.is_some(),
         request_id: fields.request_id.unwrap_or_default(),
         has_failed: fields.message.is_some(),
-        updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
     })
 }
 

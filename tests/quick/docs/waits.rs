@@ -52,6 +52,8 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
         ("a standby takes over", Imported(ha_decider::journal::LEASE_DURATION)),
     ]),
     ("Guests", &[
+        ("an evacuation stops waiting for the deletion of the host's queues", Fixed(&["fence/queues::DELETION_WAIT"])),
+        ("a task whose request a returned host has not begun is cleared", Fixed(&["guests/lost_requests::PICKUP_TIME_MAX"])),
         ("an instance with NFS disks is evacuated", Setting("nfs_lease")),
         ("an instance waits for a higher priority, at most", Setting("priority_wait")),
         ("a member of a server group stops waiting", Fixed(&["guests/dispatch::GROUP_WAIT_MAX"])),
@@ -87,10 +89,10 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
     ("Escalation of", &[
         ("an OpenStack outage that holds up a fence", Fixed(&["incident/failed::OPENSTACK_WAIT", "incident/justification::NOVA_WAIT"])),
         ("a retry that the start guard holds up", Fixed(&["guests/instance_needs::RETRY_WAIT_MAX"])),
-        ("a blocked guest or drain, an unreadable action history, or a change that Nova refuses", Fixed(&[
+        ("a blocked guest or drain, a host that its autostart or an unread queue keeps off, or a change that Nova refuses", Fixed(&[
             "guests/instance_needs::BLOCKED_MAX", "guests/progress::BLOCKED_MAX", "drain/draining::STALLED_AFTER",
             "drain/migrating::STALLED_AFTER", "host/wanted::FORCE_DOWN_TIMEOUT", "incident/releasing::RELEASE_TIMEOUT",
-            "incident/queued::UNKNOWN_MAX",
+            "incident/boot_risks::RISK_MAX",
         ])),
         ("an unfenced host, or a guest that does not run", Fixed(&["host/failure::UNFENCED_MAX", "guests/progress::WAIT_MAX", "guests/instance_needs::DISKS_WAIT_MAX"])),
         ("an incident without progress", Fixed(&["incident/watchdog::STALLED_AFTER"])),

@@ -1,5 +1,6 @@
 //! The decider around its core: the daemon, its journal, OpenStack, notifications, coverage and whole failovers.
 
+mod brokers;
 pub(crate) mod coverage;
 pub(crate) mod decide;
 mod failover;

@@ -63,6 +63,10 @@ fn healthy_host(_: &str) -> Host {
         libvirt_host: None,
         instances_path: None,
         nfs_mounts: Vec::new(),
+        safeguards: ha_decider_core::Safeguards {
+            prevents_autostart: true,
+            requires_mount: true,
+        },
         late_since: None,
         storage: Storage::Reachable { since: now() },
         ceph_monitors: Vec::new(),
@@ -161,6 +165,8 @@ impl Site {
             is_stopped: false,
             has_nova: true,
             powered_off: Default::default(),
+            fenced_copies: Default::default(),
+            brokers: vec!["rabbit:5672/".into()],
         };
         let devices = |_: &str| Devices {
             levels: vec!["bmc".to_owned()],
@@ -171,6 +177,7 @@ impl Site {
         };
         let record = |_: &str| HostRecord {
             verified: [("bmc".to_owned(), verification())].into(),
+            broker: Some("rabbit:5672/".to_owned()),
             ..HostRecord::default()
         };
         let input = Input {
@@ -505,7 +512,13 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Protected, ":disk_rebuilt", |site| { site.disk("local:vdb"); site.input.policy.evacuate_local_disks = true; }),
     (Protected, ":uefi_variables", |site| site.input.guests[0].devices.has_nvram = true),
     (Unprotected, ":manila_share", |site| site.input.guests[0].devices.has_share = true),
-    (Protected, ":starts_on_boot", |site| site.input.guests[0].starts_on_boot = true),
+    (Unprotected, ":starts_on_boot", |site| site.input.guests[0].starts_on_boot = true),
+    (Unverified, "autostart_possible:", |site| site.host("a").safeguards.prevents_autostart = false),
+    (Unverified, ":mount_not_required", |site| { site.nfs("4.2", "none"); site.host("c").safeguards.requires_mount = false; }),
+    (Protected, ":", |site| site.host("c").safeguards.requires_mount = false),
+    (Protected, "broker_unverified:", |site| site.input.facts.decider.brokers.clear()),
+    (Protected, "broker_unverified:", |site| site.record().broker = Some("rabbit:5672/other".into())),
+    (Protected, "broker_unverified:", |site| site.record().broker_problem = Some("unknown user".into())),
     (Unprotected, ":instance_state", |site| site.server().vm_state = "paused".into()),
     (Protected, ":", |site| site.server().vm_state = "stopped".into()),
     (Unprotected, ":instance_state", |site| { site.server().vm_state = "error".into(); site.input.cloud.workloads[0].has_launched = false; }),

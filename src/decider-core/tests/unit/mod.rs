@@ -207,6 +207,8 @@ fn powered_off_host() -> Case {
             is_stopped: false,
             has_nova: true,
             powered_off: BTreeSet::new(),
+            fenced_copies: Default::default(),
+            brokers: Vec::new(),
         },
         name: "n1".to_owned(),
         host,

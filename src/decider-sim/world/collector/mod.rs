@@ -234,6 +234,7 @@ impl Record {
                 libvirt_host: None,
                 instances_path: machine.instances_path.clone(),
                 nfs_mounts: Vec::new(),
+                safeguards: machine.safeguards(),
                 late_since: None,
             },
         }
@@ -325,6 +326,7 @@ impl Record {
         self.measure_storage(machine, inputs);
         self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
         self.evidence.hosting = machine.reported_hosting();
+        self.evidence.safeguards = machine.safeguards();
         self.evidence
             .instances_path
             .clone_from(&machine.instances_path);

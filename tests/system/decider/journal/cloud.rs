@@ -121,6 +121,10 @@ fn healthy() -> Host {
         libvirt_host: None,
         instances_path: None,
         nfs_mounts: Vec::new(),
+        safeguards: ha_decider_core::Safeguards {
+            prevents_autostart: true,
+            requires_mount: true,
+        },
         late_since: None,
         storage: Storage::Reachable { since: ago(3600) },
         ceph_monitors: Vec::new(),
@@ -179,6 +183,8 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
             continuous_since,
             is_stopped: false,
             has_nova: true,
+            fenced_copies: Default::default(),
+            brokers: Vec::new(),
             powered_off: Default::default(),
         };
         let facts = Facts {

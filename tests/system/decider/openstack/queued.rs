@@ -1,9 +1,10 @@
-//! Tests how an instance's action history is read for queued requests. `tests/cloud` does so on a real Nova.
+//! Tests how an instance's action history is read for queued and lost requests. `tests/cloud` does so on a real Nova.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
-use ha_decider_core::FailureKind::Refused;
-use ha_decider_core::{Departure, Failure, Queued};
+use ha_decider_core::FailureKind::{NotSent, Refused};
+use ha_decider_core::{Departure, Failure, LastRequest, Queued};
 use ha_model::UtcTime;
 use serde_json::{Value as Json, json};
 
@@ -12,6 +13,8 @@ use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;
 use crate::support::openstack::Response;
 
+/// The second at which `old` was last seen.
+const LAST_SEEN_AT: u8 = 10;
 /// The second at which the instance is evacuated from `old`.
 const EVACUATED_AT: u8 = 30;
 
@@ -30,36 +33,15 @@ fn sent(name: &str, second: u8) -> Json {
     })
 }
 
-/// Adds a step that has begun.
-fn begun(mut action: Json, event: &str, host: &str, second: u8) -> Json {
-    action["updated_at"] = json!(time(second));
+fn utc(second: u8) -> UtcTime {
+    UtcTime::parse(&time(second)).unwrap()
+}
+
+/// An action that nova-compute has begun in the same second.
+fn begun(name: &str, second: u8) -> Json {
+    let mut action = sent(name, second);
     action["events"] =
-        json!([{"event": event, "host": host, "start_time": time(second), "finish_time": null}]);
-    action
-}
-
-/// An action that nova-compute on `host` has executed in the next second.
-fn executed(name: &str, second: u8, host: &str) -> Json {
-    finished(begun(sent(name, second), "compute_step", host, second + 1))
-}
-
-fn finished(mut action: Json) -> Json {
-    action["events"][0]["finish_time"] = action["updated_at"].clone();
-    action
-}
-
-/// A resize or cold migration whose first `steps` of three have been executed.
-fn moved(name: &str, source: &str, destination: &str, steps: usize) -> Json {
-    let all = [
-        ("compute_prep_resize", destination),
-        ("compute_resize_instance", source),
-        ("compute_finish_resize", destination),
-    ];
-    let events = all.iter().take(steps).rev().map(|(event, host)| {
-        json!({"event": event, "host": host, "start_time": time(21), "finish_time": time(22)})
-    });
-    let mut action = sent(name, 20);
-    action["events"] = events.collect();
+        json!([{"event": "compute_step", "host": "old", "start_time": time(second)}]);
     action
 }
 
@@ -72,18 +54,18 @@ fn request(name: &str) -> Queued {
 struct Records {
     /// The actions, oldest first.
     history: Vec<Json>,
-    is_stopped: bool,
+    vm_state: &'static str,
+    task: Option<&'static str>,
     /// Nova still lists the actions of a deleted instance, until its rows are archived.
     is_deleted: bool,
     is_archived: bool,
-    hides_details: bool,
     hides_history: bool,
 }
 
 impl Records {
     fn of(history: &[Json]) -> Self {
         let mut history = history.to_vec();
-        history.push(executed("evacuate", EVACUATED_AT, "new"));
+        history.push(begun("evacuate", EVACUATED_AT));
         history.sort_by_key(|it| it["start_time"].to_string());
         Records {
             history,
@@ -101,7 +83,6 @@ impl Records {
         let is_history = path.ends_with("os-instance-actions");
         match named {
             _ if self.is_archived => not_found(),
-            Some(_) if self.hides_details => status(403),
             Some(action) => ok(json!({"instanceAction": action})),
             None if is_history && self.hides_history => status(403),
             None if is_history => {
@@ -112,7 +93,8 @@ impl Records {
                 "id": UNUSED_ID,
                 "metadata": {},
                 "OS-EXT-SRV-ATTR:host": "new",
-                "OS-EXT-STS:vm_state": if self.is_stopped { "stopped" } else { "active" },
+                "OS-EXT-STS:vm_state": self.vm_state,
+                "OS-EXT-STS:task_state": self.task,
             }})),
         }
     }
@@ -123,209 +105,114 @@ impl Records {
         });
         let departure = Departure {
             migration: 1,
-            requested_at: Some(UtcTime::parse(&time(EVACUATED_AT)).unwrap()),
+            requested_at: Some(utc(EVACUATED_AT)),
             queued: Queued::Unknown,
         };
         let departures = BTreeMap::from([(UNUSED_ID.to_owned(), departure)]);
         let nova = client(&cloud(&server), LIMIT);
-        let mut found = nova.find_queued("old", &departures).await?;
+        let mut found = nova.find_queued(utc(LAST_SEEN_AT), &departures).await?;
         Ok(found.remove(UNUSED_ID).unwrap())
     }
-}
 
-#[tokio::test]
-async fn only_requests_that_launch_a_guest_or_touch_its_disks_count() {
-    let harmful = "start restore resume rescue unrescue unshelve revertResize delete shelve shelveOffload \
-                   attach_volume detach_volume";
-    let harmless = "reboot rebuild create resize migrate confirmResize live-migration pause suspend createImage lock";
-    for name in harmful.split(' ').chain(harmless.split(' ')) {
-        let is_harmful = harmful.split(' ').any(|it| it == name);
-        let expected = if is_harmful {
-            request(name)
-        } else {
-            Queued::Nothing
+    /// Clears the task of a request from second 20 that has no step. Returns the result, and how many changes were sent.
+    async fn clear_task(self) -> (Result<(), Failure>, usize) {
+        let changes = Arc::new(Mutex::new(0));
+        let counted = Arc::clone(&changes);
+        let server = server(None, 59, move |request| {
+            if request.head.starts_with("POST") {
+                *counted.lock().unwrap() += 1;
+                return status(202);
+            }
+            self.respond(request.head.split([' ', '?']).nth(1).unwrap())
+        });
+        let request = LastRequest {
+            made_at: utc(20),
+            step_at: None,
         };
-        assert_eq!(
-            Records::of(&[sent(name, 20)]).queued().await,
-            Ok(expected),
-            "{name}"
-        );
+        let nova = client(&cloud(&server), LIMIT);
+        let result = nova.clear_task(UNUSED_ID, request).await;
+        let changes = *changes.lock().unwrap();
+        (result, changes)
     }
 }
 
 #[tokio::test]
-async fn a_request_counts_until_its_host_has_executed_it_or_a_later_one() {
-    let start = || sent("start", 20);
-    let taken = |second| begun(start(), "compute_start_instance", "old", second);
-    let mut failed = sent("attach_volume", 25);
-    failed["message"] = json!("Error");
-    let scheduled = finished(begun(
-        sent("unshelve", 20),
-        "conductor_unshelve_instance",
-        "ctl",
-        21,
-    ));
-    let cases = [
-        (
-            "executed",
-            vec![executed("start", 20, "old")],
-            Queued::Nothing,
-        ),
-        ("cut short by the failure", vec![taken(21)], Queued::Nothing),
-        (
-            "executing since the return",
-            vec![taken(50)],
-            request("start"),
-        ),
-        (
-            "executed since the return",
-            vec![finished(taken(50))],
-            Queued::Nothing,
-        ),
-        (
-            "lost earlier",
-            vec![start(), executed("reboot", 22, "old")],
-            Queued::Nothing,
-        ),
-        (
-            "behind a failed evacuation",
-            vec![start(), executed("evacuate", 22, "third")],
-            request("start"),
-        ),
-        (
-            "behind a request that failed",
-            vec![start(), failed],
-            request("start"),
-        ),
-        ("only scheduled", vec![scheduled], request("unshelve")),
-        (
-            "started again on the new host",
-            vec![start(), executed("start", 40, "new")],
-            request("start"),
-        ),
-        (
-            "queued for the new host",
-            vec![sent("start", 40)],
-            Queued::Nothing,
-        ),
-        (
-            "in the evacuation's second",
-            vec![sent("start", EVACUATED_AT + 1)],
-            request("start"),
-        ),
+async fn any_request_from_the_last_sign_until_the_evacuation_counts() {
+    for name in [
+        "start",
+        "stop",
+        "resize",
+        "live-migration",
+        "a-future-action",
+    ] {
+        for action in [
+            sent(name, LAST_SEEN_AT),
+            begun(name, 20),
+            sent(name, EVACUATED_AT + 1),
+        ] {
+            assert_eq!(Records::of(&[action]).queued().await, Ok(request(name)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn earlier_and_later_requests_and_evacuations_do_not_count() {
+    let history = [
+        sent("start", LAST_SEEN_AT - 2),
+        sent("evacuate", 20),
+        sent("start", EVACUATED_AT + 2),
     ];
-    for (case, history, expected) in cases {
-        assert_eq!(Records::of(&history).queued().await, Ok(expected), "{case}");
-    }
+    assert_eq!(Records::of(&history).queued().await, Ok(Queued::Nothing));
 }
 
 #[tokio::test]
-async fn a_resize_counts_while_it_waits_for_this_host_to_finish_it() {
-    for name in ["resize", "migrate"] {
-        let waiting = || moved(name, "source", "old", 2);
-        let mut copying = waiting();
-        copying["events"][0]["finish_time"] = Json::Null;
-        let mut hidden = waiting();
-        hidden["events"][0]["host"] = Json::Null;
-        hidden["events"][1]["host"] = Json::Null;
-        let mut finishing = moved(name, "source", "old", 3);
-        finishing["events"][0]["start_time"] = json!(time(50));
-        finishing["events"][0]["finish_time"] = Json::Null;
-        let cases = [
-            ("waiting", vec![waiting()], true),
-            ("with hidden hosts", vec![hidden], true),
-            ("executing since the return", vec![finishing], true),
-            ("before another one", vec![waiting(), sent(name, 25)], true),
-            ("still on its source", vec![copying], false),
-            ("finished", vec![moved(name, "source", "old", 3)], false),
-            ("to another host", vec![moved(name, "old", "b", 2)], false),
-            (
-                "lost earlier",
-                vec![waiting(), executed("reboot", 25, "old")],
-                false,
-            ),
-        ];
-        for (case, history, is_harmful) in cases {
-            let expected = if is_harmful {
-                request(name)
-            } else {
-                Queued::Nothing
-            };
-            let found = Records::of(&history).queued().await;
-            assert_eq!(found, Ok(expected), "{name}: {case}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_resize_counts_while_it_waits_for_this_host_to_hand_the_instance_over() {
-    for name in ["resize", "migrate"] {
-        let prepared = |source, destination| moved(name, source, destination, 1);
-        let mut interrupted = moved(name, "old", "b", 2);
-        interrupted["events"][0]["finish_time"] = Json::Null;
-        let mut failed = prepared("old", "b");
-        failed["message"] = json!("Error");
-        let arrival = executed("evacuate", 25, "old");
-        let cases = [
-            ("to another host", vec![prepared("old", "b")], true),
-            ("to the same host", vec![prepared("old", "old")], true),
-            ("cut short by the failure", vec![interrupted], false),
-            ("failed", vec![failed], false),
-            (
-                "from a former host",
-                vec![prepared("a", "b"), arrival],
-                false,
-            ),
-        ];
-        for (case, history, is_harmful) in cases {
-            let expected = if is_harmful {
-                request(name)
-            } else {
-                Queued::Nothing
-            };
-            let found = Records::of(&history).queued().await;
-            assert_eq!(found, Ok(expected), "{name}: {case}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn no_request_counts_for_a_deleted_instance() {
-    let resize = moved("resize", "source", "old", 2);
-    for action in [sent("start", 20), sent("stop", 20), resize] {
-        let mut records = Records::of(&[action]);
-        records.is_deleted = true;
-        assert_eq!(records.clone().queued().await, Ok(Queued::Nothing));
-        records.is_archived = true;
+async fn a_deleted_instance_has_nothing_to_harm() {
+    for is_archived in [false, true] {
+        let records = Records {
+            is_deleted: true,
+            is_archived,
+            ..Records::of(&[sent("start", 20)])
+        };
         assert_eq!(records.queued().await, Ok(Queued::Nothing));
     }
 }
 
 #[tokio::test]
-async fn a_stop_is_harmless_even_if_the_instance_runs_again() {
-    let mut records = Records::of(&[sent("stop", 20)]);
-    assert_eq!(records.clone().queued().await, Ok(Queued::Stop));
-    records.is_stopped = true;
-    assert_eq!(records.queued().await, Ok(Queued::Stop));
+async fn a_hidden_history_is_not_taken_for_an_empty_one() {
+    let records = Records {
+        hides_history: true,
+        ..Records::of(&[])
+    };
+    assert_fails(records.queued().await, Refused, "403");
 }
 
 #[tokio::test]
-async fn a_history_that_cannot_be_read_is_no_proof_unless_the_instance_is_deleted() {
-    let mut records = Records::of(&[sent("start", 20)]);
-    records.hides_history = true;
-    assert_fails(records.clone().queued().await, Refused, "403");
-    records.is_deleted = true;
-    assert_eq!(records.queued().await, Ok(Queued::Nothing));
+async fn a_lost_task_is_reset_and_a_stopped_instance_stopped_again() {
+    for (vm_state, changes) in [("active", 1), ("stopped", 2)] {
+        let records = Records {
+            history: vec![sent("shelve", 20)],
+            vm_state,
+            task: Some("shelving"),
+            ..Records::default()
+        };
+        assert_eq!(records.clear_task().await, (Ok(()), changes));
+    }
 }
 
 #[tokio::test]
-async fn the_list_decides_if_the_policy_hides_the_events() {
-    for (action, expected) in [
-        (sent("start", 20), request("start")),
-        (executed("start", 20, "old"), Queued::Nothing),
+async fn a_task_is_kept_once_its_request_has_begun_or_another_has_followed() {
+    for history in [
+        vec![begun("shelve", 20)],
+        vec![sent("shelve", 20), sent("suspend", 40)],
     ] {
-        let mut records = Records::of(&[action]);
-        records.hides_details = true;
-        assert_eq!(records.queued().await, Ok(expected));
+        let records = Records {
+            history,
+            vm_state: "active",
+            task: Some("shelving"),
+            ..Records::default()
+        };
+        let (result, changes) = records.clear_task().await;
+        assert_fails(result, NotSent, "no longer has that task");
+        assert_eq!(changes, 0);
     }
 }

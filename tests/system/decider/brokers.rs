@@ -1,0 +1,150 @@
+//! Tests the search for a host's queues and their deletion, on a real RabbitMQ with the narrow account.
+
+use std::collections::BTreeMap;
+
+use futures_util::StreamExt;
+use ha_decider::brokers::{Brokers, FileError};
+use ha_decider_core::QueueSearch::{Failed, Found, Missing};
+use lapin::options::{BasicConsumeOptions, BasicPublishOptions, QueueDeclareOptions};
+use lapin::types::{AMQPValue, FieldTable};
+use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer};
+
+use crate::support::rabbitmq::Server;
+use crate::support::{LIMIT, write_private};
+
+fn load(contents: &str) -> Result<Brokers, FileError> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("nova_transport_url");
+    write_private(&path, contents);
+    Brokers::load(&path, LIMIT)
+}
+
+/// Starts a server with Nova's virtual host and an empty one, and the account for both.
+fn start_broker() -> Server {
+    let server = Server::start();
+    server.ctl(&["add_user", "fencer", "secret"]);
+    server.ctl(&["add_user", "nova", "secret"]);
+    for virtual_host in ["cell", "empty"] {
+        server.ctl(&["add_vhost", virtual_host]);
+        let narrow = r"^compute(-alt)?\.";
+        server.ctl(&[
+            "set_permissions",
+            "-p",
+            virtual_host,
+            "fencer",
+            narrow,
+            "^$",
+            "^$",
+        ]);
+    }
+    server.ctl(&["set_permissions", "-p", "cell", "nova", ".*", ".*", ".*"]);
+    server
+}
+
+/// Declares a queue as nova-compute does, and takes a request from it without acknowledging that.
+async fn hold_a_request(channel: &Channel, queue: &str, kind: &str) -> Consumer {
+    declare(channel, queue, kind).await;
+    let options = BasicPublishOptions::default();
+    let publishing = channel.basic_publish(
+        "".into(),
+        queue.into(),
+        options,
+        b"start",
+        BasicProperties::default(),
+    );
+    publishing.await.unwrap();
+    let options = BasicConsumeOptions::default();
+    let consuming = channel.basic_consume(queue.into(), "".into(), options, FieldTable::default());
+    let mut consumer = consuming.await.unwrap();
+    consumer.next().await.unwrap().unwrap();
+    consumer
+}
+
+/// Returns the number of messages in the queue.
+async fn declare(channel: &Channel, queue: &str, kind: &str) -> u32 {
+    let mut arguments = FieldTable::default();
+    arguments.insert("x-queue-type".into(), AMQPValue::LongString(kind.into()));
+    let declaring = channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), arguments);
+    declaring.await.unwrap().message_count()
+}
+
+#[tokio::test]
+async fn a_queue_is_found_only_in_its_cell_and_is_deleted_with_its_requests() {
+    let mut server = start_broker();
+    let address = format!("127.0.0.1:{}", server.port());
+    let url = format!("amqp://nova:secret@{address}/cell");
+    let nova = Connection::connect(&url, ConnectionProperties::default());
+    let nova = nova.await.unwrap();
+    let channel = nova.create_channel().await.unwrap();
+    let queues = [
+        ("compute.n1.example.org", "quorum"),
+        ("compute-alt.n1.example.org", "quorum"),
+        ("compute.n2.example.org", "classic"),
+    ];
+    let mut consumers = Vec::new();
+    for (queue, kind) in queues {
+        consumers.push(hold_a_request(&channel, queue, kind).await);
+    }
+    declare(&channel, "compute.n3.example.org", "quorum").await;
+
+    // Nothing listens at the first member.
+    let members = format!("fencer:secret@127.0.0.1:1,fencer:secret@{address}");
+    let brokers = load(&format!(
+        "rabbit://{members}/empty\nrabbit://{members}/cell\n"
+    ))
+    .unwrap();
+    let cell = format!("127.0.0.1:1,{address}/cell");
+    let hosts: BTreeMap<String, String> = ["n1", "n2", "n3", "n4"]
+        .map(|name| (name.to_owned(), format!("{name}.example.org")))
+        .into();
+    let found = brokers.find_queues(&hosts).await;
+    assert_eq!(found["n1"], Found(cell.clone()));
+    assert_eq!(found["n2"], Found(cell.clone()));
+    assert!(matches!(&found["n3"], Failed(why) if why.contains("no consumer")));
+    assert_eq!(found["n4"], Missing);
+
+    for host in ["n1", "n2"] {
+        brokers.delete_queues(&cell, &hosts[host]).await.unwrap();
+    }
+    let found = brokers.find_queues(&hosts).await;
+    assert_eq!([&found["n1"], &found["n2"]], [&Missing, &Missing]);
+    // Closing the channel returns what it holds to the queue, as a host's death does.
+    channel.close(200, "".into()).await.unwrap();
+    let channel = nova.create_channel().await.unwrap();
+    for (queue, kind) in queues {
+        assert_eq!(declare(&channel, queue, kind).await, 0, "{queue}");
+    }
+
+    let wrong_password = load(&format!("rabbit://fencer:wrong@{address}/cell")).unwrap();
+    let found = wrong_password.find_queues(&hosts).await;
+    assert!(matches!(&found["n1"], Failed(why) if why.contains("wrong password")));
+    server.kill();
+    assert!(brokers.delete_queues(&cell, &hosts["n1"]).await.is_err());
+}
+
+mod quick {
+    use super::load;
+
+    #[test]
+    fn the_file_may_have_comments_blank_lines_and_windows_line_ends() {
+        let text = "\u{feff}# cell 1\r\n rabbit://u:p@b:5672,u:p@a:5672// \r\n\r\nrabbit://u:p@c/nova_cell2?ssl=true\r\n";
+        assert_eq!(
+            load(text).unwrap().ids(),
+            ["a:5672,b:5672/", "c:5672/nova_cell2"]
+        );
+    }
+
+    #[test]
+    fn a_bad_url_is_refused_by_its_line_and_without_its_password() {
+        for url in [
+            "transport_url = rabbit://u:hunter2@a/",
+            "rabbit://u:hunter2#x@a/",
+            "rabbit://u:hunter2@a/?ssl=perhaps",
+            "rabbit://",
+        ] {
+            let message = load(&format!("\n{url}")).unwrap_err().to_string();
+            assert!(message.contains("line 2: expected"), "{message}");
+            assert!(!message.contains("hunter2"), "{message}");
+        }
+    }
+}
