@@ -101,7 +101,7 @@ fn a_guest_whose_host_stays_off_is_evacuated_when_its_backup_ends() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the owner's delay is the story")]
-fn a_volume_that_is_detached_after_a_freeze_is_released_by_the_returning_host() {
+fn a_detach_that_is_lost_with_the_queue_is_rolled_back_and_its_guest_evacuated() {
     let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,data-volume"]);
     let volume = volume_of(&lab, &web);
     lab.run(&["fault", "freeze", "node-1"]);
@@ -112,10 +112,11 @@ fn a_volume_that_is_detached_after_a_freeze_is_released_by_the_returning_host() 
         &Json::Null,
     );
     assert_eq!(volume_status(&lab, &volume), "detaching");
-    assert_restarted_in_place(&lab, &web);
+    assert_answers_within(&lab, &[&web], clock::wall(), THREE_MINUTES);
+    assert_ne!(host_of(&lab, &web), "node-1");
 
     wait_until_back(&lab);
-    assert_eq!(volume_status(&lab, &volume), "available");
+    assert_eq!(volume_status(&lab, &volume), "in-use");
     lab.verify(&["web"]);
 }
 

@@ -97,7 +97,6 @@ fn assert_one_evacuation(lab: &Lab) {
 #[test]
 fn only_a_host_that_alone_loses_a_storage_path_is_drained() {
     let lab = Lab::up(&[]);
-    lab.run(&["credential", "restricted", "service"]);
     shell(
         &lab,
         "ceph-1",
@@ -249,7 +248,6 @@ fn a_drain_needs_its_right_and_survives_a_restart_of_the_deciders() {
 #[test]
 fn a_broken_live_migration_leaves_only_one_instance_in_error() {
     let lab = Lab::up(&[]);
-    lab.run(&["credential", "restricted", "service"]);
     let guests = lab.boot(["web:node-1:port,boot-volume", "db:node-1:port,data-volume"]);
     lab.wait_until_protected("node-1");
     // The target writes a test file there. If that fails, nova-conductor puts the instance into error.
@@ -280,7 +278,6 @@ fn a_broken_live_migration_leaves_only_one_instance_in_error() {
 #[test]
 fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
     let lab = Lab::up(&[]);
-    lab.run(&["credential", "restricted", "service"]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     let target = begin_slow_drain(&lab, &web);
@@ -347,7 +344,6 @@ fn a_failover_lands_on_the_reserved_host_if_the_others_are_full() {
 #[test]
 fn a_guest_that_needed_a_second_migration_survives_the_loss_of_its_new_host() {
     let lab = Lab::up(&[]);
-    lab.run(&["credential", "restricted", "service"]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     let target = begin_slow_drain(&lab, &web);

@@ -6,6 +6,9 @@ use super::drain::wait_for_copy;
 use super::tenant::{evacuations, host_of, port_of, protected_cloud, volume_of, wait_until_back};
 use crate::lab::{CINDER, Lab, items, wait_for};
 
+/// A credential that may not remove what a live migration has left.
+const WITHOUT_SERVICE_ROLE: [&str; 2] = ["--credential", "restricted-0.7"];
+
 /// Follows the runbook for an instance on node-1.
 fn refresh_attachment(lab: &Lab, id: &str, volume: &str) {
     let needs_stop = lab.server(id)["status"] != "SHUTOFF";
@@ -121,7 +124,7 @@ fn a_guest_whose_attachment_is_gone_is_started_only_after_a_refresh() {
 
 #[test]
 fn a_live_migrations_attachment_delays_the_evacuation_until_it_is_deleted() {
-    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    let (lab, [web]) = protected_cloud(&WITHOUT_SERVICE_ROLE, ["web:node-1:port,boot-volume"]);
     let attachment = attachment_of(&lab, &web);
     let target = begin_live_migration(&lab, &web);
     lab.run(&["fault", "power-loss", "node-1"]);
@@ -138,7 +141,7 @@ fn a_live_migrations_attachment_delays_the_evacuation_until_it_is_deleted() {
 
 #[test]
 fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
-    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    let (lab, [web]) = protected_cloud(&WITHOUT_SERVICE_ROLE, ["web:node-1:port,boot-volume"]);
     let attachment = attachment_of(&lab, &web);
     let target = begin_live_migration(&lab, &web);
     reboot_unfenced(&lab);
@@ -157,21 +160,21 @@ fn a_guest_is_refreshed_after_the_source_of_its_live_migration_has_rebooted() {
 
 #[test]
 fn a_port_that_a_live_migration_has_marked_is_escalated_until_it_can_be_released() {
-    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port"]);
+    let (lab, [web]) = protected_cloud(&WITHOUT_SERVICE_ROLE, ["web:node-1:port"]);
     let target = begin_live_migration(&lab, &web);
     reboot_unfenced(&lab);
     let needs = lab.wait_for_state("not_running")["needs"].to_string();
     let cause = format!("marked as migrating to {target}");
     assert!(needs.contains(&cause), "{needs}");
 
-    lab.run(&["credential", "restricted", "service"]);
+    lab.run(&["credential", "restricted"]);
     lab.wait_for_state("cancelled");
     lab.verify(&["web"]);
 }
 
 #[test]
 fn a_started_guest_with_an_inactive_binding_is_escalated_until_that_can_be_deleted() {
-    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port"]);
+    let (lab, [web]) = protected_cloud(&WITHOUT_SERVICE_ROLE, ["web:node-1:port"]);
     let target = begin_live_migration(&lab, &web);
     // This stands for a failure just after Nova has created the binding, and before it marks the port.
     unmark_port(&lab, &web);
@@ -182,14 +185,14 @@ fn a_started_guest_with_an_inactive_binding_is_escalated_until_that_can_be_delet
         "{needs}"
     );
 
-    lab.run(&["credential", "restricted", "service"]);
+    lab.run(&["credential", "restricted"]);
     lab.wait_for_state("cancelled");
     lab.verify(&["web"]);
 }
 
 #[test]
 fn an_evacuation_that_waits_for_its_port_names_the_live_migrations_binding() {
-    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port"]);
+    let (lab, [web]) = protected_cloud(&WITHOUT_SERVICE_ROLE, ["web:node-1:port"]);
     let target = begin_live_migration(&lab, &web);
     lab.run(&["fault", "power-loss", "node-1"]);
     let needs = lab.wait_for_state("instance_blocked")["needs"].to_string();

@@ -2,6 +2,8 @@
 //!
 //! A starting nova-compute deletes the directory of an evacuated instance unless the new host sees that directory too.
 
+use std::fs;
+
 use ha_support::clock;
 
 use super::tenant::{
@@ -50,6 +52,9 @@ fn the_old_host_stays_off_while_the_new_one_has_lost_the_shared_directory() {
     // A host that was found off does not return by itself, so it cannot do so before the mount is lost.
     let (lab, web) = fail_over("power-loss");
     let target = host_of(&lab, &web);
+    // With the playbook's dependency, nova-compute would stop together with the mount.
+    let dependency = "systemd/system/nova-compute.service.d/ceilometer-ha.conf";
+    fs::remove_file(lab.etc(&target, dependency)).unwrap();
     lab.run(&["fault", "mount-loss", &target]);
     wait_for_two_lists(&lab, &target);
     lab.run(&["power-on", "node-1"]);
