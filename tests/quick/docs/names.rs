@@ -110,6 +110,14 @@ fn the_manual_names_only_existing_variables_and_metrics() {
     );
     // The playbook composes the names of its database accounts.
     known.extend(["reader", "collector", "decider"].map(|it| format!("ceilometer_ha_{it}")));
+    // The changelog names the variables that it removes.
+    let changelog = read("CHANGELOG.md");
+    let is_removed = |name: &String| changelog.contains(&format!("`{name}` is removed"));
+    known.extend(
+        names(&"CHANGELOG.md".to_owned())
+            .into_iter()
+            .filter(is_removed),
+    );
     let named = BTreeSet::from_iter(documents().iter().flat_map(names));
     assert!(named.len() > 50, "{named:?}");
     assert_eq!(&named - &known, BTreeSet::new());
