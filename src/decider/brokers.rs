@@ -176,7 +176,7 @@ fn judge_search(
         match result.as_ref().map(|consumers| consumers.get(name)) {
             Ok(None) => {}
             Ok(Some(0)) => {
-                search = QueueSearch::Failed(format!("its queue on {id} has no consumer"))
+                search = QueueSearch::Failed(format!("its queue on {id} has no consumer"));
             }
             Ok(Some(_)) => return QueueSearch::Found((*id).clone()),
             Err(why) => search = QueueSearch::Failed(why.clone()),
