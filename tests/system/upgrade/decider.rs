@@ -265,7 +265,8 @@ async fn assert_amendments_are_shown(scratch: &Scratch, release: &str) {
     }
 }
 
-/// Waits until the decider has followed every guest to its target, and has found one of them recovered.
+/// Waits until the decider has followed every guest to its target. These readings list no disks, so only db-4 can be
+/// recovered: its amendment records that its disks were checked.
 async fn continue_the_evacuation(scratch: &Scratch, release: &str) {
     let mut controller = Controller::start(scratch, FencedService::Silent).await;
     // A guest has to run for 30 s.
@@ -274,13 +275,11 @@ async fn continue_the_evacuation(scratch: &Scratch, release: &str) {
         controller.report();
         let report = controller.json("incidents 1");
         let guests = report["incident"]["instances"].as_array().unwrap();
-        let count = |state: &str| {
-            guests
-                .iter()
-                .filter(|guest| guest["state"] == state)
-                .count()
+        let state_of = |name: &str| {
+            let guest = guests.iter().find(|guest| guest["name"] == name);
+            &guest.unwrap()["state"]
         };
-        if count("recovered") > 0 && count("recovered") + count("moved") == 3 {
+        if ["db-4", "web-4", "worker-4"].map(state_of) == ["recovered", "moved", "moved"] {
             Ok(())
         } else {
             Err(controller.decider.log())
