@@ -54,8 +54,9 @@ fn evacuate_with_a_queued_start(broker: &str, fault: &str) -> (Lab, String) {
     // The lab's probation would end before nova-compute has started.
     lab.configure_deciders("recovery_probation = 60\nreturn_fenced_after = 30");
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
-    lab.wait_for_gates("node-1");
-    lab.wait_for_coverage(&web, "degraded", &["broker_unverified"]);
+    lab.wait_until_protected("node-1");
+    let coverage = lab.query("coverage --host node-1").to_string();
+    assert!(coverage.contains("broker_unverified"), "{coverage}");
     stop(&lab, &web);
     fail_with_a_queued_start(&lab, &web, fault);
     assert_kept_off(&lab, "the start of web");

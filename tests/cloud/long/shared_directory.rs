@@ -65,7 +65,7 @@ fn the_old_host_stays_off_while_the_new_one_has_lost_the_shared_directory() {
         let incident = lab.query("incidents 1")["incident"].take();
         let is_stalled = items(&incident["needs"]).any(|need| need["code"] == "recovery_stalled");
         let is_off = lab.event_time("bmc-off", "node-1") > Some(pressed_at);
-        if is_stalled && is_off {
+        if is_stalled && is_off && incident["phase"] != "fencing" {
             Ok(())
         } else {
             Err(incident.to_string())
