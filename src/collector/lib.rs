@@ -23,7 +23,6 @@ mod polling;
 mod probe_targets;
 pub mod readiness;
 pub mod receiver;
-mod released_names;
 pub(crate) mod retention;
 mod secondary_secret;
 mod socket_activation;

@@ -49,10 +49,10 @@ struct WriteFailure {
 
 /// A period in which no readings arrive from any host, which suggests a fault on the collector's side.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TotalSilence {
-    pub(crate) since: Instant,
+pub struct TotalSilence {
+    pub since: Instant,
     /// The number of hosts that are expected to report.
-    pub(crate) hosts: u64,
+    pub hosts: u64,
 }
 
 /// The status of the collector heartbeat.
@@ -69,7 +69,7 @@ struct HeartbeatStatus {
 
 impl Readiness {
     /// Records that no transport is configured, so nothing can be received.
-    pub(crate) fn record_no_transport(&mut self) {
+    pub fn record_no_transport(&mut self) {
         self.has_no_transport = true;
     }
 
@@ -79,7 +79,7 @@ impl Readiness {
     }
 
     /// Records a failed write.
-    pub(crate) fn record_write_failure(&mut self, why: String, now: Instant) {
+    pub fn record_write_failure(&mut self, why: String, now: Instant) {
         self.write_failure
             .get_or_insert(WriteFailure { since: now, why });
     }
@@ -107,7 +107,7 @@ impl Readiness {
     }
 
     /// Starts expecting collector heartbeats.
-    pub(crate) fn expect_heartbeats(&mut self, now: Instant) {
+    pub fn expect_heartbeats(&mut self, now: Instant) {
         self.heartbeat = Some(HeartbeatStatus {
             received_at: now,
             stored_at: now,
@@ -124,7 +124,7 @@ impl Readiness {
     }
 
     /// Records that a heartbeat was stored, and whether the database reported that all hosts are silent.
-    pub(crate) fn record_heartbeat_stored(&mut self, silence: Option<TotalSilence>, now: Instant) {
+    pub fn record_heartbeat_stored(&mut self, silence: Option<TotalSilence>, now: Instant) {
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.stored_at = now;
             heartbeat.total_silence = silence;

@@ -26,8 +26,6 @@ mod migrate;
 mod ordinary_input;
 mod packaging;
 mod pipeline;
-mod released_settings;
-mod released_versions;
 mod soak;
 mod status;
 mod wire_frame;

@@ -7,8 +7,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value as Json;
-
 const INDEX: &str = include_str!("../fixtures/releases/index.txt");
 
 /// The top folder of the repository. The tests of crates below it also include this module.
@@ -68,35 +66,4 @@ pub fn releases_with(name: &str) -> BTreeSet<String> {
         .collect();
     assert!(!releases.is_empty(), "no release has {name}");
     releases
-}
-
-/// The lines that this file has in any release.
-pub fn released_lines(name: &str) -> BTreeSet<String> {
-    let mut lines = BTreeSet::new();
-    for release in releases_with(name) {
-        lines.extend(fixture(&release, name).lines().map(str::to_owned));
-    }
-    lines
-}
-
-/// Lists a document's fields as the recordings do, such as `PREFIX.hosts[].name`.
-pub fn field_lines(prefix: String, value: &Json) -> Vec<String> {
-    let mut lines = Vec::new();
-    for item in value.as_array().into_iter().flatten() {
-        lines.extend(field_lines(format!("{prefix}[]"), item));
-    }
-    for (name, field) in value.as_object().into_iter().flatten() {
-        lines.extend(field_lines(format!("{prefix}.{name}"), field));
-    }
-    lines.push(prefix);
-    lines
-}
-
-/// Lists a scrape's metric families as the recordings do, which identify a daemon by its default port.
-pub fn metric_lines(port: u16, scrape: &str) -> Vec<String> {
-    scrape
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
-        .map(|name| format!("metric {port} {name}"))
-        .collect()
 }

@@ -46,7 +46,7 @@ struct TopicOutage {
 impl ReceiverHealth {
     /// Records that messages were dropped because the queue was full, including `lost_states` updates of the current
     /// state. Only those count for [`Self::last_loss_at`]; the other messages were lost only as history.
-    pub(crate) fn record_queue_full(&self, lost_states: usize, now: Instant) {
+    pub fn record_queue_full(&self, lost_states: usize, now: Instant) {
         let mut state = self.0.lock();
         state.queue_full_at = Some(now);
         if lost_states > 0 {
@@ -55,7 +55,7 @@ impl ReceiverHealth {
     }
 
     /// Records that datagrams were dropped before they were verified.
-    pub(crate) fn record_unverified_drop(&self, now: Instant) {
+    pub fn record_unverified_drop(&self, now: Instant) {
         let mut state = self.0.lock();
         state.unverified_drop_at = Some(now);
         state.last_loss_at = Some(now);
@@ -103,7 +103,7 @@ impl ReceiverHealth {
 
     /// Records the result of a new reading's timestamp check. Logs a warning if the host's clock skew has started,
     /// changed direction or ended.
-    pub(crate) fn record_timestamp_check(&self, message: &Received, now: Instant) {
+    pub fn record_timestamp_check(&self, message: &Received, now: Instant) {
         let Some(identity) = &message.identity else {
             return;
         };

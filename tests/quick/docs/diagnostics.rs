@@ -114,16 +114,20 @@ fn all_readiness_messages() -> Vec<String> {
     }
     let receivers = ReceiverHealth::default();
     receivers.expect_topic("TOPIC", start);
-    receivers.queue_full(0, start);
-    receivers.dropped_unread(start);
-    receivers.dated(&outdated_reading(), later);
+    receivers.record_queue_full(0, start);
+    receivers.record_unverified_drop(start);
+    receivers.record_timestamp_check(&outdated_reading(), later);
     let [mut failing, mut no_heartbeat, mut no_readings] =
         [(); 3].map(|()| CollectorReadiness::default());
-    failing.deaf();
-    failing.unstored("x".to_owned(), start);
-    no_heartbeat.expect_signs(start);
-    no_readings.expect_signs(start);
-    no_readings.proven(Ok(Some((start, 3))), later);
+    failing.record_no_transport();
+    failing.record_write_failure("x".to_owned(), start);
+    no_heartbeat.expect_heartbeats(start);
+    no_readings.expect_heartbeats(start);
+    let silence = ha_collector::readiness::TotalSilence {
+        since: start,
+        hosts: 3,
+    };
+    no_readings.record_heartbeat_stored(Some(silence), later);
     let mut lines = agent.troubles(later);
     lines.extend(receivers.troubles(later));
     lines.extend(receivers.clock_trouble([].into_iter(), later));

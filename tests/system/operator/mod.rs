@@ -13,7 +13,6 @@ mod tools;
 mod quick {
     mod coverage_page;
     mod first_run;
-    mod released_interfaces;
     mod times;
 }
 

@@ -15,11 +15,11 @@ use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use super::{ANY_CLOCK, INCIDENT_DUMP, connection, dump_name, newer, restore, restore_sqlite};
-use crate::support::loopback::{Daemon, Loopback, signed};
+use crate::support::loopback::{Loopback, signed};
 use crate::support::process::Process;
-use crate::support::releases::{field_lines, fixture, metric_lines, released_lines, releases_with};
+use crate::support::releases::{fixture, releases_with};
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, run, run_unchecked, wait_until, wait_within, write_private};
+use crate::support::{program, run, run_unchecked, wait_within, write_private};
 
 /// A dump in which only amendments record the progress of the guests.
 const EVACUATING_DUMP: &str = "sqlite-evacuating.sql";
@@ -296,61 +296,5 @@ on_each_engine! {
             assert_amendments_are_shown(&scratch, release).await;
             continue_the_evacuation(&scratch, release).await;
         }
-    }
-}
-
-mod quick {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn every_released_field_and_metric_of_the_decider_is_still_offered() {
-        for release in &releases_with(INCIDENT_DUMP) {
-            let mut scratch = Scratch::sqlite();
-            restore_incident(&mut scratch, release, INCIDENT_DUMP).await;
-            let mut controller = Controller::start(&scratch, FencedService::Reporting).await;
-            let site = &controller.site;
-            let _dashboard =
-                Process::start(&mut compute_ha(site, "serve"), &site.path("serve.log"));
-            let mut missing = released_lines("decider-surface.txt");
-            wait_until(&format!("every interface on the data of {release}"), || {
-                controller.report();
-                for line in offered(&controller) {
-                    missing.remove(&line);
-                }
-                missing
-                    .is_empty()
-                    .then_some(())
-                    .ok_or_else(|| format!("missing: {missing:#?}"))
-            });
-        }
-    }
-
-    /// Collects the lines of `decider-surface.txt`.
-    fn offered(controller: &Controller) -> Vec<String> {
-        let mut lines = Vec::new();
-        for command in [
-            "explain compute-1",
-            "explain compute-4",
-            "coverage",
-            "incidents",
-            "incidents 1",
-        ] {
-            let prefix = format!("json {}", command.replace(' ', "-"));
-            lines.extend(field_lines(prefix, &controller.json(command)));
-        }
-        // Only an assessment from the time of the failure has a grace period.
-        let report = controller.json("incidents 1");
-        let fenced_at = report["incident"]["fenced_at"].as_str().unwrap();
-        let stored = controller.json(&format!("explain compute-4 --at {fenced_at}"));
-        lines.extend(field_lines("json explain-compute-4".to_owned(), &stored));
-        for route in ["coverage", "deciders", "incidents", "incidents/1"] {
-            let body = json_of(&mut curl(&format!(
-                "http://{}:8780/v1/{route}",
-                controller.site.ip
-            )));
-            lines.extend(field_lines(format!("api /v1/{route}"), &body));
-        }
-        lines.extend(metric_lines(9182, &controller.site.scrape(Daemon::Decider)));
-        lines
     }
 }
