@@ -50,22 +50,6 @@ pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16)
     address(path, tally, (count, accepted_loss))
 }
 
-/// Checks lost addresses against the other results of the same round, to rule out a local fault. An address counts as
-/// lost only if most other responding addresses on its interface answered every probe. Each verdict is paired
-/// with the index of the interface through which its probes were sent.
-///
-/// The pollster does not use this function. It is kept because it is part of the released API.
-#[doc(hidden)]
-pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
-    let checked = verdicts.iter().map(|(interface, verdict)| match verdict {
-        Ok(result) if !result.is_up() && !is_loss_confirmed(result, *interface, verdicts) => {
-            Err(FailReason::NoWitness)
-        }
-        other => *other,
-    });
-    checked.collect()
-}
-
 /// Returns the reasons why a network has missing readings. Each reason is paired with the index of the affected host. A
 /// reason that affects the whole network is returned once, with `None` as the index.
 pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
@@ -105,36 +89,11 @@ pub fn host(networks: &[PingVerdict]) -> Option<bool> {
     }
 }
 
-/// Whether most other responding addresses on this interface answered every probe. `verdicts` includes `lost` itself.
-fn is_loss_confirmed(
-    lost: &PingResult,
-    interface: Option<u32>,
-    verdicts: &[(Option<u32>, PingVerdict)],
-) -> bool {
-    let has_any_reply = |result: &PingResult| result.loss_ratio < 1.0;
-    let mut responding: usize = 0;
-    let mut lossless: usize = 0;
-    for (other_interface, verdict) in verdicts {
-        if *other_interface == interface
-            && let Ok(result) = verdict
-        {
-            responding += usize::from(has_any_reply(result));
-            lossless += usize::from(result.loss_ratio <= 0.0);
-        }
-    }
-    // The lost address may have answered a few probes, and must not count as one of the others.
-    let other_responding = responding.saturating_sub(usize::from(has_any_reply(lost)));
-    lossless * 2 > other_responding
-}
-
 #[cfg(test)]
 mod tests {
     use FailReason::{NoBuffers, NoPermission, NoWitness, OutputBlocked, ProbesNotSent};
-    use proptest::prelude::*;
 
     use super::*;
-
-    const USED: Option<u32> = Some(2);
 
     fn tally(answered: u32) -> ProbeTally {
         ProbeTally {
@@ -144,26 +103,8 @@ mod tests {
         }
     }
 
-    fn of(answered: u32, interface: Option<u32>) -> (Option<u32>, PingVerdict) {
-        let verdict = address(PathState::Usable, Some(&tally(answered)), (4, 0.5));
-        (interface, verdict)
-    }
-
-    /// Evaluates hosts that each answered the given number of four probes. Returns 1, 0 or x (no reading) per host.
-    fn read(answered: &[u32]) -> String {
-        let seen: Vec<_> = answered
-            .iter()
-            .map(|answered| of(*answered, USED))
-            .collect();
-        network(&seen).iter().map(letter).collect()
-    }
-
-    fn letter(verdict: &PingVerdict) -> char {
-        match verdict {
-            Ok(result) if result.is_up() => '1',
-            Ok(_) => '0',
-            Err(_) => 'x',
-        }
+    fn of(answered: u32) -> PingVerdict {
+        address(PathState::Usable, Some(&tally(answered)), (4, 0.5))
     }
 
     #[test]
@@ -251,48 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn address_is_lost_only_if_other_addresses_answer_reliably() {
-        for (what, answered, expected) in [
-            ("all well", &[4, 4, 4][..], "111"),
-            ("one lost", &[4, 0, 4], "101"),
-            ("all but one lost", &[0, 0, 4, 0, 0], "00100"),
-            ("a pair is enough", &[0, 4], "01"),
-            ("nobody answers", &[0, 0, 0], "xxx"),
-            ("a single host that answers", &[4], "1"),
-            ("a single host that is silent", &[0], "x"),
-            (
-                "our own outage cost everybody a probe",
-                &[0, 3, 3, 3],
-                "x111",
-            ),
-            (
-                "an outage that ended in the middle of a phase",
-                &[1, 1, 2, 2],
-                "xx11",
-            ),
-            ("a little loss elsewhere", &[0, 3, 4, 4], "0111"),
-            ("loss wherever we look", &[0, 1, 2, 3, 3, 4, 4], "xx11111"),
-            (
-                "what the lost one answered doesn't speak against it",
-                &[1, 4],
-                "01",
-            ),
-        ] {
-            assert_eq!(read(answered), expected, "{what}");
-        }
-    }
-
-    #[test]
-    fn replies_on_another_interface_do_not_confirm_a_loss() {
-        let seen = [of(0, Some(2)), of(4, Some(3)), of(0, Some(3))];
-        let letters: String = network(&seen).iter().map(letter).collect();
-        assert_eq!(letters, "x10");
-    }
-
-    #[test]
     fn network_wide_failure_is_reported_once() {
-        let up = of(4, USED).1;
-        let lost = of(0, USED).1;
+        let up = of(4);
+        let lost = of(0);
         for (verdicts, expected) in [
             (vec![up, lost], vec![]),
             (vec![Err(NoWitness); 300], vec![(None, NoWitness)]),
@@ -318,8 +220,8 @@ mod tests {
 
     #[test]
     fn host_is_lost_only_if_silent_on_every_network() {
-        let up = of(4, USED).1;
-        let lost = of(0, USED).1;
+        let up = of(4);
+        let lost = of(0);
         let none = Err(NoWitness);
         for (networks, expected) in [
             (vec![up], Some(true)),
@@ -332,19 +234,6 @@ mod tests {
             (vec![], None),
         ] {
             assert_eq!(host(&networks), expected, "{networks:?}");
-        }
-    }
-
-    proptest! {
-        /// A local outage of the observer marks no host as lost, whichever part of the round it covers.
-        #[test]
-        fn local_outage_marks_no_host_as_lost(hosts in 1usize..400, from in 0usize..1600, length in 0usize..1600) {
-            let answers = |host: usize| {
-                let probes = (0..4).map(|phase| phase * hosts + host);
-                probes.filter(|probe| !(from..from + length).contains(probe)).count()
-            };
-            let answered: Vec<u32> = (0..hosts).map(|host| u32::try_from(answers(host)).unwrap()).collect();
-            prop_assert!(!read(&answered).contains('0'), "{answered:?}");
         }
     }
 }

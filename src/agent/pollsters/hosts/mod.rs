@@ -13,7 +13,6 @@
 pub mod judge;
 pub mod list;
 mod networks;
-pub mod settle;
 mod silence;
 mod targets;
 mod watcher;

@@ -17,11 +17,11 @@ use ha_model::FailReason;
 use super::super::ping::attempt::Attempt;
 use super::super::ping::verdict::PingVerdict;
 use super::judge;
-use super::settle::SETTLE;
+use super::silence::SILENCE_MIN;
 use super::silence::{Observation, SilenceTracker};
 use super::targets::Target;
 
-/// Interval between probes of a learned network on which no address has ever replied. During the first [`SETTLE`], the
+/// Interval between probes of a learned network on which no address has ever replied. During the first [`SILENCE_MIN`], the
 /// network is probed in every round.
 const RETRY_EVERY: Duration = Duration::from_secs(30);
 /// Minimum number of addresses in a network for probing to stop at an address's first reply. In a smaller network,
@@ -176,7 +176,7 @@ impl Network {
     fn is_due_if_learned(&self, now: Instant) -> bool {
         let is_new = self
             .first_probed
-            .is_none_or(|at| now.saturating_duration_since(at) <= SETTLE);
+            .is_none_or(|at| now.saturating_duration_since(at) <= SILENCE_MIN);
         let is_retry_due = self
             .last_probed
             .is_some_and(|at| now.saturating_duration_since(at) >= RETRY_EVERY);

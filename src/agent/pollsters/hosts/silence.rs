@@ -17,7 +17,10 @@ use ha_model::FailReason;
 
 use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::PingVerdict;
-use super::settle::SETTLE as SILENCE_MIN;
+
+/// The minimum time without replies before a host counts as down. After a local outage or a restart, hosts reappear at
+/// different times, and Linux's neighbour resolution takes this long to fail: three requests, one second apart.
+pub(super) const SILENCE_MIN: Duration = Duration::from_secs(3);
 
 /// Missing replies count as an outage once the probability that packet loss alone caused them is at most this value.
 const FALSE_ALARM_PROBABILITY: f64 = 1e-6;
