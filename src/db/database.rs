@@ -61,7 +61,6 @@ pub struct Database {
     /// None if the database was opened read-only.
     writer: Option<Mutex<Writer>>,
     /// Public only because [`with_reader!`] expands in other crates.
-    #[doc(hidden)]
     pub reader: Mutex<ManagedConnection>,
     /// The connection that reads a collector's heartbeats back, and when it must be reopened. It is reopened every few
     /// seconds, because only a new connection shows whether the database was replaced.
@@ -108,7 +107,6 @@ impl Database {
     }
 
     /// Creates a handle that connects on first use.
-    #[doc(hidden)]
     pub fn new(connection: &Secret, is_writable: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
@@ -169,7 +167,6 @@ impl Database {
     }
 
     /// Applies `[database] sparse_history`, with which some meters are sampled less often.
-    #[doc(hidden)]
     pub fn set_sparse_history(&self, is_sparse: bool) {
         self.is_history_sparse.set(is_sparse);
     }

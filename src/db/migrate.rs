@@ -23,31 +23,26 @@ impl Database {
     }
 
     /// Migrates an outdated schema. Unlike [`Database::dbsync`], it never creates or adopts one.
-    #[doc(hidden)]
     pub async fn upgrade(connection: &Secret) -> Result<Vec<String>, StoreError> {
         schema::upgrade(&DbTarget::of(connection)?).await
     }
 
     /// Switches to the quiet layout if that is possible. Returns the [`SwitchState`] from before the switch.
-    #[doc(hidden)]
     pub async fn switch_layout(connection: &Secret) -> Result<SwitchState, StoreError> {
         switch::to_quiet(&DbTarget::of(connection)?).await
     }
 
     /// Switches back to the plain layout. Returns false if the database already had it.
-    #[doc(hidden)]
     pub async fn restore_layout(connection: &Secret) -> Result<bool, StoreError> {
         switch::to_plain(&DbTarget::of(connection)?).await
     }
 
     /// Whether the database has the quiet layout, or else whether it can be switched to it.
-    #[doc(hidden)]
     pub async fn layout_state(&self) -> Result<SwitchState, StoreError> {
         with_reader!(self, |session| switch::state(session))
     }
 
     /// Lists the hosts that were migrated from release 0.1 and have not authenticated since the migration.
-    #[doc(hidden)]
     pub async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
         with_reader!(self, |session| schema::legacy::hosts(session))
     }
@@ -62,7 +57,6 @@ impl Database {
     }
 
     /// Whether [`Database::widen`] would stop the writes to every database of a Galera cluster.
-    #[doc(hidden)]
     pub async fn widening_blocks_a_cluster(connection: &Secret) -> Result<bool, StoreError> {
         let mut session = DbTarget::of(connection)?.connect(Access::Read).await?;
         // Galera blocks all writes during a schema change. None is needed if the IDs already have 64 bits.

@@ -35,25 +35,21 @@ impl Database {
 
     /// Returns the handle to which a receiver offers its frames. The caller must then call
     /// [`Database::advance_watermarks`] every second.
-    #[doc(hidden)]
     pub fn quiet_route(&self) -> QuietRoute {
         QuietRoute(Arc::clone(&self.quiet_frames))
     }
 
     /// Whether [`Database::advance_watermarks`] has anything to do.
-    #[doc(hidden)]
     pub fn keeps_frames(&self) -> bool {
         self.quiet_frames.lock().has_work()
     }
 
     /// The number of readings that are kept in memory, and whose arrival the database does not show yet.
-    #[doc(hidden)]
     pub fn kept_readings(&self) -> usize {
         self.quiet_frames.lock().pending_readings()
     }
 
     /// Records the arrival of the kept frames in the watermarks.
-    #[doc(hidden)]
     pub async fn advance_watermarks(&self) -> Result<WatermarkReport, StoreError> {
         self.writer()?.await.advance_watermarks().await
     }
@@ -108,7 +104,6 @@ impl Database {
     ///
     /// Returns true if the caller must repeat the check even if no state changes: something was corrected, or a host
     /// that fails its probes may yet turn out to be reporting.
-    #[doc(hidden)]
     pub async fn cross_check(&self) -> Result<bool, StoreError> {
         let corrections = with_reader!(self, |session| cross_check::find(session))?;
         if corrections.is_empty() {

@@ -10,7 +10,6 @@
 ///
 /// This defines `Link::ALL`, `as_str` and `Display`. The internal `@words` rules add the method `words` if the variants
 /// have descriptions; either all or none must have one.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! closed_list {
     ($(#[$about:meta])* $vis:vis $list:ident {

@@ -10,14 +10,12 @@ use std::net::IpAddr;
 
 /// The names of the hosts that run an agent, grouped by their first label in lower case.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct HostNames<'a> {
     agents_by_short_name: BTreeMap<String, Vec<&'a str>>,
 }
 
 /// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Resolved<'a> {
     /// The name matches exactly one agent. Holds the name that the agent reports.
     Host(&'a str),
@@ -40,7 +38,6 @@ impl<'a> FromIterator<&'a str> for HostNames<'a> {
 
 impl<'a> HostNames<'a> {
     /// Resolves one name. An exact match always wins.
-    #[doc(hidden)]
     pub fn resolve(&self, name: &str) -> Resolved<'a> {
         let similar = self.similar(name);
         if let Some(agent) = similar.iter().find(|agent| **agent == name) {
@@ -58,7 +55,6 @@ impl<'a> HostNames<'a> {
     ///
     /// Unlike [`Self::resolve`], this detects different hosts that match the same agent. `a.east` and `a.west` both
     /// match the agent `a`, but at most one of them is that agent, so both are ambiguous.
-    #[doc(hidden)]
     pub fn resolve_all<'n>(
         &self,
         names: impl IntoIterator<Item = &'n str>,
@@ -91,7 +87,6 @@ impl<'a> HostNames<'a> {
     }
 
     /// The agents whose names may denote the same host as `name`.
-    #[doc(hidden)]
     pub fn similar(&self, name: &str) -> Vec<&'a str> {
         let Some(candidates) = self.agents_by_short_name.get(&short_name(name)) else {
             return Vec::new();
@@ -105,7 +100,6 @@ impl<'a> HostNames<'a> {
 }
 
 /// Whether two spellings may denote one host.
-#[doc(hidden)]
 pub fn is_same_host(first: &str, second: &str) -> bool {
     let first = first.trim_end_matches('.');
     let second = second.trim_end_matches('.');

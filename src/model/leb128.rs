@@ -3,14 +3,12 @@
 //! Pure: no I/O and no clock.
 
 /// Appends a number.
-#[doc(hidden)]
 pub fn write(bytes: &mut Vec<u8>, number: u64) {
     // Writing to a vector cannot fail.
     let _ = leb128::write::unsigned(bytes, number);
 }
 
 /// Consumes a number from the start of `rest`. Returns `None` if it is truncated or exceeds 64 bits.
-#[doc(hidden)]
 pub fn read(rest: &mut &[u8]) -> Option<u64> {
     leb128::read::unsigned(rest).ok()
 }

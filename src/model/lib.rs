@@ -1,11 +1,7 @@
 //! Defines the shared data types: samples, readings, reason codes, current state, history queries, time and secrets.
 //!
 //! Pure: no I/O and no clock. It uses no other crate of this project.
-//!
-//! `ceilometer_ha::model` and `ceilometer_ha::query` re-export the released items. Every other public item is
-//! `#[doc(hidden)]`.
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
 #![warn(clippy::from_iter_instead_of_collect)]
 
 mod closed_list;
@@ -14,10 +10,8 @@ mod host;
 mod host_names;
 mod instance;
 mod interval;
-#[doc(hidden)]
 pub mod leb128;
 mod liveness;
-#[doc(hidden)]
 pub mod meter_properties;
 mod nova;
 mod probe_targets;
@@ -29,7 +23,6 @@ mod sample;
 mod secret;
 mod shared;
 mod state;
-#[doc(hidden)]
 pub mod storage_probe;
 mod subnet;
 mod time;
@@ -37,13 +30,12 @@ mod time_input;
 mod uuid;
 mod value;
 
-pub use compat::{NovaEvent, NovaNotification, Verdict};
 pub use host::{is_host_name, may_be_host};
 pub use host_names::{HostNames, Resolved, is_same_host};
 pub use instance::{INSTANCE_STATES, instance_state_name};
 pub use interval::{INTERVAL, INTERVAL_SECONDS_MAX, believed_for, declared_interval};
 pub use liveness::{Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown};
-pub use nova::{NovaChange, NovaChangeKind};
+pub use nova::{NovaEvent, NovaNotification};
 pub use probe_targets::ProbeTargets;
 pub use quarantine::{Quarantined, QuarantinedMessage};
 pub use reading::Authentication;

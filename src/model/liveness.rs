@@ -12,7 +12,6 @@ use super::UtcTime;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-#[doc(hidden)]
 pub enum Liveness {
     /// The host's readings are arriving.
     #[default]
@@ -29,7 +28,6 @@ pub enum Liveness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-#[doc(hidden)]
 pub enum Shutdown {
     /// Only the agent stopped.
     Stop,
@@ -42,7 +40,6 @@ pub enum Shutdown {
 /// A period in which a host's problems are expected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[doc(hidden)]
 pub struct Maintenance {
     /// The time at which the maintenance expires, by the database clock (ISO 8601, UTC, no zone suffix).
     #[serde(serialize_with = "crate::as_text")]
@@ -56,7 +53,6 @@ pub struct Maintenance {
 
 /// One row of `ha_host`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct LivenessRow {
     pub state: Liveness,
     /// The time at which all conditions for the `silent` or `dead` state became true.
@@ -72,5 +68,4 @@ pub struct LivenessRow {
 }
 
 /// The rows of `ha_host`, keyed by host name. A host that is up and has no special condition has no row.
-#[doc(hidden)]
 pub type LivenessRows = BTreeMap<String, LivenessRow>;

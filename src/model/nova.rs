@@ -6,8 +6,7 @@ use super::{UtcTime, closed_list};
 
 closed_list! {
     /// A Nova event, named after its versioned notification. Service events are named after the service's new state.
-    #[doc(hidden)]
-    pub NovaChangeKind {
+    pub NovaEvent {
         /// An instance was created on a host.
         Created = "instance.create.end";
         /// An instance was live-migrated to another host.
@@ -58,14 +57,13 @@ closed_list! {
 
 /// A Nova notification. It is unsigned and has no observer, so it never updates current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
-pub struct NovaChange {
+pub struct NovaNotification {
     /// The notification's message ID.
     pub message_id: String,
     /// The time of sending, by Nova's clock.
     pub sent_at: UtcTime,
     /// The type of event.
-    pub event: NovaChangeKind,
+    pub event: NovaEvent,
     /// The affected host, or the source host of a move.
     pub host: Option<String>,
     /// The destination host of a move.

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 /// The contents of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ProbeTargets {
     pub version: u32,
     /// Each host's addresses as `ADDRESS/PREFIX`.
@@ -18,9 +17,7 @@ pub struct ProbeTargets {
 
 impl ProbeTargets {
     /// The file's name in `state_path`.
-    #[doc(hidden)]
     pub const FILE: &str = "probe_targets.json";
     /// The file format version. It changes only when older agents would misread the file.
-    #[doc(hidden)]
     pub const VERSION: u32 = 1;
 }

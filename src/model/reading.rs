@@ -30,7 +30,6 @@ pub struct Identity {
 impl Identity {
     /// Returns the reading's message ID, a UUID (RFC 9562, version 8). The ID is the same on every delivery path.
     /// Compact frames omit it, and the receiver computes it.
-    #[doc(hidden)]
     pub fn message_id(&self) -> String {
         let end_of_name = [0];
         let digest = Sha256::new_with_prefix(&self.observer)
@@ -117,7 +116,6 @@ pub enum Proof {
 /// How a message was authenticated. This is the internal form of [`Proof`], which is part of the released API and
 /// therefore could not gain the variant `Legacy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Authentication {
     /// The message has the weaker MAC of a release 0.1 agent. Such a reading must not be used for fencing.
     Legacy,

@@ -145,7 +145,6 @@ pub enum UnknownReason {
 }
 
 /// Parses an enum variant from the name it has in JSON and in the database.
-#[doc(hidden)]
 pub fn named<'n, T: Deserialize<'n>>(name: &'n str) -> Option<T> {
     T::deserialize(BorrowedStrDeserializer::<Error>::new(name)).ok()
 }

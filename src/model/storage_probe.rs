@@ -15,46 +15,36 @@ use std::net::IpAddr;
 
 /// A metadata key of the `storage_connectivity` meter. Its value lists the storage that is unavailable because a
 /// service or path probe failed.
-#[doc(hidden)]
 pub const LOST_STORAGE: &str = "lost_storage";
 
 /// The [`LOST_STORAGE`] entry that stands for unidentified storage. A loss detected only by pings is treated in the
 /// same way.
-#[doc(hidden)]
 pub const ANY_STORAGE: &str = "*";
 
 /// The name prefixes of disks on shared storage, which other hosts can attach.
-#[doc(hidden)]
 pub const SHARED_DISKS: [&str; 4] = ["rbd:", "nfs:", "iscsi:", "glusterfs:"];
 
 /// The name prefix of a disk on the host's local storage.
-#[doc(hidden)]
 pub const LOCAL_DISK: &str = "local:";
 
 /// The prefix of a disk whose storage the agent cannot identify.
-#[doc(hidden)]
 pub const UNKNOWN_DISK: &str = "unknown:";
 
 /// The entry of a host's `nova_storage` that replaces a shared directory which the host may be unable to use.
-#[doc(hidden)]
 pub const UNAVAILABLE_STORE: &str = "unknown:unavailable";
 
 /// The name under which `pollster.failed` reports that a host has lost the mount of Nova's instances directory. The
 /// failure follows each `instance.round` reading while it lasts.
-#[doc(hidden)]
 pub const INSTANCES_PATH: &str = "instances_path";
 
 /// The standard port of a Ceph monitor for msgr1.
-#[doc(hidden)]
 pub const CEPH_V1_PORT: u16 = 6789;
 
 /// The standard port of a Ceph monitor for msgr2.
-#[doc(hidden)]
 pub const CEPH_V2_PORT: u16 = 3300;
 
 /// How a storage probe tests its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[doc(hidden)]
 pub enum ProbeKind {
     Ping,
     Tcp,
@@ -66,7 +56,6 @@ pub enum ProbeKind {
 
 impl ProbeKind {
     /// The kind of the probe with this name.
-    #[doc(hidden)]
     pub fn of(name: &str) -> Self {
         use ProbeKind::{Ceph, Iscsi, Nfs, Path, Ping, Tcp};
         for kind in [Tcp, Ceph, Nfs, Iscsi, Path] {
@@ -78,7 +67,6 @@ impl ProbeKind {
     }
 
     /// Returns the name prefix of this kind of probe.
-    #[doc(hidden)]
     pub fn prefix(self) -> &'static str {
         match self {
             ProbeKind::Ping => "",
@@ -92,7 +80,6 @@ impl ProbeKind {
 
     /// Returns the name prefix of the disks that this kind of service provides. `None` if the probe's protocol does not
     /// identify a disk type.
-    #[doc(hidden)]
     pub fn disk_prefix(self) -> Option<&'static str> {
         match self {
             ProbeKind::Ceph => Some("rbd:"),
@@ -104,14 +91,12 @@ impl ProbeKind {
 }
 
 /// Whether a name is that of a pinged gateway.
-#[doc(hidden)]
 pub fn is_ping(name: &str) -> bool {
     ProbeKind::of(name) == ProbeKind::Ping
 }
 
 /// Returns the name of the probe's backend: the group of probes within which the option `storage_quorum` counts the
 /// answers. All pings form one backend, as do all services with the same scheme; each path is a backend of its own.
-#[doc(hidden)]
 pub fn backend(name: &str) -> &str {
     match ProbeKind::of(name) {
         ProbeKind::Ping => "ping",
@@ -121,7 +106,6 @@ pub fn backend(name: &str) -> &str {
 }
 
 /// Returns the host name or address of the probed server, as written in the probe's name. `None` for a path probe.
-#[doc(hidden)]
 pub fn server(name: &str) -> Option<&str> {
     match ProbeKind::of(name) {
         ProbeKind::Ping => Some(name),
@@ -136,7 +120,6 @@ pub fn server(name: &str) -> Option<&str> {
 
 /// A Ceph monitor may listen on either of two standard ports. If the name is that of a monitor on one of them, returns
 /// the other.
-#[doc(hidden)]
 pub fn other_port(name: &str) -> Option<u16> {
     if ProbeKind::of(name) != ProbeKind::Ceph {
         return None;
@@ -150,26 +133,22 @@ pub fn other_port(name: &str) -> Option<u16> {
 }
 
 /// The IP address in a probe's name, if it has one.
-#[doc(hidden)]
 pub fn address(name: &str) -> Option<IpAddr> {
     server(name)?.trim_matches(['[', ']']).parse().ok()
 }
 
 /// Whether an entry of an instance's `disks` is on storage that other hosts can attach.
-#[doc(hidden)]
 pub fn is_shared(disk: &str) -> bool {
     SHARED_DISKS.iter().any(|kind| disk.starts_with(kind))
 }
 
 /// Whether an entry of `nova_storage` is a directory on a shared file system.
-#[doc(hidden)]
 pub fn is_shared_directory(store: &str) -> bool {
     let kinds = ["nfs:", "cephfs:", "glusterfs:"];
     kinds.iter().any(|kind| store.starts_with(kind))
 }
 
 /// Whether `disk`, an entry of an instance's `disks`, is on the storage `lost`, an entry of [`LOST_STORAGE`].
-#[doc(hidden)]
 pub fn depends_on(disk: &str, lost: &str) -> bool {
     if lost == ANY_STORAGE {
         is_shared(disk)

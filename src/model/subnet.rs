@@ -13,7 +13,6 @@ pub struct Subnet(IpNet);
 
 impl Subnet {
     /// Parses `ADDRESS/PREFIX`.
-    #[doc(hidden)]
     pub fn from_cidr(text: &str) -> Option<Subnet> {
         let (address, prefix) = text.split_once('/')?;
         let network = IpNet::new(address.parse().ok()?, prefix.parse().ok()?);

@@ -99,7 +99,6 @@ impl From<UtcTime> for serde_json::Value {
 }
 
 /// Serializes a time or an optional time as ISO 8601 text.
-#[doc(hidden)]
 pub fn as_text<S: Serializer, T>(time: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Copy + Into<serde_json::Value>,

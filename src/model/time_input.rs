@@ -71,7 +71,6 @@ enum RelativeTime<'a> {
 
 /// The direction in which an unsigned duration, such as `2h`, counts from now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Direction {
     /// `2h` means two hours ago.
     Past,
@@ -81,7 +80,6 @@ pub enum Direction {
 
 /// The error from parsing a time. The message does not quote the whole input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
 pub enum TimeError {
     #[error(
         "expected a time such as 2026-03-01 02:00 (UTC unless it has an offset), today, or a duration such as 30min, 2h or 7d"
@@ -108,20 +106,17 @@ pub enum TimeError {
 }
 
 /// Parses an absolute or relative time. Without an offset, times and days such as `tomorrow` are in UTC.
-#[doc(hidden)]
 pub fn parse_time(text: &str, now: UtcTime, direction: Direction) -> Result<UtcTime, TimeError> {
     parse_any_form(text, Some(now), direction)
 }
 
 /// Parses a time that does not depend on the current time.
-#[doc(hidden)]
 pub fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
     parse_any_form(text, None, Direction::Past)
 }
 
 /// The error from parsing a time range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[doc(hidden)]
 pub enum TimeRangeError {
     #[error("invalid time {shown:?}: {error}")]
     Bound { shown: String, error: TimeError },
@@ -134,7 +129,6 @@ pub enum TimeRangeError {
 }
 
 /// Parses the bounds of a query for past events. Empty bounds mean 24 hours ago and now.
-#[doc(hidden)]
 pub fn parse_time_range(
     since: &str,
     until: &str,

@@ -21,7 +21,6 @@ pub fn uuid(bits: u128, version: u8) -> String {
 }
 
 /// Formats 128 bits as a hyphenated UUID, without setting the version and variant bits.
-#[doc(hidden)]
 pub fn hyphenated(bits: u128) -> String {
     let mut digits = [0; 32];
     let digits = base16ct::lower::encode_str(&bits.to_be_bytes(), &mut digits).unwrap_or_default();
@@ -37,7 +36,6 @@ pub fn hyphenated(bits: u128) -> String {
 
 /// Whether a system UUID is a vendor placeholder that does not identify a machine. The bytes are sorted before
 /// comparison, so that a placeholder is recognised in any byte order.
-#[doc(hidden)]
 pub fn is_placeholder(bits: u128) -> bool {
     let sorted = |bits: u128| {
         let mut bytes = bits.to_be_bytes();

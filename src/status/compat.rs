@@ -53,7 +53,6 @@ pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
 
 impl FleetView {
     /// Gives each problem the most exact code that its released fields allow.
-    #[doc(hidden)]
     pub fn coded_problems(&self) -> Vec<CodedProblem> {
         self.problems
             .iter()

@@ -5,7 +5,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_model::{NovaChange, NovaChangeKind as Kind, NovaNotification, UtcTime, Value};
+use ha_model::{NovaEvent as Kind, NovaNotification, UtcTime, Value};
 
 use super::msgpack::Message;
 use super::{Refusal, entry, envelope, json};
@@ -25,12 +25,15 @@ pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
     let fields = entry(payload, "nova_object.data")
         .and_then(Value::as_map)
         .unwrap_or(payload);
-    Ok(parse_change(&entries, fields).map(NovaNotification::from))
+    Ok(parse_change(&entries, fields))
 }
 
 /// Extracts the change that a notification reports. Returns `None` if the notification is irrelevant or lacks a
 /// required header.
-fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Option<NovaChange> {
+fn parse_change(
+    notification: &Message<'_>,
+    payload: &[(String, Value)],
+) -> Option<NovaNotification> {
     let header = |name| non_empty_text(entry(notification, name));
     let field = |name| non_empty_text(entry(payload, name));
     let event = event_kind(notification, payload)?;
@@ -56,7 +59,7 @@ fn parse_change(notification: &Message<'_>, payload: &[(String, Value)]) -> Opti
     } else {
         None
     };
-    Some(NovaChange {
+    Some(NovaNotification {
         message_id: header("message_id")?,
         sent_at: UtcTime::parse(&header("timestamp")?).ok()?,
         event,

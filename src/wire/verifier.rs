@@ -105,7 +105,6 @@ impl Verifier {
 
     /// Sets which hosts may run an agent of release 0.1. `Some(true)` allows all hosts, `Some(false)` allows none, and
     /// `None` allows those in `hosts`.
-    #[doc(hidden)]
     pub fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
         let legacy_policy = match accept {
             Some(true) => LegacyPolicy::AllHosts,
@@ -120,7 +119,6 @@ impl Verifier {
     }
 
     /// Also accepts signatures and derived MACs of a second secret.
-    #[doc(hidden)]
     pub fn with_secondary(self, secret: Option<Secret>, on_use: OnUse) -> Self {
         Verifier {
             secondary: secret.map(|secret| (SharedSecret::new(secret), on_use)),
@@ -323,7 +321,6 @@ impl Verifier {
     }
 
     /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
-    #[doc(hidden)]
     pub fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
         // A plain Ceilometer message names neither a sender nor a path.
         let Some(identity) = &received.identity else {
@@ -348,7 +345,6 @@ impl Verifier {
     }
 
     /// Whether [`Verifier::judge`] would classify a reading with this epoch and timestamp as live.
-    #[doc(hidden)]
     pub fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
         self.rules.clock_tolerance.is_none_or(|tolerance| {
             !is_epoch_in_future(epoch, now, tolerance)

@@ -52,7 +52,6 @@ impl Database {
     }
 
     /// Replaces a host's maintenance period, or ends it if `window` is None.
-    #[doc(hidden)]
     pub async fn set_maintenance(
         &self,
         host: &str,
@@ -63,7 +62,6 @@ impl Database {
     }
 
     /// The database's clock.
-    #[doc(hidden)]
     pub async fn now(&self) -> Result<ha_model::UtcTime, StoreError> {
         with_reader!(self, |session| session.now()).map(ha_model::UtcTime::from_unix_micros)
     }

@@ -86,7 +86,6 @@ fn sort_rows(fleet: &mut Fleet) {
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeCursor {
     /// The ID of the newest change that the snapshot includes.
-    #[doc(hidden)]
     pub change: i64,
     /// When the snapshot was taken, by the database's clock.
     at: UtcTime,

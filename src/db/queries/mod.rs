@@ -40,14 +40,12 @@ impl Database {
     }
 
     /// Like [`Database::fleet`] for some observers only.
-    #[doc(hidden)]
     pub async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
         with_reader!(self, |session| fleet::read_hosts(session, observers))
     }
 
     /// The liveness of hosts that are not up or have a special condition; None until the schema is migrated. Call this
     /// after reading the fleet, so that the result covers every host that is silent in that snapshot.
-    #[doc(hidden)]
     pub async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
         with_reader!(self, |session| liveness::read(session))
     }

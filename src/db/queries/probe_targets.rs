@@ -18,7 +18,6 @@ struct HostMetadata {
 
 impl Database {
     /// The addresses that each host last reported, regardless of the age of that report.
-    #[doc(hidden)]
     pub async fn reported_addresses(&self) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
         let hosts = with_reader!(self, |session| read_host_metadata(session))?;
         Ok(hosts
@@ -28,7 +27,6 @@ impl Database {
     }
 
     /// The system UUID that each host last reported.
-    #[doc(hidden)]
     pub async fn system_uuids(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let hosts = with_reader!(self, |session| read_host_metadata(session))?;
         Ok(hosts
@@ -38,7 +36,6 @@ impl Database {
     }
 
     /// The hosts that run a collector and whose agent has authenticated with a host key.
-    #[doc(hidden)]
     pub async fn keyed_controllers(&self) -> Result<BTreeSet<String>, StoreError> {
         with_reader!(self, |session| keyed_controllers(session))
     }

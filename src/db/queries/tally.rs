@@ -20,7 +20,6 @@ impl StorageTally {
 }
 
 impl Database {
-    #[doc(hidden)]
     pub async fn storage_tally(&self) -> Result<StorageTally, StoreError> {
         with_reader!(self, |session| read(session))
     }

@@ -74,7 +74,6 @@ impl FromStr for Filter {
 
 impl Filter {
     /// Parses a query. Relative times such as `timestamp>-2h` need `now`.
-    #[doc(hidden)]
     pub fn parse_at(text: &str, now: Option<UtcTime>) -> Result<Self, QueryError> {
         let mut conditions = Vec::new();
         let mut chars_before = 0;

@@ -16,7 +16,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_model::NovaChange;
 use ha_model::storage_probe::is_ping;
 use ha_model::{
     ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
@@ -116,7 +115,7 @@ fn with_agent_names(
     view: &FleetView,
     host: Option<&str>,
     notifications: &[NovaNotification],
-) -> Vec<NovaChange> {
+) -> Vec<NovaNotification> {
     let agent_names: BTreeSet<&str> = view
         .hosts
         .iter()
@@ -143,7 +142,6 @@ fn with_agent_names(
             destination: agent_name(&notification.destination),
             ..notification.clone()
         })
-        .filter_map(NovaNotification::into_change)
         .collect()
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use ha_model::{NovaChange, NovaChangeKind as Kind};
+use ha_model::{NovaEvent as Kind, NovaNotification};
 use ha_support::text::printable;
 
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
@@ -21,7 +21,7 @@ const ABORT_SECONDS: f64 = 60.0;
 /// Converts notifications into events, optionally only for one host.
 pub(crate) fn events(
     language: Language,
-    notifications: &[NovaChange],
+    notifications: &[NovaNotification],
     host: Option<&str>,
 ) -> Vec<Event> {
     // Index all notifications, because a failure on one host can be explained by a notification about another.
@@ -51,9 +51,9 @@ pub(crate) fn events(
 }
 
 /// The notifications about each instance, by its ID.
-type ByInstance<'a> = HashMap<&'a str, Vec<&'a NovaChange>>;
+type ByInstance<'a> = HashMap<&'a str, Vec<&'a NovaNotification>>;
 
-fn index_by_instance(notifications: &[NovaChange]) -> ByInstance<'_> {
+fn index_by_instance(notifications: &[NovaNotification]) -> ByInstance<'_> {
     let mut by_instance: ByInstance<'_> = HashMap::new();
     for change in notifications {
         if let Some(id) = &change.instance_id {
@@ -63,13 +63,13 @@ fn index_by_instance(notifications: &[NovaChange]) -> ByInstance<'_> {
     by_instance
 }
 
-fn involves_host(change: &NovaChange, host: &str) -> bool {
+fn involves_host(change: &NovaNotification, host: &str) -> bool {
     change.host.as_deref() == Some(host) || change.destination.as_deref() == Some(host)
 }
 
 /// Whether a failure is explained by another notification about the instance: Nova rescheduled the build, or an
 /// operator aborted the migration.
-fn is_explained_failure(change: &NovaChange, by_instance: &ByInstance<'_>) -> bool {
+fn is_explained_failure(change: &NovaNotification, by_instance: &ByInstance<'_>) -> bool {
     let Some(others) = change
         .instance_id
         .as_deref()
@@ -87,7 +87,7 @@ fn is_explained_failure(change: &NovaChange, by_instance: &ByInstance<'_>) -> bo
     }
 }
 
-fn is_service_update(change: &NovaChange) -> bool {
+fn is_service_update(change: &NovaNotification) -> bool {
     matches!(
         change.event,
         Kind::Disabled
@@ -113,7 +113,7 @@ impl<'a> ServiceState<'a> {
         reason: None,
     };
 
-    fn from_update(update: &'a NovaChange) -> Self {
+    fn from_update(update: &'a NovaNotification) -> Self {
         // A service that is forced down can also be disabled. If it has a reason for that, only the reason shows it.
         ServiceState {
             is_forced_down: matches!(update.event, Kind::ForcedDown | Kind::ForcedDownAndDisabled),
@@ -156,7 +156,7 @@ impl<'a> ServiceState<'a> {
 }
 
 /// Returns one event for each update that changed a service. `updates` must be in chronological order.
-fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
+fn service_events(language: Language, updates: &[&NovaNotification]) -> Vec<Event> {
     let mut state_by_host = HashMap::new();
     let mut events = Vec::new();
     for update in updates {
@@ -199,7 +199,7 @@ struct MergeKey<'a> {
     reason: Option<&'a str>,
 }
 
-fn merge_key(change: &NovaChange) -> MergeKey<'_> {
+fn merge_key(change: &NovaNotification) -> MergeKey<'_> {
     MergeKey {
         kind: change.event,
         host: change.host.as_deref(),
@@ -209,13 +209,13 @@ fn merge_key(change: &NovaChange) -> MergeKey<'_> {
 }
 
 /// Whether two notifications report the same operation at about the same time.
-fn can_merge(earlier: &NovaChange, later: &NovaChange) -> bool {
+fn can_merge(earlier: &NovaNotification, later: &NovaNotification) -> bool {
     let apart_seconds = later.sent_at.seconds_since(earlier.sent_at);
     merge_key(earlier) == merge_key(later) && apart_seconds < MERGE_WINDOW_SECONDS
 }
 
 /// Describes the same operation on one or more instances.
-fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
+fn operation_event(language: Language, group: &[&NovaNotification]) -> Option<Event> {
     let first = group.first()?;
     // Keying by ID merges the versioned and legacy copies of a notification.
     let mut names: BTreeMap<&str, String> = BTreeMap::new();
@@ -242,7 +242,7 @@ fn operation_event(language: Language, group: &[&NovaChange]) -> Option<Event> {
 }
 
 /// Returns the message key that describes an operation, or `None` for the update of a service.
-fn operation_key(change: &NovaChange) -> Option<&'static str> {
+fn operation_key(change: &NovaNotification) -> Option<&'static str> {
     let key = match change.event {
         Kind::ResizeConfirmed => "nova-resize-confirmed",
         Kind::ResizeReverted => "nova-resize-reverted",
@@ -269,7 +269,7 @@ fn operation_key(change: &NovaChange) -> Option<&'static str> {
     Some(key)
 }
 
-fn notification_event(first: &NovaChange, words: String) -> Event {
+fn notification_event(first: &NovaNotification, words: String) -> Event {
     let hosts = first.host.iter().chain(&first.destination);
     Event {
         at: first.sent_at,
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn simultaneous_operations_are_merged_and_names_sanitised() {
-        let evacuated = |seconds: i64, instance: &str, name: &str, to: &str| NovaChange {
+        let evacuated = |seconds: i64, instance: &str, name: &str, to: &str| NovaNotification {
             message_id: String::new(),
             sent_at: UtcTime::from_unix_micros(seconds * 1_000_000),
             event: Kind::Evacuated,
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(words(Some("c")).len(), 1);
         assert_eq!(words(Some("d")), [""; 0]);
         for event in Kind::ALL {
-            let notification = [NovaChange {
+            let notification = [NovaNotification {
                 event,
                 ..received[1].clone()
             }];

@@ -371,7 +371,6 @@ fn probe_status(address: &str, row: &StateRow) -> CodeView {
 
 impl HostView {
     /// Explains why the storage state is unknown, if it is.
-    #[doc(hidden)]
     pub fn why_unknown(&self, language: Language) -> Option<String> {
         let reading_age = self.storage.age_seconds;
         let heartbeat_age = self.heartbeat.as_ref().map(|beat| beat.age_seconds);

@@ -125,7 +125,6 @@ impl GatewayView {
     }
 
     /// Describes the gateway's status.
-    #[doc(hidden)]
     pub fn status_words(&self, language: Language) -> String {
         match &self.status {
             // The stored text is in English. For a failed service or path, it is the agent's own error message, which

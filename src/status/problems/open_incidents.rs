@@ -31,7 +31,6 @@ pub struct OpenIncident {
 impl Problem {
     /// Returns the host whose failure or fence would explain this problem. Returns `None` for problems that risk disk
     /// corruption, because they are always reported separately.
-    #[doc(hidden)]
     pub fn symptom_of(&self) -> Option<&str> {
         match self.kind {
             ProblemKind::InstanceTwice | ProblemKind::IdentityConflict => None,

@@ -65,10 +65,8 @@ pub struct ListeningCollector {
     /// The state that the search for overdue hosts keeps between heartbeats.
     overdue: OverdueSearch,
     /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
-    #[doc(hidden)]
     pub refused_hosts: Vec<(String, &'static str, Duration)>,
     /// How long after the latest heartbeat a host's silence can be proven, if that is imminent.
-    #[doc(hidden)]
     pub silence_due_in: Option<Duration>,
 }
 
