@@ -69,7 +69,6 @@ pub fn diagnose(
         // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
         findings.push(finding.tolerated_if(!has_auto));
     }
-    findings.extend(check_legacy_agents(&reporting));
     findings
 }
 
@@ -106,23 +105,6 @@ fn has_finding_of(findings: &[Diagnosis], check: Check) -> bool {
 /// How the host's latest reading was authenticated: `host_key`, `shared_secret` or `legacy`.
 fn authentication(host: &HostView) -> Option<&str> {
     host.quality.as_deref()
-}
-
-/// Warns about hosts whose readings are accepted only under `accept_legacy_agents`.
-fn check_legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
-    let legacy_hosts = hosts
-        .iter()
-        .filter(|host| authentication(host) == Some("legacy"));
-    let legacy: Vec<String> = legacy_hosts.map(|host| host.host.clone()).collect();
-    if legacy.is_empty() {
-        return None;
-    }
-    let count = counted(legacy.len(), "host");
-    let names = some_of(&legacy, HOSTS_IN_TEXT_MAX);
-    let found = format!(
-        "readings from {count} with an outdated agent are weakly authenticated and unfit for fencing: {names}"
-    );
-    Some(Code::agents_outdated.found(found).of_hosts(&legacy))
 }
 
 /// Warns about rejected messages, which may come from hosts that are not known yet.
@@ -637,18 +619,6 @@ mod tests {
             [],
             "no finding without host keys"
         );
-    }
-
-    #[test]
-    fn legacy_agents_are_reported_even_without_host_keys() {
-        let mut fleet = fleet_of(&[("a", 1, 1, 0), ("old", 1, 1, 0)]);
-        for row in fleet.states.iter_mut().filter(|row| row.observer == "old") {
-            row.quality = "legacy".into();
-        }
-        let findings = found(&fleet, &FleetContext::default(), Check::Key);
-        let expected =
-            "1 host with an outdated agent are weakly authenticated and unfit for fencing: old";
-        expect(&findings, CheckResult::Warn, expected);
     }
 
     #[test]

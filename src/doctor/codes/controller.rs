@@ -32,11 +32,6 @@ catalogue! {
         binary_log_unchecked: Unchecked, "check the database server";
     }
 
-    check: Database, subject: "layout", area: "" {
-        /// The database still has the layout of an earlier release, so collectors write every unchanged reading.
-        layout_outdated: Warn, "upgrade all collectors, then run `ceilometer-collector-ha dbsync`, or with separate accounts `compute-ha setup-database --admin-password-file FILE`";
-    }
-
     check: Database, subject: "durability", area: "" {
         /// A decider is configured, and a server does not sync its commits to disk.
         commits_unsynced: Warn, "set `[mysqld] innodb_flush_log_at_trx_commit = 1` (kolla-ansible: in /etc/kolla/config/galera.cnf)";
@@ -176,8 +171,6 @@ catalogue! {
         old_key_in_use: Warn, "run `compute-ha key issue HOST` for each host, install the key and reload its agent";
         /// It is unknown which hosts use a superseded key.
         old_key_unchecked: Unchecked, "resolve the database and schema findings first";
-        /// Hosts run an agent whose readings are unfit for fencing.
-        agents_outdated: Warn, "upgrade these agents (docs/guide/upgrade.md)";
     }
 
     check: Key, subject: "the hosts", area: "" {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha_app::keys;
 use ha_config::{HistorySettings, RETENTION_CALM};
-use ha_db::{Database, StoreError, SwitchState};
+use ha_db::{Database, StoreError};
 use ha_doctor::fleet::diagnose;
 use ha_doctor::runner::Findings;
 use ha_doctor::{Code, Diagnosis, FleetContext, skew};
@@ -67,11 +67,6 @@ async fn check_open_database(
     let history = settings.database.history();
     // A database that was taken over from Ceilometer has other defaults for its history.
     findings.add(judge_retention(history, info.is_taken_over));
-    // The layout decides whether repeated readings can be skipped, which is irrelevant if all of them are kept.
-    let keeps_every_reading = history.interval(info.is_taken_over).is_zero();
-    if !keeps_every_reading {
-        findings.extend(judge_layout(database.layout_state().await?));
-    }
 
     let database_ahead_seconds = info.now.seconds_since(clock::utc());
     findings.add(skew::offset(
@@ -106,19 +101,6 @@ fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
         StoreError::NewerSchema { .. } => Code::schema_newer.found(found),
         _ => Code::database_unavailable.found(found).about(name),
     }
-}
-
-/// Warns if the database does not yet use the "quiet" layout of its tables, in which a reading that repeats the
-/// previous one need not be written. The switch to that layout waits until no collector runs an earlier release.
-fn judge_layout(state: SwitchState) -> Option<Diagnosis> {
-    let why = match state {
-        SwitchState::Done => return None,
-        SwitchState::Due | SwitchState::Outdated => "the database has not been switched".to_owned(),
-        SwitchState::Waiting(collectors) => {
-            format!("{} last ran an earlier release", collectors.join(", "))
-        }
-    };
-    Some(Code::layout_outdated.found(format!("every unchanged reading is written, because {why}")))
 }
 
 /// Reports whether the sample IDs are running out. `free` is the unused fraction, and `are_wide` means 64-bit IDs.
