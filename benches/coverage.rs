@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use fleet::Fleet;
-use ha_config::{DeciderSettings, Purpose};
+use ha_config::Scope;
 use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
 use ha_decider::daemon::coverage::Job;
 use ha_decider::daemon::{Evidence, Topology};
@@ -81,8 +81,8 @@ async fn main() {
             prove_listening(&collector, &mut listener).await;
         }
     });
-    let loaded = ha_config::load(Purpose::Everything, &[], &[], "ctl-1", true).unwrap();
-    let topology = Topology::from(&DeciderSettings::from_draft(&loaded.texts));
+    let loaded = ha_config::load(Scope::Everything, &[], &[], "ctl-1", true).unwrap();
+    let topology = Topology::from(&loaded.settings.decider);
     let (facts, state) = leader(
         &Database::open_read_only(url).await.unwrap(),
         &topology,

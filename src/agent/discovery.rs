@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_app::Configuration;
-use ha_config::{AllSettings, LibvirtSettings, SERVICES_MAX};
+use ha_config::{LibvirtSettings, SERVICES_MAX, Settings};
 use ha_model::storage_probe::ProbeKind;
 
 use super::pollsters::libvirt::disks::KnownClusters;
@@ -62,7 +62,7 @@ impl Discovery {
     pub(crate) fn search(&mut self, configuration: &Configuration) -> Search {
         let settings = &configuration.settings;
         let polls_storage = interval_of(STORAGE_POLLSTER, configuration).is_some();
-        let is_enabled = settings.storage_probes.storage_discovery && polls_storage;
+        let is_enabled = settings.compute.storage_discovery && polls_storage;
         if !is_enabled {
             return Search::default();
         }
@@ -74,7 +74,7 @@ impl Discovery {
     }
 
     /// Asks libvirt for the guests' disks. Keeps the previous ones if that fails.
-    fn refresh_guest_disks(&mut self, settings: &AllSettings) {
+    fn refresh_guest_disks(&mut self, settings: &Settings) {
         // A reload may have changed the libvirt settings, which needs a new connection.
         if let Some(connection) = &self.libvirt
             && connection.settings != settings.libvirt
@@ -85,7 +85,7 @@ impl Discovery {
             .libvirt
             .get_or_insert_with(|| Connection::new(&settings.libvirt));
 
-        let mounts = &settings.storage_probes.container_mounts;
+        let mounts = &settings.compute.container_mounts;
         let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
         if let Ok(current_disks) = disks::of_guests(&mut connection.link, mounts, &clusters) {
             self.guest_disks = current_disks;
@@ -113,7 +113,7 @@ fn interval_of(name: &str, configuration: &Configuration) -> Option<Duration> {
 /// listed a service of some kind, such as a Ceph monitor, no discovered service of that kind is added.
 pub(crate) fn with_services(configuration: &Configuration, services: &Services) -> Configuration {
     let mut configuration = configuration.clone();
-    if !configuration.settings.storage_probes.storage_discovery {
+    if !configuration.settings.compute.storage_discovery {
         return configuration;
     }
 
@@ -137,10 +137,9 @@ pub(crate) fn with_services(configuration: &Configuration, services: &Services) 
     let added = used.iter().chain(&unused).take(SERVICES_MAX);
 
     // `make_mut` copies the shared settings, so the caller's configuration is unchanged.
-    let settings = Arc::make_mut(&mut configuration.settings);
-    let compute = &mut Arc::make_mut(&mut settings.base).compute;
+    let compute = &mut Arc::make_mut(&mut configuration.settings).compute;
     compute.storage_server_address.extend(added.cloned());
-    settings.unused_services = unused.into_iter().collect();
+    compute.unused_services = unused.into_iter().collect();
     configuration
 }
 

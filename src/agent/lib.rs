@@ -50,8 +50,8 @@ use ha_app::{
     ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, http, logging, process,
     process_metrics, reload, secret, signals,
 };
+use ha_config::Scope;
 use ha_config::pipeline::{Emitter, Source, tags};
-use ha_config::{AllSettings, Scope};
 use ha_model::{Secret, Shared, meters};
 use ha_support::clock;
 use ha_support::metrics::Metrics;
@@ -211,15 +211,13 @@ type TaskKey = (String, String);
 /// The handle through which a reload updates a task.
 struct TaskHandle {
     mailbox: Arc<Mailbox>,
-    /// The context that the task's pollster was built from. A reload compares this and `settings` with the new values
-    /// to decide whether the pollster must be rebuilt.
+    /// The context that the task's pollster was built from. A reload compares it with the new one to decide whether
+    /// the pollster must be rebuilt.
     context: Context,
-    settings: Arc<AllSettings>,
 }
 
 impl Agent {
     /// Loads the saved state and starts all threads.
-    #[doc(hidden)]
     pub fn start(configuration: &Configuration, secret: &Secret) -> Result<Arc<Self>, DaemonError> {
         let settings = &configuration.settings;
         let tolerance = settings.collector.trust.clock_tolerance;
@@ -260,7 +258,7 @@ impl Agent {
                 pollsters: Workers::default(),
                 publishers: Publishers {
                     workers: Workers::default(),
-                    settings: Arc::clone(&settings.base),
+                    settings: Arc::clone(settings),
                     common: Arc::clone(&common),
                 },
                 disk_writers,
@@ -447,16 +445,12 @@ impl Agent {
         configuration: &Configuration,
     ) {
         let context = self.task_context(&handle.mailbox, source, configuration);
-        let settings = &configuration.settings;
-        let is_unchanged = handle.context.says_the_same(&context)
-            && pollster.has_same_extra_settings(&handle.settings, settings);
-        let new_pollster = if is_unchanged {
+        let new_pollster = if handle.context.says_the_same(&context) {
             None
         } else {
-            Some(pollster.build_with_all_settings(&context, settings))
+            Some(pollster.build(&context))
         };
         handle.context = context;
-        handle.settings = Arc::clone(settings);
         handle.mailbox.change(task_config, new_pollster);
     }
 
@@ -480,7 +474,6 @@ impl Agent {
         let mut readiness = self.common.health.readiness();
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
-        let settings = Arc::clone(&configuration.settings);
         // Self-fencing needs only the results of the storage pollster.
         let self_fencing = if name == STORAGE_POLLSTER {
             self.self_fencing.clone()
@@ -488,7 +481,7 @@ impl Agent {
             None
         };
         let task = Task {
-            pollster: pollster.build_with_all_settings(&context, &settings),
+            pollster: pollster.build(&context),
             rounds,
             task_config,
             schedule: Schedule::new(now, interval, jitter_key),
@@ -504,11 +497,7 @@ impl Agent {
             }
             task.run();
         })?;
-        Ok(TaskHandle {
-            mailbox,
-            context,
-            settings,
-        })
+        Ok(TaskHandle { mailbox, context })
     }
 
     /// Returns the pollster context for a task: the basic [`context`], plus the callback that wakes the task (`bell`)
@@ -580,7 +569,7 @@ pub(crate) fn context(
 ) -> Context {
     Context {
         interval: source.interval,
-        settings: Arc::clone(&configuration.settings.base),
+        settings: Arc::clone(&configuration.settings),
         resources: source.resources.clone(),
         memory: memory.clone(),
         bell: Arc::new(|| {}),

@@ -195,11 +195,10 @@ fn start_round(
     stop: &Stop,
 ) -> Result<Receiver<RoundReport>, DaemonError> {
     let context = context(configuration, source, memory, stop);
-    let settings = &configuration.settings;
     // A single round has no earlier probe results, so the storage pollster must wait for its services and paths.
     let mut pollster = match entry.name() {
-        STORAGE_POLLSTER => Box::new(StoragePollster::with_settings(&context, settings).one_shot()),
-        _ => entry.build_with_all_settings(&context, settings),
+        STORAGE_POLLSTER => Box::new(StoragePollster::new(&context).one_shot()),
+        _ => entry.build(&context),
     };
     let selected_meters = source.meters.clone();
     let spawned = run_in_background("poll", move || {

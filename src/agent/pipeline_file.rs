@@ -5,7 +5,6 @@
 
 use ha_app::files;
 use ha_app::{DaemonError, output};
-use ha_config::AllSettings;
 use ha_config::pipeline::{self, Against, Pipeline, Publisher, Source};
 use ha_config::{Namespace, Problem, Settings, Severity, settle};
 use ha_model::meters;
@@ -17,7 +16,7 @@ use crate::pollsters::{known_meters, pollsters_of};
 
 /// Loads the pipeline, and appends its non-fatal problems to `warnings`. With `strict`, unknown names are errors.
 pub fn load(
-    settings: &AllSettings,
+    settings: &Settings,
     strict: bool,
     warnings: &mut Vec<Problem>,
 ) -> Result<Pipeline, DaemonError> {
@@ -48,12 +47,12 @@ pub fn load(
 }
 
 /// Returns a warning if storage is polled but there is nothing to probe, and an error if there are too many gateways.
-fn check_storage_targets(settings: &AllSettings, pipeline: &Pipeline) -> Vec<Problem> {
+fn check_storage_targets(settings: &Settings, pipeline: &Pipeline) -> Vec<Problem> {
     let option = "[compute] storage_server_address";
     let gateway_count = settings.compute.storage_server_address.len();
     let has_storage_targets = gateway_count > 0
-        || settings.storage_probes.storage_discovery
-        || !settings.storage_probes.storage_paths.is_empty();
+        || settings.compute.storage_discovery
+        || !settings.compute.storage_paths.is_empty();
     let polls_storage = pipeline.sources.iter().any(|source| {
         pollsters_of(source, settings)
             .any(|pollster| pollster.name() == meters::STORAGE_CONNECTIVITY.name)

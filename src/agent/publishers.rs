@@ -151,7 +151,7 @@ impl Publishers {
     ) -> PreparedPublisher {
         let health = Arc::clone(&self.common.health);
         let publisher = UdpPublisher::to(target, &self.common.signing);
-        let path = target.without_options().to_owned();
+        let path = target.path.clone();
         metrics::begin(&[udp::METRICS], &[("publisher", &path)]);
         health.readiness().expect_publisher(&path);
 

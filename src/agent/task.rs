@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use ha_app::Stop;
 use ha_app::stop::Woken;
-use ha_config::AllSettings;
+use ha_config::Settings;
 use ha_config::pipeline::MeterFilter;
 use ha_model::{FailReason, Sample, meters};
 use ha_support::clock;
@@ -38,7 +38,7 @@ pub(super) struct TaskConfig {
     /// The publishers that receive the readings.
     pub(super) publisher_handles: Vec<Arc<PublisherHandle>>,
     /// The current configuration.
-    pub(super) settings: Arc<AllSettings>,
+    pub(super) settings: Arc<Settings>,
 }
 
 /// The polling loop of one pollster of one source.
@@ -170,7 +170,7 @@ impl Task {
     /// Reports a completed round and its failures to the health endpoints.
     fn update_readiness(&self, samples: &[Sample], ended: Instant) {
         // With storage discovery, a node without instances may have no storage to probe yet, which is not a fault.
-        let is_discovery_enabled = self.task_config.settings.storage_probes.storage_discovery;
+        let is_discovery_enabled = self.task_config.settings.compute.storage_discovery;
         let is_expected =
             |reason: FailReason| is_discovery_enabled && reason == FailReason::NotConfigured;
         let faults = failures(samples).filter(|reason| !is_expected(*reason));

@@ -103,7 +103,7 @@ fn with_added_observers(configuration: &Configuration, hosts: &BTreeSet<String>)
     let mut extended = configuration.clone();
     // The clone shares its settings with the original, so `make_mut` copies them before they are changed.
     let settings = Arc::make_mut(&mut extended.settings);
-    let trust = &mut Arc::make_mut(&mut settings.base).collector.trust;
+    let trust = &mut settings.collector.trust;
     trust.observers.extend(hosts.iter().cloned());
     extended
 }

@@ -41,9 +41,7 @@ use ha_app::{
     ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
     process, process_metrics, reload, secret, signals,
 };
-use ha_config::{
-    AllSettings, CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers,
-};
+use ha_config::{CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers};
 use ha_db::{Database, ListeningCollector};
 use ha_model::{NovaNotification, Secret, Shared};
 use ha_support::clock;
@@ -131,7 +129,6 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
 }
 
 /// Like [`dbsync`]. With `force`, it also widens the IDs on Galera.
-#[doc(hidden)]
 pub fn migrate(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = ha_app::check_config::load(args, Scope::Collector)? else {
         return Ok(());
@@ -268,7 +265,7 @@ impl Reloadable {
             limits: Shared::new(batch_limits(&settings.collector)),
             database: Arc::clone(database),
             controllers: Controllers::default(),
-            learns_hosts: Shared::new(settings.learn_hosts),
+            learns_hosts: Shared::new(settings.central.learn_hosts),
         };
         reloadable.configure_verifier(configuration, secret);
         let controllers = reloadable.controllers.clone();
@@ -296,9 +293,10 @@ impl Part for Reloadable {
         let settings = &configuration.settings;
         self.limits.set(batch_limits(&settings.collector));
         self.database.set_history(settings.database.history());
-        self.database.set_sparse_history(settings.sparse_history);
+        self.database
+            .set_sparse_history(settings.database.sparse_history);
         self.configure_verifier(configuration, secret);
-        self.learns_hosts.set(settings.learn_hosts);
+        self.learns_hosts.set(settings.central.learn_hosts);
         self.signing
             .set(self.heartbeat.signing(configuration, secret));
         Ok(())
@@ -307,7 +305,6 @@ impl Part for Reloadable {
 
 impl Collector {
     /// Opens the database and the UDP socket, and starts the collector's tasks.
-    #[doc(hidden)]
     pub async fn start(
         configuration: &Configuration,
         secret: &Secret,
@@ -395,7 +392,6 @@ impl Collector {
     }
 
     /// The handle through which a reload applies a new configuration.
-    #[doc(hidden)]
     pub fn part(&self) -> Arc<dyn Part> {
         Arc::new(self.reloadable.clone())
     }
@@ -438,10 +434,10 @@ impl Collector {
 }
 
 /// Opens the database for the collector with this name, and applies the history settings.
-async fn open_database(settings: &AllSettings, name: &str) -> Result<Arc<Database>, DaemonError> {
+async fn open_database(settings: &Settings, name: &str) -> Result<Arc<Database>, DaemonError> {
     let database = database::open(settings).await?.of_collector(name);
     database.set_history(settings.database.history());
-    database.set_sparse_history(settings.sparse_history);
+    database.set_sparse_history(settings.database.sparse_history);
     Ok(Arc::new(database))
 }
 
@@ -567,6 +563,8 @@ fn build_verifier(
         observers,
         accept_paths,
         clock_tolerance,
+        secondary_secret,
+        secondary_secret_file: _,
     } = &configuration.settings.collector.trust;
     let policy = VerifierRules {
         keys: heartbeat.key_ring(configuration),
@@ -575,8 +573,8 @@ fn build_verifier(
         accept_paths: accept_paths.iter().cloned().collect(),
         clock_tolerance: *clock_tolerance,
     };
-    let accept_legacy = configuration.settings.accept_legacy_agents;
-    let secondary = configuration.settings.secondary_secret.clone();
+    let accept_legacy = None;
+    let secondary = secondary_secret.clone();
     Verifier::with(secret.clone(), policy, key_owners)
         .accepting_legacy(accept_legacy, legacy_hosts)
         .with_secondary(secondary, secondary_secret::record_use)

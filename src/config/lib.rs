@@ -14,7 +14,6 @@
 //! | `validation` | checks names and values, and describes problems |
 //! | `derived` | accounts, brokers and the effect of a reload |
 //! | `pipeline` | the pipeline file |
-//! | `compat` | items kept for earlier releases |
 //!
 //! A relative path is resolved against the directory of the file that contains it.
 //!
@@ -24,7 +23,6 @@
 
 use std::path::PathBuf;
 
-mod compat;
 mod derived;
 mod input;
 pub mod pipeline;
@@ -32,9 +30,7 @@ mod schema;
 mod types;
 mod validation;
 
-pub use compat::Purpose;
 pub use derived::account::Account;
-pub use derived::all_settings::AllSettings;
 pub use derived::notification_brokers::notification_brokers;
 pub use derived::reload::Change;
 pub use ha_model::Subnet;
@@ -43,12 +39,11 @@ pub use input::ini;
 pub use input::origin::{Origin, SetOption};
 pub use input::secret_text::{SECRET_BYTES_MAX, SecretText};
 pub use schema::options::{
-    AgentSettings, CatalogSettings, CentralSettings, CollectorSettings, ComputeSettings,
-    CredentialSettings, DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher,
-    GnocchiSettings, IpmiSettings, LearningSettings, LegacySettings, LibvirtSettings, LogSettings,
-    Namespace, NotifierSettings, NotifySettings, PluginSettings, ProcessSettings,
-    PublisherSettings, RatioMeaning, Reserved, SelfFencingSettings, Settings, StorageProbeSettings,
-    TrustSettings,
+    AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
+    DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher, GnocchiSettings,
+    IpmiSettings, LibvirtSettings, LogSettings, Namespace, NotifierSettings, NotifySettings,
+    PluginSettings, ProcessSettings, PublisherSettings, RatioMeaning, Reserved,
+    SelfFencingSettings, Settings, TrustSettings,
 };
 pub use schema::scope::Scope;
 pub use schema::{foreign, lookup, options, spec};
@@ -111,7 +106,7 @@ pub struct Loaded {
 /// Loads and validates configuration files and `OS_<GROUP>__<OPTION>` variables. Later files override earlier ones, and
 /// variables override all files. To use credentials or secret files, see [`Draft`].
 pub fn load(
-    scope: impl Into<Scope>,
+    scope: Scope,
     files: &[ConfigText],
     environment: &[(String, String)],
     host_name: &str,

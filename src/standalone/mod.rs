@@ -1,6 +1,5 @@
 //! Runs the agent, collector, decider and dashboard in one process and prints live status, for demos and single machines.
 
-#[doc(hidden)]
 pub mod demo;
 
 use std::convert::Infallible;
@@ -24,7 +23,7 @@ use ha_app::{
     signals,
 };
 use ha_collector::Collector;
-use ha_config::{AllSettings, LibvirtSettings, Scope, Settings};
+use ha_config::{LibvirtSettings, Scope, Settings};
 use ha_decider::daemon::{self, Decider, DeciderFiles};
 use ha_model::Secret;
 use ha_operator::cli::status;
@@ -155,7 +154,7 @@ impl Components {
     }
 
     /// Serves each component's HTTP endpoints at its own address. All report "not ready" after a failed reload.
-    fn serve_health_and_metrics(&self, settings: &AllSettings, reloads: &Reloads) {
+    fn serve_health_and_metrics(&self, settings: &Settings, reloads: &Reloads) {
         for (address, health) in [
             (settings.agent.http_listen, self.agent.health()),
             (settings.collector.http_listen, self.collector.health()),
@@ -244,11 +243,7 @@ async fn write_to_stdout(text: String) -> Result<(), DaemonError> {
 }
 
 /// Returns the footer that lists the dashboard, state directory and metrics URLs.
-fn format_footer(
-    args: &ConfigArgs,
-    settings: &AllSettings,
-    dashboard: Option<SocketAddr>,
-) -> String {
+fn format_footer(args: &ConfigArgs, settings: &Settings, dashboard: Option<SocketAddr>) -> String {
     let mut footer = Vec::new();
     if let Some(address) = dashboard {
         footer.push(format!("dashboard http://{address}/"));

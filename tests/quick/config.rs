@@ -11,7 +11,7 @@ use ha_config::options::OPTIONS;
 use ha_config::pipeline::{self, Against, Pipeline};
 use ha_config::spec::{Form, OptionSpec};
 use ha_config::{
-    ConfigText, Connection, Loaded, Namespace, Problem, Problems, Purpose, Quorum, Settings,
+    ConfigText, Connection, Loaded, Namespace, Problem, Problems, Quorum, Scope, Settings,
     Severity, load,
 };
 use ha_model::Secret;
@@ -34,7 +34,7 @@ fn text(path: &str, text: &str) -> ConfigText {
 
 fn load_one(content: &str) -> Result<Loaded, Problems> {
     load(
-        Purpose::Everything,
+        Scope::Everything,
         &[text("/etc/ha/ha.conf", content)],
         &[],
         "node-1",
@@ -80,7 +80,7 @@ fn shipped(name: &str) -> String {
 fn sample_configuration_loads_without_warnings_in_strict_mode() {
     let sample = shipped("ceilometer_ha.conf");
     let files = [text("/etc/ceilometer/ceilometer_ha.conf", &sample)];
-    let loaded = load(Purpose::Everything, &files, &[], "node-1", true).unwrap();
+    let loaded = load(Scope::Everything, &files, &[], "node-1", true).unwrap();
     assert_eq!(lines(&loaded.warnings), "");
     let settings = loaded.settings;
     assert_eq!(
@@ -232,7 +232,7 @@ fn load_original(name: &str) -> Loaded {
         "true".to_owned(),
     );
     let files = [text("/etc/ha/ha.conf", &original)];
-    load(Purpose::Everything, &files, &[allowed], "node-1", false).unwrap()
+    load(Scope::Everything, &files, &[allowed], "node-1", false).unwrap()
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn original_collector_config_loads_once_its_weak_secret_is_allowed() {
 /// Each case gives an invalid setting in a shared `ceilometer.conf`, and the programs that do not use that option.
 #[test]
 fn errors_in_unused_options_do_not_prevent_startup() {
-    let both = [Purpose::Agent, Purpose::Collector];
+    let both = [Scope::Agent, Scope::Collector];
     for (lines, unused_by) in [
         (
             "[database]\nconnection = oracle://u:hunter2@h/d",
@@ -430,7 +430,7 @@ fn load_messages(name: &str, content: &str) -> (String, bool) {
     } else {
         let strict = name.starts_with("strict");
         load(
-            Purpose::Everything,
+            Scope::Everything,
             &[text(name, content)],
             &[],
             "node-1",
@@ -520,7 +520,7 @@ mod any_text {
             value in any::<String>(),
         ) {
             let files = [text("ha.conf", &file.join("\n"))];
-            match load(Purpose::Everything, &files, &[(variable, value)], "n", false) {
+            match load(Scope::Everything, &files, &[(variable, value)], "n", false) {
                 Ok(loaded) => prop_assert!(
                     loaded.warnings.iter().all(|problem| problem.severity < Severity::Error)
                 ),

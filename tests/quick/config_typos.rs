@@ -7,7 +7,7 @@ use std::process::Command;
 
 use ha_config::lookup;
 use ha_config::options::OPTIONS;
-use ha_config::{ConfigText, Problem, Purpose, foreign, load};
+use ha_config::{ConfigText, Problem, Scope, foreign, load};
 
 const FILE: &str = "/etc/ha/ha.conf";
 
@@ -93,7 +93,7 @@ fn problems(text: &str, environment: &[(String, String)]) -> Vec<Problem> {
         path: PathBuf::from(FILE),
         text: text.to_owned(),
     };
-    match load(Purpose::Everything, &[file], environment, "n", false) {
+    match load(Scope::Everything, &[file], environment, "n", false) {
         Ok(loaded) => loaded.warnings,
         Err(problems) => problems.iter().cloned().collect(),
     }
@@ -236,7 +236,7 @@ fn options_after_a_malformed_header_are_not_added_to_the_previous_section() {
             path: PathBuf::from(FILE),
             text,
         };
-        let problems = load(Purpose::Everything, &[file], &[], "n", false).unwrap_err();
+        let problems = load(Scope::Everything, &[file], &[], "n", false).unwrap_err();
         assert_eq!(problems.iter().count(), 1, "{header}: {problems}");
     }
 }

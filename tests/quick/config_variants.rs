@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use ha_config::{ConfigText, Connection, Loaded, Problems, Purpose, load};
+use ha_config::{ConfigText, Connection, Loaded, Problems, Scope, load};
 
 const AGENT: &str = env!("CARGO_BIN_EXE_ceilometer-polling-ha");
 const OPERATOR: &str = env!("CARGO_BIN_EXE_compute-ha");
@@ -17,7 +17,7 @@ const EXAMPLE_SECRETS: [&str; 2] = [
 fn read(text: &str, strict: bool) -> Result<Loaded, Problems> {
     let (path, text) = ("ha.conf".into(), text.to_owned());
     load(
-        Purpose::Everything,
+        Scope::Everything,
         &[ConfigText { path, text }],
         &[],
         "n",

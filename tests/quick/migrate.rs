@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ha_config::{ConfigText, Loaded, Purpose, load};
+use ha_config::{ConfigText, Loaded, Scope, load};
 
 /// A secret that is not on the list of published ones.
 const SECRET: &str = "b6f2a87f5e9c41d6ac0b3d27";
@@ -65,7 +65,7 @@ impl Original {
         let text = fs::read_to_string(&path).unwrap();
         let more = [(more.0.to_owned(), more.1.to_owned())];
         load(
-            Purpose::Everything,
+            Scope::Everything,
             &[ConfigText { path, text }],
             &more,
             "node-1",

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ha_app::{ConfigArgs, load_settings};
 use ha_config::pipeline::{DeliveryPolicy, NotifierTarget};
-use ha_config::{BrokerSettings, Purpose};
+use ha_config::{BrokerSettings, Scope};
 use ha_model::{Secret, Shared};
 use ha_support::clock;
 use ha_transport::publisher::amqp::delivery::{Delivery, Undeliverable};
@@ -148,10 +148,7 @@ pub fn broker(url: &str, options: &str) -> BrokerSettings {
         strict: false,
         check_config: false,
     };
-    load_settings(&args, Purpose::Agent)
-        .unwrap()
-        .settings
-        .broker
+    load_settings(&args, Scope::Agent).unwrap().settings.broker
 }
 
 /// The sequence numbers that an agent's debug log reports as accepted, by epoch.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ha_agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
 use ha_agent::pollsters::known_meters;
 use ha_config::pipeline::{self, Against, Pipeline};
-use ha_config::{ConfigText, Problem, Problems, Purpose, Severity};
+use ha_config::{ConfigText, Problem, Problems, Scope, Severity};
 use ha_decider::nova::Nova;
 use ha_fence::{DevicesFile, Import};
 
@@ -45,7 +45,7 @@ pub(super) fn ini(bytes: &[u8]) {
     .into();
     // If the input itself contains the secret, messages may quote it.
     let input_has_secret = text.contains("hunter");
-    let load = |strict| ha_config::load(Purpose::Agent, &files, &environment, "node-1", strict);
+    let load = |strict| ha_config::load(Scope::Agent, &files, &environment, "node-1", strict);
     let (strict, lax) = (load(true), load(false));
     assert!(
         strict.is_err() || lax.is_ok(),

@@ -58,7 +58,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     } else {
         format!("by pings, services and paths (storage_quorum = {quorum})")
     };
-    let is_discovery_enabled = node.configuration.settings.storage_probes.storage_discovery;
+    let is_discovery_enabled = node.configuration.settings.compute.storage_discovery;
     findings.add(match storage_verdict {
         Err(FailReason::NotConfigured) if is_discovery_enabled => {
             nothing_discovered_finding(&node.discovery_misses)

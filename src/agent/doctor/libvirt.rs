@@ -70,7 +70,7 @@ fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
     if node.source_of(&[STORAGE_POLLSTER]).is_none() {
         return Vec::new();
     }
-    let mounts = &node.configuration.settings.storage_probes.container_mounts;
+    let mounts = &node.configuration.settings.compute.container_mounts;
     let directory = &node.configuration.settings.directory;
     let clusters = disks::KnownClusters::read(Some(directory), mounts, &node.memory);
     let disks = match disks::of_guests(link, mounts, &clusters) {

@@ -16,9 +16,7 @@ use crate::pollsters::storage::probes::verdict::ProbeReport;
 
 /// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
-    let settings = &node.configuration.settings;
-    let probe_once =
-        || Probes::new(context, &settings.storage_probes, &settings.unused_services).once();
+    let probe_once = || Probes::new(context).once();
     if let Ok(user) = &node.user
         && let Ok(reports) = user.run_as(probe_once)
     {
@@ -30,7 +28,7 @@ pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
 /// Returns the storage that backs the entries of `storage_paths`, such as `nfs:filer:/nova`. It is taken from the
 /// agent's saved state, or else found by reading the path now.
 pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
-    let settings = &node.configuration.settings.storage_probes;
+    let settings = &node.configuration.settings.compute;
     let mut disks = Vec::new();
     for path in &settings.storage_paths {
         let name = format!("{}{path}", ProbeKind::Path.prefix());

@@ -112,7 +112,7 @@ enum PingOutcome {
 
 /// Checks a UDP destination.
 fn check_udp(target: &UdpTarget) -> DestinationResult {
-    let name = target.without_options();
+    let name = target.path.as_str();
     match find_udp_route(target) {
         Ok(route) => DestinationResult {
             diagnoses: vec![test_udp_route(&route).about(name)],

@@ -14,7 +14,7 @@ pub(super) fn check(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
     let nova = NovaConfig::read();
     let mut diagnoses = judge_autostart(Autostart::read(root, nova.as_ref()));
 
-    let container = &node.configuration.settings.storage_probes.container_mounts;
+    let container = &node.configuration.settings.compute.container_mounts;
     match disks::shared_mount_points(link, container, nova.as_ref()) {
         Ok(mount_points) => {
             diagnoses.extend(mount_points.iter().map(|point| judge_mount(root, point)));

@@ -24,7 +24,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use ha_config::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
-use ha_config::{AllSettings, Namespace, PluginSpec, Settings};
+use ha_config::{Namespace, PluginSpec, Settings};
 use ha_model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
 
 /// The inputs for building a pollster.
@@ -275,39 +275,6 @@ impl<'a> PollsterEntry<'a> {
     /// Whether the pollster's thread should have real-time priority.
     pub fn is_urgent(self) -> bool {
         matches!(self, PollsterEntry::BuiltIn(entry) if entry.is_urgent)
-    }
-
-    /// Builds the pollster, and also passes it the settings that are not part of [`Context`].
-    pub(crate) fn build_with_all_settings(
-        self,
-        context: &Context,
-        settings: &AllSettings,
-    ) -> Box<dyn Pollster> {
-        let mounts = &settings.storage_probes.container_mounts;
-        match self.name() {
-            storage::VERDICT => {
-                Box::new(storage::StoragePollster::with_settings(context, settings))
-            }
-            libvirt::instances::NAME => Box::new(libvirt::instances::Instances::with_paths(
-                context,
-                mounts,
-                Some(&settings.directory),
-            )),
-            _ => self.build(context),
-        }
-    }
-
-    /// Whether the settings that only [`Self::build_with_all_settings`] passes to this pollster are the same in `old`
-    /// and `new`. If they differ, a reload must rebuild the pollster. [`Context::says_the_same`] compares the other
-    /// settings.
-    pub(crate) fn has_same_extra_settings(self, old: &AllSettings, new: &AllSettings) -> bool {
-        let before = &old.storage_probes;
-        let after = &new.storage_probes;
-        match self.name() {
-            storage::VERDICT => before == after && old.unused_services == new.unused_services,
-            libvirt::instances::NAME => before.container_mounts == after.container_mounts,
-            _ => true,
-        }
     }
 
     /// Builds the pollster.

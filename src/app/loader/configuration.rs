@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ha_config::pipeline::{self, Pipeline};
-use ha_config::{AllSettings, Change, Draft, Loaded, Problem, Scope, SetOption, Settings};
+use ha_config::{Change, Draft, Loaded, Problem, Scope, SetOption, Settings};
 use ha_model::Secret;
 use sha2::{Digest, Sha256};
 
@@ -22,14 +22,14 @@ use crate::{ConfigArgs, DaemonError, secret};
 
 /// A function that loads the pipeline. `strict` is the `--strict` flag.
 type PipelineLoader = fn(
-    settings: &AllSettings,
+    settings: &Settings,
     strict: bool,
     warnings: &mut Vec<Problem>,
 ) -> Result<Pipeline, DaemonError>;
 
 /// A function that loads the files of one component.
 type ComponentFilesLoader = fn(
-    settings: &AllSettings,
+    settings: &Settings,
     raw_options: &Draft,
     warnings: &mut Vec<Problem>,
 ) -> Result<Arc<dyn ComponentFiles>, DaemonError>;
@@ -57,7 +57,7 @@ pub struct Reader {
 /// The complete configuration in effect.
 #[derive(Clone)]
 pub struct Configuration {
-    pub settings: Arc<AllSettings>,
+    pub settings: Arc<Settings>,
     /// The pipeline. It has no sources if the process runs no agent.
     pub pipeline: Pipeline,
     /// The explicitly set options and their origins.
@@ -190,7 +190,7 @@ impl Reader {
         }
         // Take the digest before reading, so that the next check detects any later change.
         let digest = pipeline_digest(&settings);
-        let settings = Arc::new(AllSettings::new(settings, &texts));
+        let settings = Arc::new(settings);
         let pipeline = (self.load_pipeline)(&settings, self.args.strict, &mut warnings)?;
         let component_files = match self.load_component_files {
             Some(load) => Some(load(&settings, &texts, &mut warnings)?),

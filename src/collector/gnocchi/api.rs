@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ha_config::{CatalogSettings, GnocchiSettings, Settings};
+use ha_config::{GnocchiSettings, Settings};
 use ha_db::{StoreError, StoredSample};
 use ha_openstack::{Call, Client, Endpoint, Method, StatusCode, TlsFiles};
 use ha_support::clock;
@@ -61,7 +61,7 @@ pub(super) struct Gnocchi {
 }
 
 impl Gnocchi {
-    pub(super) fn new(settings: &Settings, catalog: CatalogSettings) -> Self {
+    pub(super) fn new(settings: &Settings) -> Self {
         let url = &settings.gnocchi.url;
         let access = ha_openstack::Settings {
             auth_url: settings.credentials.auth_url.clone(),
@@ -69,8 +69,8 @@ impl Gnocchi {
             endpoint: Endpoint {
                 service: "metric",
                 version: "v1",
-                interface: catalog.interface,
-                region: catalog.region_name,
+                interface: settings.credentials.interface.clone(),
+                region: settings.credentials.region_name.clone(),
                 url: (!url.is_empty()).then(|| url.clone()),
                 url_option: "[dispatcher_gnocchi] url",
             },

@@ -62,7 +62,7 @@ pub(super) async fn spawn(
     let _ = database.claim_gnocchi(None).await;
     let exporter = Exporter {
         database,
-        gnocchi: Gnocchi::new(settings, configuration.settings.catalog.clone()),
+        gnocchi: Gnocchi::new(settings),
         previous_highest_id: 0,
         batch_size: BATCH_SAMPLES_MAX,
     };

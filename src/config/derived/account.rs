@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use crate::input::draft::Draft;
 use crate::input::layers::RawValue;
 use crate::input::origin::Origin;
-use crate::schema::options::{CollectorAccountSettings, DatabaseSettings, DeciderSettings};
+use crate::schema::options::{CollectorSettings, DatabaseSettings, DeciderSettings};
 use crate::validation::problem::Severity;
 use crate::{Scope, SecretText};
 
@@ -39,7 +39,6 @@ impl Account {
 impl Draft {
     /// Returns the file with this account's URL. A connection from a credential or a variable overrides the file, as
     /// it overrides every option.
-    #[doc(hidden)]
     pub fn account_file(&self, account: Account) -> Option<PathBuf> {
         if let Some(Origin::Credential(_) | Origin::Variable(_)) =
             self.origin(&DatabaseSettings::connection)
@@ -48,15 +47,12 @@ impl Draft {
         }
         match account {
             Account::Shared => None,
-            Account::Collector => {
-                self.path_in_option(&CollectorAccountSettings::database_connection_file)
-            }
+            Account::Collector => self.path_in_option(&CollectorSettings::database_connection_file),
             Account::Decider => self.path_in_option(&DeciderSettings::database_connection_file),
         }
     }
 
     /// Replaces `[database] connection` with the contents of an account's file.
-    #[doc(hidden)]
     pub fn use_account(&mut self, file: &SecretText) {
         let option = &DatabaseSettings::connection;
         if file.is_public {

@@ -146,7 +146,6 @@ impl Draft {
 
     /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
     /// error only if its path was set explicitly.
-    #[doc(hidden)]
     pub fn is_set(&self, option: &OptionSpec) -> bool {
         !self.raw_values(option).is_empty()
     }

@@ -85,7 +85,6 @@ impl Emitter {
     }
 
     /// Reserves `count` sequence numbers and returns the first.
-    #[doc(hidden)]
     pub fn take_numbers(&self, count: u64) -> u64 {
         let mut state = self.state.lock();
         let first = state.last_seq + 1;
@@ -95,7 +94,6 @@ impl Emitter {
 
     /// Turns the agent's final sample into a numbered reading. Samples passed to [`Self::emit`] afterwards are
     /// discarded.
-    #[doc(hidden)]
     pub fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {
         let mut state = self.state.lock();
         state.is_closed = true;

@@ -31,7 +31,6 @@ impl KnownMeters {
     }
 
     /// Returns a set that accepts every name, for programs that do not know the agents' meters.
-    #[doc(hidden)]
     pub fn any() -> Self {
         KnownMeters {
             accepts_any_name: true,

@@ -42,9 +42,10 @@ pub struct UdpTarget {
     pub host: String,
     /// The port.
     pub port: u16,
-    /// The canonical URL, `udp://host:port`, with an IPv6 address in brackets. It ends in `?format=compact` if the
-    /// compact format is selected. [`Publisher::path`] returns the URL without that suffix.
+    /// The canonical URL, `udp://host:port`, with an IPv6 address in brackets.
     pub path: String,
+    /// Whether it sends compact frames instead of Ceilometer's messages.
+    pub is_compact: bool,
 }
 
 /// Ceilometer's publisher schemes that are not supported, each with a hint that names the alternative, if any.
@@ -107,7 +108,7 @@ impl Publisher {
     /// Returns the delivery path that readings record.
     pub fn path(&self) -> &str {
         match self {
-            Publisher::Udp(target) => target.without_options(),
+            Publisher::Udp(target) => &target.path,
             Publisher::Notifier(target) => &target.path,
         }
     }
@@ -115,6 +116,7 @@ impl Publisher {
     /// Returns the canonical URL: the path plus the options that distinguish this publisher.
     pub fn url(&self) -> String {
         match self {
+            Publisher::Udp(target) if target.is_compact => format!("{}{COMPACT}", target.path),
             Publisher::Udp(target) => target.path.clone(),
             Publisher::Notifier(target) => target.url(),
         }
@@ -122,18 +124,6 @@ impl Publisher {
 }
 
 impl UdpTarget {
-    /// Whether the target receives compact frames instead of Ceilometer messages.
-    #[doc(hidden)]
-    pub fn is_compact(&self) -> bool {
-        self.path.ends_with(COMPACT)
-    }
-
-    /// Returns the path used in readings, metrics and messages.
-    #[doc(hidden)]
-    pub fn without_options(&self) -> &str {
-        self.path.strip_suffix(COMPACT).unwrap_or(&self.path)
-    }
-
     /// Parses `HOST` or `HOST:PORT`.
     fn parse(authority: &str) -> Result<Self, PublisherError> {
         if authority.contains('@') {
@@ -152,7 +142,12 @@ impl UdpTarget {
             .ok_or(PublisherError::InvalidHost)?
             .to_ascii_lowercase();
         let path = format!("udp://{}", join_host_port(&host, port));
-        Ok(UdpTarget { host, port, path })
+        Ok(UdpTarget {
+            host,
+            port,
+            path,
+            is_compact: false,
+        })
     }
 }
 
@@ -164,10 +159,7 @@ fn parse_udp_url(after_scheme: &str) -> Result<ParsedUrl, PublisherError> {
     let (authority, after_authority) = after_scheme.split_at(authority_length);
     let mut target = UdpTarget::parse(authority)?;
     let options = parse_udp_options(after_authority)?;
-    if options.is_compact {
-        // `UdpTarget` is released API and cannot gain a field, so the format is recorded in its URL.
-        target.path += COMPACT;
-    }
+    target.is_compact = options.is_compact;
     Ok(ParsedUrl {
         publisher: Publisher::Udp(target),
         warnings: options.warning.into_iter().collect(),
@@ -296,6 +288,7 @@ mod tests {
                 host: host.into(),
                 port,
                 path: path.into(),
+                is_compact: false,
             };
             let found = ParsedUrl {
                 publisher: Publisher::Udp(target),

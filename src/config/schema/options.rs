@@ -1,15 +1,12 @@
 //! Declares every configuration option: help, name, type, default and other [`OptionSpec`] fields.
 //!
 //! Pure: no I/O and no clock.
-//!
-//! The structs in [`Settings`] are part of the released API and all their fields are public, so adding a field would
-//! break struct literals in other crates. Declare a new option in a `#[non_exhaustive]` struct for its section instead,
-//! and expose it through `AllSettings`.
 
 // The doc comments on options are plain text, not Markdown. They are copied to the option reference and the manual
 // page, which add each option's type, range and default.
 #![allow(rustdoc::all)]
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -133,6 +130,8 @@ options! {
         pipeline_polling_interval: Duration = "20", range: 1.0..=86_400.0;
         /// Directory for the agent's epoch, known gateways, generated secret and default database.
         state_path: PathBuf = "/var/lib/ceilometer-ha", reload: Restart;
+        /// Exchange on which Nova publishes its notifications: Nova's own control_exchange.
+        nova_control_exchange: String = "nova", reload: Restart;
         and {
             /// Log level and destinations.
             log: LogSettings = LogSettings::read;
@@ -170,6 +169,12 @@ options! {
             publisher_notifier: NotifierSettings = NotifierSettings::read;
             /// The message broker.
             broker: BrokerSettings = deferred;
+            /// Fencing and evacuation.
+            decider: DeciderSettings = DeciderSettings::read;
+            /// The decider's notifications.
+            notify: NotifySettings = NotifySettings::read;
+            /// The directory of the first configuration file.
+            directory: PathBuf = deferred;
         }
     }
 
@@ -226,13 +231,6 @@ options! {
         control_exchange: String = "ceilometer", reload: Restart;
     }
 
-    /// Where Nova's notifications are published.
-    #[non_exhaustive]
-    NovaExchangeSettings in "DEFAULT" {
-        /// Exchange on which Nova publishes its notifications: Nova's own control_exchange.
-        nova_control_exchange: String = "nova", reload: Restart;
-    }
-
     /// Selects the instance metadata that readings include as `user_metadata`.
     Reserved in "DEFAULT" {
         /// Key prefixes of instance metadata to copy to user_metadata, with the prefix removed and dots as
@@ -255,7 +253,7 @@ options! {
         ping_count: u16 = "4", range: 1.0..=PING_COUNT_MAX as f64;
         /// Highest loss ratio at which a gateway is reachable. If not 0.5, also set ping_ratio_meaning.
         ping_loss_ratio: f64 = "0.5", range: 0.0..=1.0;
-        /// How ping_loss_ratio applies. loss: reachable if lost/sent <= ratio. success (legacy): if answered/sent
+        /// How ping_loss_ratio applies. loss: reachable if lost/sent <= ratio. success (the original agent): if answered/sent
         /// >= ratio. They agree only at 0.5.
         ping_ratio_meaning: Option<RatioMeaning>;
         /// Seconds between pings to one gateway. The default outlasts a short burst of loss.
@@ -263,7 +261,7 @@ options! {
         /// Seconds to wait for a reply. Shortened to fit the polling interval, but not below 0.2.
         ping_timeout: Duration = "0.5", range: 0.2..=60.0;
         /// Gateways that must reply for storage to be reachable; it applies separately to the services of each
-        /// scheme. any is the legacy behaviour and the least likely to cause fencing.
+        /// scheme. any is the original agent's behaviour and the least likely to cause fencing.
         storage_quorum: Quorum = "any";
         /// Interface to probe from. Default: chosen by routing. A reply over a different network than before always
         /// counts as lost.
@@ -275,11 +273,6 @@ options! {
         cluster: Option<String>;
         /// Extra node metadata. Use stable values: each change adds a row to the `resource` table.
         host_tags: Vec<(String, String)>, takes: "list of key:value";
-    }
-
-    /// Storage discovery, the I/O probes, and the timing of I/O and service probes.
-    #[non_exhaustive]
-    StorageProbeSettings in "compute" {
         /// Also probe the Ceph, NFS and iSCSI servers that ceph.conf, Nova's instance directory and the guests' disks
         /// name. A scheme that storage_server_address lists is left alone.
         storage_discovery: bool = "false";
@@ -292,6 +285,10 @@ options! {
         storage_probe_interval: Duration = "2", range: 0.01..=3600.0;
         /// Seconds that a service or path probe may take before it counts as lost.
         storage_probe_timeout: Duration = "5", range: 0.5..=60.0;
+        and {
+            /// The entries that discovery has added to `storage_server_address` although nothing on this node uses them.
+            unused_services: BTreeSet<String> = deferred;
+        }
     }
 
     /// The libvirt connection and its timeout.
@@ -310,11 +307,6 @@ options! {
         /// Hosts for the central namespace to probe besides the pipeline's resources, one `HOST NETWORK ADDRESS`
         /// per line. ADDRESS must be an IP address.
         hosts_file: Option<PathBuf>;
-    }
-
-    /// How the central namespace learns its targets.
-    #[non_exhaustive]
-    LearningSettings in "central" {
         /// Whether the collector passes the addresses that agents report to the observer that shares its state_path.
         /// The observer probes them in addition to hosts_file. Set this on the collector.
         learn_hosts: bool = "true";
@@ -384,6 +376,8 @@ options! {
         prefetch: u16 = "2000", range: 1.0..=PREFETCH_MAX as f64, reload: Restart;
         /// Address of the collector's unauthenticated /metrics, /healthz and /readyz; empty disables them.
         http_listen: Option<SocketAddr> = "127.0.0.1:9181", reload: Restart;
+        /// File with the URL that the collector uses instead of [database] connection.
+        database_connection_file: Option<PathBuf>, reload: Restart;
         and {
             /// Message authentication beyond the shared signature.
             trust: TrustSettings = TrustSettings::read;
@@ -407,20 +401,6 @@ options! {
         /// Maximum clock skew in seconds; 0 disables the check. Readings beyond it become history only; agent
         /// epochs that far ahead are rejected. Use the same value on agents.
         clock_tolerance: Option<Duration> = "300", range: 0.0..=86_400.0;
-    }
-
-    /// Compatibility with agents of earlier releases.
-    #[non_exhaustive]
-    LegacySettings in "collector" {
-        /// Transitional: accept readings of release 0.1 agents, which lack the current MAC, and mark them unfit for
-        /// fencing. Default: only from hosts in a migrated 0.1 database, until each first authenticates. See
-        /// docs/guide/upgrade.md.
-        accept_legacy_agents: Option<bool>;
-    }
-
-    /// Rotation of the shared secret.
-    #[non_exhaustive]
-    RotationSettings in "collector" {
         /// Also accept messages signed with this secret while telemetry_secret is rotated. See
         /// docs/guide/security.md.
         secondary_secret: Option<Secret>;
@@ -428,15 +408,7 @@ options! {
         secondary_secret_file: Option<PathBuf>;
     }
 
-    /// The collector's own database account.
-    #[non_exhaustive]
-    CollectorAccountSettings in "collector" {
-        /// File with the URL that the collector uses instead of [database] connection.
-        database_connection_file: Option<PathBuf>, reload: Restart;
-    }
-
     /// Where Nova's notifications come from.
-    #[non_exhaustive]
     NotificationSettings in "notification" {
         /// Further brokers or virtual hosts on which to listen for [collector] notification_topics, in the format
         /// of transport_url.
@@ -464,11 +436,6 @@ options! {
         /// window. Current state never expires. Default: 604800 (7 days); 0 in an adopted Ceilometer database.
         metering_time_to_live: Option<i64>, range: f64::NEG_INFINITY..=i32::MAX as f64,
             deprecated: &[("database", "time_to_live")];
-    }
-
-    /// Further settings of the history.
-    #[non_exhaustive]
-    SparseSettings in "database" {
         /// Sample heartbeats, host details, external probes, gateway states, hypervisor connectivity and instance counts
         /// every ten minutes instead of every history_interval. Their changes are always recorded.
         sparse_history: bool = "false";
@@ -521,11 +488,6 @@ options! {
         application_credential_secret: Secret, reload: Restart;
         /// PEM CA bundle for Keystone and Gnocchi; replaces the system CAs.
         cafile: Option<PathBuf>, reload: Restart, deprecated: &[("service_credentials", "os_cacert")];
-    }
-
-    /// Selects Gnocchi's endpoint in Keystone's catalog.
-    #[non_exhaustive]
-    CatalogSettings in "service_credentials" {
         /// Gnocchi's catalog interface: public, internal or admin, with or without the suffix URL.
         interface: String = "public", reload: Restart,
             deprecated: &[("service_credentials", "os_endpoint_type")];
@@ -552,7 +514,6 @@ options! {
     }
 
     /// Settings for fencing and evacuation, used by `compute-ha decide`.
-    #[non_exhaustive]
     DeciderSettings in "decider" {
         /// observe: change nothing, and record what would have been done. approve: fence after an operator's
         /// approval. auto: fence when all gates are open.
@@ -667,7 +628,6 @@ options! {
     }
 
     /// Settings for the incident notifications that `compute-ha decide` sends.
-    #[non_exhaustive]
     NotifySettings in "decider" {
         /// Up to 20 addresses that are notified of incidents; each gets its own mail.
         mail_to: Vec<String>;

@@ -8,7 +8,6 @@
 /// The kind of program that loads the configuration, which determines the options it uses. A compute node may have a
 /// copy of a controller's file, so errors in unused options are only warnings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Scope {
     /// The agent, which ignores collector and database options.
     Agent,

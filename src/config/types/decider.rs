@@ -46,7 +46,6 @@ words! {
 
 /// The decider mode configured for one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterMode {
     /// The cluster name, as set in the agents' `[compute] cluster` option.
     pub cluster: String,

@@ -33,7 +33,6 @@ impl fmt::Display for Quorum {
 impl Quorum {
     /// Caps a numeric quorum at `members`, the number of servers configured for one storage backend. One quorum applies
     /// to all backends, and some may have fewer servers than it requires.
-    #[doc(hidden)]
     pub fn among(self, members: usize) -> Self {
         match self {
             Quorum::AtLeast(minimum) => Quorum::AtLeast(minimum.min(members)),

@@ -25,8 +25,7 @@ use crate::input::values::Values;
 use crate::schema::options::{
     CollectorSettings, ComputeSettings, ConsumeNotifier, CredentialSettings, DashboardSettings,
     DatabaseSettings, DeciderSettings, Dispatcher, Hypervisor, LibvirtSettings, LogSettings,
-    NotifierSettings, PluginSettings, PublisherSettings, RatioMeaning, RotationSettings, Settings,
-    StorageProbeSettings, TrustSettings,
+    NotifierSettings, PluginSettings, PublisherSettings, RatioMeaning, Settings, TrustSettings,
 };
 use crate::schema::spec::{OptionSpec, Reader, TypedOption};
 use crate::types::connection::{Connection, join_host_port, parse_host_port};
@@ -156,7 +155,6 @@ impl DeciderSettings {
     }
 
     /// Whether any cluster is in `auto` mode.
-    #[doc(hidden)]
     pub fn has_auto(&self) -> bool {
         self.all_modes().any(|mode| mode == DeciderMode::Auto)
     }
@@ -255,8 +253,9 @@ pub(crate) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     settings.log.file = resolve_log_file(&settings.log, values);
     settings.log.syslog_facility = resolve_syslog_facility(&settings.log, values);
     settings.broker = broker::read(values);
+    settings.directory = values.draft.base_directory(None);
     dedup_and_limit_gateways(&mut settings.compute, values);
-    check_storage_probes(&StorageProbeSettings::read(values), values);
+    check_storage_probes(&settings.compute, values);
     check_quorum(&settings.compute, values);
     check_ping_loss_ratio(&settings.compute, values);
     check_host_tags(&settings.compute, values);
@@ -271,7 +270,7 @@ pub(crate) fn build(values: &mut Values<'_>, host_name: &str) -> Settings {
     normalise_collector_addresses(&mut settings.publisher, values);
     check_gnocchi(&settings, values);
     check_dashboard(&settings.dashboard, values);
-    check_decider(&DeciderSettings::read(values), values);
+    check_decider(&settings.decider, values);
     settings
 }
 
@@ -332,17 +331,13 @@ fn dedup_and_limit_gateways(compute: &mut ComputeSettings, values: &mut Values<'
     compute.storage_server_address = entries;
 }
 
-fn check_storage_probes(probes: &StorageProbeSettings, values: &mut Values<'_>) {
-    let option = &StorageProbeSettings::storage_paths;
+fn check_storage_probes(probes: &ComputeSettings, values: &mut Values<'_>) {
+    let option = &ComputeSettings::storage_paths;
     values.check_count(option, probes.storage_paths.len(), "paths", PATHS_MAX);
     if probes.storage_probe_interval > SAFE_PROBE_INTERVAL {
         let message = "above 10 s, hosts notice a hung server so far apart that the first may be fenced; \
             keep it well below [decider] grace_period";
-        values.report(
-            Warning,
-            &StorageProbeSettings::storage_probe_interval,
-            message,
-        );
+        values.report(Warning, &ComputeSettings::storage_probe_interval, message);
     }
 }
 
@@ -516,8 +511,8 @@ fn check_secrets(publisher: &PublisherSettings, values: &mut Values<'_>) {
         publisher,
         values,
     );
-    let option = &RotationSettings::secondary_secret;
-    match RotationSettings::read(values).secondary_secret {
+    let option = &TrustSettings::secondary_secret;
+    match values.get(option) {
         Some(secret) if secret.expose() == primary => {
             let message = "equals [publisher] telemetry_secret, so only one secret is accepted";
             values.report(Warning, option, message);

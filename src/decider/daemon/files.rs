@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ha_app::DaemonError;
 use ha_app::{ComponentFiles, Configuration};
-use ha_config::AllSettings;
+use ha_config::Settings;
 use ha_config::spec::OptionSpec;
 use ha_config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
 use ha_fence::DevicesFile;
@@ -47,7 +47,7 @@ impl DeciderFiles {
     ///
     /// `draft` shows which options the operator has set, and which have their default.
     pub fn load(
-        all: &AllSettings,
+        all: &Settings,
         draft: &Draft,
         warnings: &mut Vec<Problem>,
     ) -> Result<Arc<dyn ComponentFiles>, DaemonError> {

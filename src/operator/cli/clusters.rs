@@ -50,7 +50,7 @@ pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> 
     if args.key.is_some() && args.from == Source::Zone {
         return Err(failed("--key needs --from aggregate"));
     }
-    let decider = super::all_settings(config)?.decider;
+    let decider = super::decider_settings(config)?.decider;
     let path = decider
         .clouds_file
         .ok_or_else(|| failed("[decider] clouds_file is empty"))?;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use ha_app::output::print_line;
 use ha_app::{ConfigArgs, DaemonError, check_config, signals};
-use ha_config::{AllSettings, Scope};
+use ha_config::{Scope, Settings};
 use ha_db::Database;
 use ha_fence::{DevicesFile, Import, Imported, LoadError, Problem, ceph_login, secret_file};
 use ha_support::text::{counted, printable, sanitize};
@@ -81,7 +81,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     let output = match &args.output {
         Some(path) => path.clone(),
         None => {
-            let settings = super::all_settings(config)?;
+            let settings = super::decider_settings(config)?;
             let path = configured_devices_file(&settings)?;
             loaded_settings = Some(settings);
             path
@@ -96,7 +96,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if has_bmcs_without_host {
         let settings = match loaded_settings {
             Some(settings) => settings,
-            None => super::all_settings(config)?,
+            None => super::decider_settings(config)?,
         };
         signals::runtime()?.block_on(match_hosts(&mut import, &settings))?;
     }
@@ -106,7 +106,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     print_and_save(args, &imported, &output, has_ceph_level)
 }
 
-fn configured_devices_file(settings: &AllSettings) -> Result<PathBuf, DaemonError> {
+fn configured_devices_file(settings: &Settings) -> Result<PathBuf, DaemonError> {
     let path = settings.decider.fence_devices_file.clone();
     path.ok_or_else(|| failed("[decider] fence_devices_file is empty; set it or use --output"))
 }
@@ -163,7 +163,7 @@ fn parse_input_file(args: &ImportArgs) -> Result<Import, DaemonError> {
 
 /// Finds the host of each BMC that has none. The BMC is asked for its machine's system UUID, which is then looked up
 /// among the hosts' UUIDs in the database.
-async fn match_hosts(import: &mut Import, settings: &AllSettings) -> Result<(), DaemonError> {
+async fn match_hosts(import: &mut Import, settings: &Settings) -> Result<(), DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     let what = "reading the hosts' system UUIDs";
     let uuids = super::with_database(what, database, async |database| {

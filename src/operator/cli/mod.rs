@@ -30,7 +30,7 @@ use ha_app::{
     ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
 use ha_config::pipeline::{Emitter, Publisher};
-use ha_config::{AllSettings, Loaded, Scope, Settings};
+use ha_config::{Loaded, Scope, Settings};
 use ha_db::{Database, StoreError};
 use ha_model::Sample;
 use ha_support::text::printable;
@@ -52,9 +52,9 @@ fn run(
 }
 
 /// Loads the settings of a command that also needs `[decider]`.
-fn all_settings(config: &ConfigArgs) -> Result<AllSettings, DaemonError> {
+fn decider_settings(config: &ConfigArgs) -> Result<Settings, DaemonError> {
     let loaded = files::load_settings(config, Scope::Decider)?;
-    Ok(AllSettings::new(loaded.settings, &loaded.texts))
+    Ok(loaded.settings)
 }
 
 /// Opens the database, runs `query` and closes it. `what` names the operation in errors.

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use ha_app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
-use ha_config::{Account, AllSettings, Draft, Scope, SetOption};
+use ha_config::{Account, Draft, Scope, SetOption, Settings};
 use ha_db::Database;
 use ha_db::error::StoreError;
 use ha_decider::journal::Journal;
@@ -65,7 +65,7 @@ const GROUPS: &[Group<Controller>] = &[
 /// The context shared by the controller checks.
 struct Controller {
     args: ConfigArgs,
-    settings: AllSettings,
+    settings: Settings,
     /// The options that the configuration sets explicitly, with their origins.
     options: Vec<SetOption>,
     /// The configuration's raw values, which show whether an option was set or left at its default.
@@ -119,7 +119,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let started = clock::now();
     let runtime = signals::runtime()?;
     let host = loaded.settings.host.clone();
-    let settings = AllSettings::new(loaded.settings, &loaded.texts);
+    let settings = loaded.settings;
     let controller = Arc::new(Controller {
         args: args.clone(),
         is_failover_enabled: settings.decider.may_act().into(),

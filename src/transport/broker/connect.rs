@@ -244,7 +244,6 @@ impl Link {
     }
 
     /// Like [`Link::consume`], with consumer arguments.
-    #[doc(hidden)]
     pub async fn consume_with(
         &self,
         queue: &str,

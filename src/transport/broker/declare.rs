@@ -74,7 +74,6 @@ enum Declaration {
 impl Broker {
     /// Connects, then declares and binds the queues. If the exchange belongs to another service, such as Nova, it must
     /// already exist.
-    #[doc(hidden)]
     pub async fn connect_and_declare(
         &self,
         declared: &Declared,

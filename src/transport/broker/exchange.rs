@@ -44,7 +44,6 @@ pub(super) enum ExchangeOutcome {
 
 impl Link {
     /// The exchange that the last [`Self::declare`] selected for publishing and binding.
-    #[doc(hidden)]
     pub fn exchange<'a>(&self, declared: &'a Declared) -> &'a str {
         if self.uses_fallback.load(Ordering::Relaxed) {
             FALLBACK

@@ -71,7 +71,6 @@ impl Queue {
 
     /// Waits for the next round. Returns that round together with any rounds that arrive within `linger` after it,
     /// or `None` once the queue is closed and empty.
-    #[doc(hidden)]
     pub fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
         let mut inner = self.inner.lock();
         self.wake_thread.wait_while(&mut inner, |inner| {

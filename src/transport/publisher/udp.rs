@@ -140,17 +140,15 @@ impl UdpPublisher {
     }
 
     /// Creates a publisher that uses the wire format configured for this target.
-    #[doc(hidden)]
     pub fn to(target: &UdpTarget, signing: &Shared<Signing>) -> Self {
-        let path = target.without_options();
+        let path = &target.path;
         UdpPublisher {
-            is_compact: target.is_compact(),
+            is_compact: target.is_compact,
             ..UdpPublisher::new(&target.host, target.port, path, signing)
         }
     }
 
     /// How long to wait after a poll for other polls that can be sent in the same datagram.
-    #[doc(hidden)]
     pub fn linger(&self) -> Duration {
         if self.is_compact {
             LINGER
@@ -166,7 +164,6 @@ impl UdpPublisher {
     }
 
     /// The source and destination addresses of this publisher's datagrams, or `None` while no socket is open.
-    #[doc(hidden)]
     pub fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
         let socket = &self.connection.as_ref()?.socket;
         let source = socket.local_addr().ok()?.ip().to_canonical();
@@ -204,7 +201,6 @@ impl UdpPublisher {
     }
 
     /// Like [`UdpPublisher::publish`], for several polls that may share compact frames.
-    #[doc(hidden)]
     pub fn publish_polls(&mut self, polls: &[impl AsRef<[Reading]>]) -> Outcome {
         let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
         let payload_max = match self.ensure_connection() {
@@ -221,7 +217,6 @@ impl UdpPublisher {
     }
 
     /// Encodes these polls as compact frames. Returns `None` for Ceilometer's format, and while no socket is open.
-    #[doc(hidden)]
     pub fn frames(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Vec<Datagram>> {
         if !self.is_compact {
             return None;
@@ -232,7 +227,6 @@ impl UdpPublisher {
     }
 
     /// Sends encoded datagrams, and continues after errors.
-    #[doc(hidden)]
     pub fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
         let mut outcome = Outcome::default();
         for Datagram { bytes, messages } in datagrams {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ha_agent::pollsters;
 use ha_config::options::OPTIONS;
-use ha_config::{ConfigText, Purpose, pipeline};
+use ha_config::{ConfigText, Scope, pipeline};
 use serde_json::Value;
 
 use super::{documents, read};
@@ -87,7 +87,7 @@ fn load_ini(document: &str, text: &str) {
         path: PathBuf::from(document),
         text: text.replace(PLACEHOLDER, "0f1e2d3c4b5a69788796a5b4c3d2e1f0"),
     };
-    match ha_config::load(Purpose::Everything, &[file], &[], "host", true) {
+    match ha_config::load(Scope::Everything, &[file], &[], "host", true) {
         Ok(loaded) => assert_eq!(loaded.warnings, [], "{document}:\n{text}"),
         Err(problems) => panic!("{problems}\n{text}"),
     }

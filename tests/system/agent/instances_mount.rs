@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ha_config::{DeciderSettings, Purpose};
+use ha_config::Scope;
 use ha_db::Database;
 use ha_decider::daemon::{Evidence, Topology};
 use ha_decider_core::Host;
@@ -153,8 +153,8 @@ impl Decider {
     fn of(lab: &OneNode) -> Self {
         let runtime = Runtime::new().unwrap();
         let url = Secret::new(format!("sqlite:///{}", lab.database().display()));
-        let loaded = ha_config::load(Purpose::Everything, &[], &[], "ctl", true).unwrap();
-        let settings = DeciderSettings::from_draft(&loaded.texts);
+        let loaded = ha_config::load(Scope::Everything, &[], &[], "ctl", true).unwrap();
+        let settings = loaded.settings.decider;
         Decider {
             database: runtime.block_on(Database::open_read_only(&url)).unwrap(),
             evidence: Evidence::new(Topology::from(&settings)),

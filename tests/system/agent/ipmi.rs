@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ha_agent::pollsters::storage_memory::SharedMemory;
 use ha_agent::pollsters::{Context, Pollster, listed};
-use ha_config::{ConfigText, Purpose, Settings};
+use ha_config::{ConfigText, Scope, Settings};
 use ha_model::{FailReason, Sample, Volume, meters};
 use ha_support::clock;
 use nix::sys::signal::Signal;
@@ -25,7 +25,7 @@ fn settings(lines: &str) -> Settings {
         path: "test.conf".into(),
         text: format!("[DEFAULT]\npolling_namespaces = ipmi\n[ipmi]\n{lines}\n"),
     };
-    ha_config::load(Purpose::Agent, &[file], &[], "n", true)
+    ha_config::load(Scope::Agent, &[file], &[], "n", true)
         .unwrap_or_else(|problems| panic!("{problems}"))
         .settings
 }

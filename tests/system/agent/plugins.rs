@@ -14,7 +14,7 @@ use std::time::Duration;
 use ha_agent::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport};
 use ha_agent::pollsters::storage_memory::SharedMemory;
 use ha_agent::pollsters::{Context, Pollster, PollsterEntry, listed};
-use ha_config::{CommandLine, ConfigText, Purpose, Settings};
+use ha_config::{CommandLine, ConfigText, Scope, Settings};
 use ha_model::{FailReason, Sample, Secret, Value, Volume, meters};
 use ha_support::clock;
 use ha_support::metrics;
@@ -67,7 +67,7 @@ fn settings(lines: &str) -> Settings {
         path: "test.conf".into(),
         text: format!("[DEFAULT]\nhost = n\n[plugins]\n{lines}\n"),
     };
-    ha_config::load(Purpose::Agent, &[file], &[], "n", true)
+    ha_config::load(Scope::Agent, &[file], &[], "n", true)
         .unwrap_or_else(|problems| panic!("{problems}"))
         .settings
 }

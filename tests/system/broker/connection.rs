@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ha_config::{BrokerSettings, ConfigText, Purpose, load};
+use ha_config::{BrokerSettings, ConfigText, Scope, load};
 use ha_support::clock;
 use ha_support::log::Chain;
 use ha_transport::broker::{Broker, BrokerError, CONNECT_LIMIT, Queue};
@@ -27,7 +27,7 @@ fn settings(url: &str, section: &str) -> BrokerSettings {
         path: "/etc/ha/ha.conf".into(),
         text: format!("[DEFAULT]\ntransport_url = {url}\n[oslo_messaging_rabbit]\n{section}"),
     };
-    let loaded = load(Purpose::Everything, &[file], &[], "node", false);
+    let loaded = load(Scope::Everything, &[file], &[], "node", false);
     loaded
         .unwrap_or_else(|problems| panic!("{problems}"))
         .settings

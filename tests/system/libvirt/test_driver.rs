@@ -10,7 +10,7 @@ use ha_agent::pollsters::libvirt::hypervisor::Hypervisor;
 use ha_agent::pollsters::libvirt::instances::Instances;
 use ha_agent::pollsters::storage_memory::SharedMemory;
 use ha_agent::pollsters::{Context, Pollster};
-use ha_config::{ConfigText, Purpose};
+use ha_config::{ConfigText, Scope};
 use ha_model::{Sample, Volume, meters};
 use ha_support::clock;
 
@@ -36,7 +36,7 @@ fn context(uri: &str) -> Context {
         path: "test.conf".into(),
         text: format!("[compute]\nlibvirt_uri = {uri}\nlibvirt_timeout = 30\n"),
     };
-    let settings = ha_config::load(Purpose::Agent, &[file], &[], "node-1", true).unwrap();
+    let settings = ha_config::load(Scope::Agent, &[file], &[], "node-1", true).unwrap();
     Context {
         interval: Duration::from_secs(30),
         settings: settings.settings.into(),

@@ -54,7 +54,7 @@ pub struct Instances {
     /// The configured `container_mounts`.
     container: Vec<ContainerMount>,
     /// The directory of the agent's configuration file, which has Cinder's `ceph/*.conf`.
-    config_directory: Option<PathBuf>,
+    config_directory: PathBuf,
     memory: SharedMemory,
     /// Watches the directories in which Nova keeps disk files.
     directories: DirectoryWatch,
@@ -84,15 +84,7 @@ struct FetchedDefinition {
 impl Instances {
     /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
     pub fn new(context: &Context) -> Self {
-        Self::with_paths(context, &[], None)
-    }
-
-    /// Like [`Self::new`], with `container_mounts` and the directory of the configuration file.
-    pub(crate) fn with_paths(
-        context: &Context,
-        container: &[ContainerMount],
-        config_directory: Option<&Path>,
-    ) -> Self {
+        let container = &context.settings.compute.container_mounts;
         let (sender, events) = sync_channel(EVENTS_MAX);
         let has_lost_events = Arc::new(AtomicBool::new(false));
         let overflow_flag = Arc::clone(&has_lost_events);
@@ -114,7 +106,7 @@ impl Instances {
             timeout,
             inventory: Inventory::new(&context.settings.host, context.interval),
             container: container.to_vec(),
-            config_directory: config_directory.map(Path::to_owned),
+            config_directory: context.settings.directory.clone(),
             memory: context.memory.clone(),
             directories: DirectoryWatch::new(container, context.bell.clone()),
             link,
@@ -226,7 +218,7 @@ impl Instances {
 
     /// Parses the definitions, resolves the storage of their disks, and stores the results in the inventory.
     fn store_definitions(&mut self, definitions: Vec<FetchedDefinition>, resolver: &Resolver) {
-        let directory = self.config_directory.as_deref();
+        let directory = Some(self.config_directory.as_path());
         let clusters = KnownClusters::read(directory, &self.container, &self.memory);
         for fetched in definitions {
             let uuid = fetched.uuid;

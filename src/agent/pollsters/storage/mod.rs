@@ -20,12 +20,11 @@ pub(crate) mod probes;
 pub mod protocol;
 pub mod round;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use ha_config::{AllSettings, ComputeSettings, StorageProbeSettings};
+use ha_config::ComputeSettings;
 use ha_model::storage_probe::{self, LOST_STORAGE, is_ping};
 use ha_model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
 use ha_support::clock;
@@ -65,24 +64,13 @@ pub struct StoragePollster {
 }
 
 impl StoragePollster {
-    /// Creates a pollster for the gateways and services of `[compute] storage_server_address`.
+    /// Creates a pollster for the gateways, services and paths of `[compute]`.
     pub fn new(context: &Context) -> Self {
-        let probes = Probes::new(context, &StorageProbeSettings::default(), &BTreeSet::new());
-        Self::with_probes(context, probes)
-    }
-
-    /// Like [`Self::new`], with `storage_paths` and the probe timing.
-    pub(crate) fn with_settings(context: &Context, settings: &AllSettings) -> Self {
-        let probes = Probes::new(context, &settings.storage_probes, &settings.unused_services);
-        Self::with_probes(context, probes)
-    }
-
-    fn with_probes(context: &Context, probes: Probes) -> Self {
         let mut settings = context.settings.compute.clone();
         settings.storage_server_address.retain(|name| is_ping(name));
         StoragePollster {
             interval: context.interval,
-            probes,
+            probes: Probes::new(context),
             is_one_shot: false,
             host: context.settings.host.clone(),
             ping_plan: Plan {

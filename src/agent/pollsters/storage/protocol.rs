@@ -28,7 +28,6 @@ const CEPH_V2_BANNER: &[u8] = b"ceph v2\n";
 
 /// The protocol of a storage service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Protocol {
     /// The banner that a Ceph daemon sends first, in msgr1 or msgr2.
     Ceph,
@@ -40,7 +39,6 @@ pub enum Protocol {
 
 /// The result of parsing the bytes received so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// More bytes are needed.
     Incomplete,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use ha_config::lookup;
 use ha_config::options::OPTIONS;
 use ha_config::spec::{Form, OptionSpec};
-use ha_config::{ConfigText, Loaded, Problems, Purpose, foreign, load};
+use ha_config::{ConfigText, Loaded, Problems, Scope, foreign, load};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -85,13 +85,7 @@ fn load_case(directory: &Path, number: usize, case: &Case) -> Result<Loaded, Pro
             text: text.clone(),
         })
         .collect();
-    load(
-        Purpose::Everything,
-        &texts,
-        &case.environment,
-        "node",
-        false,
-    )
+    load(Scope::Everything, &texts, &case.environment, "node", false)
 }
 
 /// Converts an oslo.config value to this project's canonical form, applying the intended differences: empty list items

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ha_config::{
-    ConfigText, Draft, Inputs, Loaded, Origin, Problems, Purpose, SECRET_BYTES_MAX, SecretText,
-    load,
+    ConfigText, Draft, Inputs, Loaded, Origin, Problems, SECRET_BYTES_MAX, Scope, SecretText, load,
 };
 use ha_model::Secret;
 
@@ -41,7 +40,7 @@ fn load_with(
         environment: &environment,
         strict: false,
     };
-    let draft = Draft::read(Purpose::Everything, &inputs);
+    let draft = Draft::read(Scope::Everything, &inputs);
     let secrets: Vec<SecretText> = draft
         .secret_files()
         .into_iter()
@@ -77,7 +76,7 @@ fn repeated_options_keep_their_order_and_origin_across_many_files() {
     }
     let values = |environment: &[(String, String)]| {
         // Load as a collector, because an agent would reject this many plug-ins.
-        let loaded = load(Purpose::Collector, &files, environment, "n", false).unwrap();
+        let loaded = load(Scope::Collector, &files, environment, "n", false).unwrap();
         Vec::from_iter(loaded.options.into_iter().map(|it| (it.shown, it.origin)))
     };
     assert_eq!(values(&[]), expected);
@@ -268,15 +267,15 @@ fn programs_read_only_the_secret_files_they_use() {
         strict: false,
     };
     for (purpose, expected) in [
-        (Purpose::Agent, vec!["/etc/ha/t", "/etc/ha/s"]),
+        (Scope::Agent, vec!["/etc/ha/t", "/etc/ha/s"]),
         (
-            Purpose::Collector,
+            Scope::Collector,
             vec!["/etc/ha/t", "/etc/ha/d", "/etc/ha/s"],
         ),
-        (Purpose::Operator, vec!["/etc/ha/d"]),
-        (Purpose::Wire, vec!["/etc/ha/t", "/etc/ha/s"]),
+        (Scope::Operator, vec!["/etc/ha/d"]),
+        (Scope::Wire, vec!["/etc/ha/t", "/etc/ha/s"]),
         (
-            Purpose::Everything,
+            Scope::Everything,
             vec!["/etc/ha/t", "/etc/ha/d", "/etc/ha/s"],
         ),
     ] {

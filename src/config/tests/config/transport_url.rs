@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ha_config::{BrokerSettings, ConfigText, Loaded, Problems, Purpose, load};
+use ha_config::{BrokerSettings, ConfigText, Loaded, Problems, Scope, load};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -68,7 +68,7 @@ fn read(url: &str, more: &str) -> Result<Loaded, Problems> {
             url.replace('$', "$$")
         ),
     };
-    load(Purpose::Everything, &[file], &[], "node", false)
+    load(Scope::Everything, &[file], &[], "node", false)
 }
 
 fn broker(url: &str) -> Option<BrokerSettings> {

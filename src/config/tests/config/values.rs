@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_config::options::OPTIONS;
 use ha_config::spec::Form;
 use ha_config::{
-    ConfigText, Loaded, Namespace, PluginFormat, Problem, Problems, Purpose, Quorum, Settings, load,
+    ConfigText, Loaded, Namespace, PluginFormat, Problem, Problems, Quorum, Scope, Settings, load,
 };
 use ha_model::Secret;
 
@@ -20,7 +20,7 @@ fn text(path: &str, text: &str) -> ConfigText {
 
 fn load_one(content: &str) -> Result<Loaded, Problems> {
     load(
-        Purpose::Everything,
+        Scope::Everything,
         &[text("/etc/ha/ha.conf", content)],
         &[],
         "node-1",
@@ -45,7 +45,7 @@ fn lines<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> String {
 
 #[test]
 fn defaults_apply_without_any_file() {
-    let loaded = load(Purpose::Everything, &[], &[], "node-1", true).unwrap();
+    let loaded = load(Scope::Everything, &[], &[], "node-1", true).unwrap();
     assert_eq!(lines(&loaded.warnings), "");
     let settings = loaded.settings;
     assert_eq!(settings.sample_source, "openstack");
@@ -203,7 +203,7 @@ fn weak_secret_is_rejected_unless_allowed() {
             ("publisher_meter", "metering_secret"),
         ] {
             let lines = format!("[{group}]\n{name} = {secret}\n");
-            for purpose in [Purpose::Agent, Purpose::Collector, Purpose::Everything] {
+            for purpose in [Scope::Agent, Scope::Collector, Scope::Everything] {
                 let files = [text("/etc/ha/ha.conf", &lines)];
                 let problems = load(purpose, &files, &[], "n", false)
                     .unwrap_err()
@@ -212,7 +212,7 @@ fn weak_secret_is_rejected_unless_allowed() {
                 assert!(!problems.contains("nmWpu7"), "{problems}");
             }
             let files = [text("/etc/ha/ha.conf", &lines)];
-            load(Purpose::Operator, &files, &[], "n", false)
+            load(Scope::Operator, &files, &[], "n", false)
                 .expect("operator commands need no secret");
         }
         let lines = format!("[publisher]\ntelemetry_secret = {secret}\nallow_weak_secret = true\n");
@@ -236,7 +236,7 @@ fn relative_paths_are_resolved_against_their_config_file() {
             "[DEFAULT]\nstate_path = state\nlog_dir = logs\n",
         ),
     ];
-    let settings = load(Purpose::Everything, &files, &[], "n", false)
+    let settings = load(Scope::Everything, &files, &[], "n", false)
         .unwrap()
         .settings;
     assert_eq!(
@@ -250,7 +250,7 @@ fn relative_paths_are_resolved_against_their_config_file() {
         Secret::new("sqlite:////etc/a/a.db")
     );
 
-    let settings = load(Purpose::Everything, &files[1..], &[], "n", false)
+    let settings = load(Scope::Everything, &files[1..], &[], "n", false)
         .unwrap()
         .settings;
     let log = Path::new("/etc/b/logs/ceilometer-ha-standalone.log");
@@ -273,7 +273,7 @@ fn later_files_override_earlier_ones_and_environment_overrides_files() {
         text("b", "[compute]\nping_count = 2\ncluster = b\n"),
     ];
     let environment = [("OS_COMPUTE__PING_COUNT".to_owned(), "3".to_owned())];
-    let compute = load(Purpose::Everything, &files, &environment, "n", false)
+    let compute = load(Scope::Everything, &files, &environment, "n", false)
         .unwrap()
         .settings
         .compute;
@@ -288,7 +288,7 @@ fn deprecated_name_in_a_later_file_overrides_the_current_name() {
         text("a", "[database]\nconnection = sqlite:////a\n"),
         text("b", "[sql]\nconnection = sqlite:////b\n"),
     ];
-    let loaded = load(Purpose::Everything, &files, &[], "n", false).unwrap();
+    let loaded = load(Scope::Everything, &files, &[], "n", false).unwrap();
     assert_eq!(
         loaded.settings.database.connection,
         Secret::new("sqlite:////b")
@@ -299,7 +299,7 @@ fn deprecated_name_in_a_later_file_overrides_the_current_name() {
 fn problems_in_environment_variables_are_reported_with_the_variable_name() {
     let environment = |name: &str, value: &str| [(name.to_owned(), value.to_owned())];
     let problems = load(
-        Purpose::Everything,
+        Scope::Everything,
         &[],
         &environment("OS_COMPUTE__PING_COUNT", "x"),
         "n",
@@ -312,7 +312,7 @@ fn problems_in_environment_variables_are_reported_with_the_variable_name() {
          from 1 to 100"
     );
     let loaded = load(
-        Purpose::Everything,
+        Scope::Everything,
         &[],
         &environment("OS_COMPUTE__PNG_COUNT", "x"),
         "n",
@@ -330,7 +330,7 @@ fn problems_in_environment_variables_are_reported_with_the_variable_name() {
         "OS_DEFAULT__RPC_WORKERS",
     ] {
         let loaded = load(
-            Purpose::Everything,
+            Scope::Everything,
             &[],
             &environment(foreign, "x"),
             "n",
@@ -350,7 +350,7 @@ fn repeatable_option_accumulates_across_files() {
             "[DEFAULT]\nmeter_dispatchers = database\nmeter_dispatchers = file\n",
         ),
     ];
-    let problems = load(Purpose::Everything, &files, &[], "n", false).unwrap_err();
+    let problems = load(Scope::Everything, &files, &[], "n", false).unwrap_err();
     let found: Vec<_> = problems
         .errors()
         .map(|problem| problem.message.as_str())
@@ -423,7 +423,7 @@ fn debug_output_contains_no_secrets() {
         "[publisher]\ntelemetry_secret = hunter2hunter2hunter2\n[database]\nconnection = sqlite:////hunter2\n",
     );
     let loaded = load(
-        Purpose::Everything,
+        Scope::Everything,
         std::slice::from_ref(&file),
         &[],
         "n",

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use ha_app::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
-use ha_config::{AllSettings, Loaded, Scope};
+use ha_config::{Scope, Settings};
 use ha_model::Value;
 use ha_support::clock;
 use ha_wire::{KeyOwners, Refusal, Verifier, VerifierRules, Via};
@@ -67,13 +67,10 @@ struct Listener<'a> {
 /// Listens until `--count` or `--seconds` is reached or a signal arrives. Succeeds only if at least one message arrived
 /// and a collector would accept them all.
 pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
-    let Loaded {
-        settings, texts, ..
-    } = files::load_settings(args, Scope::Wire)?;
+    let settings = files::load_settings(args, Scope::Wire)?.settings;
     if args.check_config {
         return output::print_line!("the configuration is valid");
     }
-    let settings = AllSettings::new(settings, &texts);
     let runtime = signals::runtime()?;
     let stop = signals::stop_on_signal(&runtime)?;
     if let Some(seconds) = listen.seconds {
@@ -101,7 +98,7 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
 
 /// Builds a verifier that accepts the same messages as a collector with these settings. The collector's host keys are
 /// loaded, because they are needed to verify a MAC made with a host key.
-fn build_verifier(settings: &AllSettings) -> Result<Verifier, DaemonError> {
+fn build_verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
     let mut rules = VerifierRules::default();
     if let Some(path) = &settings.collector.trust.host_keys_file {
         rules.keys = keys::ring(path)?;
@@ -112,7 +109,7 @@ fn build_verifier(settings: &AllSettings) -> Result<Verifier, DaemonError> {
     owners.load([]);
     let verifier = Verifier::with(secret::known_secret(settings)?, rules, &owners);
     // Like a collector, also accept the secondary secret. The callback on its use does nothing here.
-    Ok(verifier.with_secondary(settings.secondary_secret.clone(), |_| {}))
+    Ok(verifier.with_secondary(settings.collector.trust.secondary_secret.clone(), |_| {}))
 }
 
 impl Listener<'_> {

@@ -25,7 +25,11 @@ impl Step {
     ) -> Result<Step, DaemonError> {
         let neighbour = match output {
             Some(path) => Some(path.to_owned()),
-            None => crate::cli::all_settings(config)?.decider.fence_devices_file,
+            None => {
+                crate::cli::decider_settings(config)?
+                    .decider
+                    .fence_devices_file
+            }
         };
         let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
         let path = neighbour.ok_or_else(unset)?.with_file_name(FILE_NAME);

@@ -94,7 +94,7 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
     let (output, cloud_name) = match &args.output {
         Some(path) => (path.clone(), None),
         None => {
-            let decider = super::all_settings(config)?.decider;
+            let decider = super::decider_settings(config)?.decider;
             let unset = || failed("[decider] clouds_file is empty; set it or use --output");
             (decider.clouds_file.ok_or_else(unset)?, decider.cloud)
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ha_config::{ConfigText, Purpose, load};
+use ha_config::{ConfigText, Scope, load};
 use ha_support::clock;
 use ha_transport::broker::{Broker, CONNECT_LIMIT};
 
@@ -22,7 +22,7 @@ fn broker(port: u16) -> Arc<Broker> {
         path: "/etc/ha/ha.conf".into(),
         text: format!("[DEFAULT]\ntransport_url = rabbit://127.0.0.1:{port}/\n"),
     };
-    let loaded = load(Purpose::Everything, &[file], &[], "node", false).unwrap();
+    let loaded = load(Scope::Everything, &[file], &[], "node", false).unwrap();
     Arc::new(Broker::new(Arc::new(loaded.settings.broker), "test"))
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use ha_config::{AllSettings, SERVICES_MAX, services_of};
+use ha_config::{SERVICES_MAX, Settings, services_of};
 use ha_model::storage_probe::{ProbeKind, other_port, server};
 
 use super::Resolver;
@@ -39,8 +39,8 @@ pub(crate) struct Search {
 
 /// Searches for this host's storage services. Ceph's configuration files and Nova's instance directory are used even if
 /// the host has no guest. An empty host thus probes the storage too, and can confirm that it works.
-pub(crate) fn discover(guest_disks: &Disks, settings: &AllSettings) -> Search {
-    let resolver = Resolver::for_nova(&settings.storage_probes.container_mounts);
+pub(crate) fn discover(guest_disks: &Disks, settings: &Settings) -> Search {
+    let resolver = Resolver::for_nova(&settings.compute.container_mounts);
     let nova = NovaConfig::read();
     let mut search = Search::default();
 

@@ -23,7 +23,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use ha_config::{ComputeSettings, StorageProbeSettings};
+use ha_config::ComputeSettings;
 use ha_model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping, other_port};
 use ha_model::{FailReason, GatewayStatus};
 use ha_support::clock;
@@ -45,10 +45,7 @@ const PING_HEAD_START: Duration = Duration::from_millis(150);
 /// The service and path probes of one pollster.
 pub(crate) struct Probes {
     entries: Vec<Entry>,
-    /// The names of the services that nothing on this node uses.
-    unused_services: BTreeSet<String>,
     compute: ComputeSettings,
-    settings: StorageProbeSettings,
     /// The agent's saved state: resolved names, and which targets have ever answered.
     memory: SharedMemory,
     poll_interval: Duration,
@@ -82,15 +79,11 @@ enum OnStall {
 }
 
 impl Probes {
-    pub(crate) fn new(
-        context: &Context,
-        settings: &StorageProbeSettings,
-        unused_services: &BTreeSet<String>,
-    ) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         let compute = &context.settings.compute;
         let servers = compute.storage_server_address.iter();
         let services = servers.filter(|name| !is_ping(name)).cloned();
-        let paths = settings.storage_paths.iter();
+        let paths = compute.storage_paths.iter();
         let paths = paths.map(|path| format!("{}{path}", ProbeKind::Path.prefix()));
         let entry = |name| Entry {
             name,
@@ -98,9 +91,7 @@ impl Probes {
         };
         Probes {
             entries: services.chain(paths).map(entry).collect(),
-            unused_services: unused_services.clone(),
             compute: compute.clone(),
-            settings: settings.clone(),
             memory: context.memory.clone(),
             poll_interval: context.interval,
             pings_lost_at: None,
@@ -175,7 +166,7 @@ impl Probes {
             worker.schedule(started);
         }
         // The timeout applies separately to connecting and to the reply, so one probe can take more than one timeout.
-        let deadline = started + self.settings.storage_probe_timeout * 3;
+        let deadline = started + self.compute.storage_probe_timeout * 3;
         for worker in self.workers() {
             worker.wait(deadline, |progress| progress.last_outcome.is_some());
         }
@@ -188,7 +179,7 @@ impl Probes {
         for Entry { name, workers } in &self.entries {
             for (&target, worker) in workers {
                 // An unused service that has never answered does not affect the verdict.
-                if self.unused_services.contains(name) && !self.has_answered(name, target) {
+                if self.compute.unused_services.contains(name) && !self.has_answered(name, target) {
                     continue;
                 }
                 if let Ok(worker) = worker {
@@ -210,7 +201,7 @@ impl Probes {
         let Some(last_started) = progress.started_at else {
             return true;
         };
-        let due = last_started + self.settings.storage_probe_interval;
+        let due = last_started + self.compute.storage_probe_interval;
         // Probe in the round that is nearest to the due time, even if that is slightly early.
         let halfway_to_next_round = now + self.poll_interval / 2;
         is_lost(progress) || due <= halfway_to_next_round
@@ -243,7 +234,7 @@ impl Probes {
         let mut probe = PathProbe {
             path: PathBuf::from(name.strip_prefix(prefix).unwrap_or(name)),
             name: name.to_owned(),
-            timeout: self.settings.storage_probe_timeout,
+            timeout: self.compute.storage_probe_timeout,
             memory: self.memory.clone(),
             hung_since: None,
         };
@@ -261,7 +252,7 @@ impl Probes {
             address: SocketAddr::new(ip, port_of(name)),
             other_port: other_port(name),
             route_key: self.route_key(name, ip),
-            timeout: self.settings.storage_probe_timeout,
+            timeout: self.compute.storage_probe_timeout,
             settings: self.compute.clone(),
             memory: self.memory.clone(),
         };
@@ -343,7 +334,7 @@ impl Probes {
             is_reached: progress
                 .reached_server_at
                 .is_some_and(|at| self.is_since_ping_loss(at)),
-            is_unused: self.unused_services.contains(name),
+            is_unused: self.compute.unused_services.contains(name),
             storage: Vec::new(),
         }
     }
@@ -366,7 +357,7 @@ impl Probes {
             is_pending: false,
             is_local: false,
             is_reached: false,
-            is_unused: self.unused_services.contains(name),
+            is_unused: self.compute.unused_services.contains(name),
             storage: Vec::new(),
         }
     }

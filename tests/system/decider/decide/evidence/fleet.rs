@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha_config::{ConfigText, DeciderSettings, Purpose};
+use ha_config::{ConfigText, Scope};
 use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
 use ha_decider::daemon::{Evidence, Topology};
 use ha_decider_core::Host;
@@ -85,7 +85,7 @@ impl Fleet {
             path: "ha.conf".into(),
             text: format!("[decider]\n{options}"),
         };
-        let loaded = ha_config::load(Purpose::Everything, &[file], &[], "ctl", true).unwrap();
+        let loaded = ha_config::load(Scope::Everything, &[file], &[], "ctl", true).unwrap();
         let database = Database::open(&scratch.url).await.unwrap();
         let mut fleet = Fleet {
             scratch,
@@ -95,7 +95,7 @@ impl Fleet {
             second: 0,
             has_collector: true,
             listener: ListeningCollector::new("ctl", "ctl"),
-            evidence: Evidence::new(Topology::from(&DeciderSettings::from_draft(&loaded.texts))),
+            evidence: Evidence::new(Topology::from(&loaded.settings.decider)),
         };
         fleet.node("steady-1");
         fleet.node("steady-2");
