@@ -649,6 +649,9 @@ options! {
         webhook_url_file: Option<PathBuf>;
         /// PEM CA bundle for the webhook; replaces the system CAs.
         webhook_ca_file: Option<PathBuf>;
+        /// Whether a Prometheus scrapes the deciders and sends the alerts of docs/alerts.yml to a person. Outside
+        /// observe mode, this, mail_to or webhook_url_file is required.
+        prometheus_alerts: bool = "false";
         /// Minimum seconds between two notifications to one recipient. Events in between are sent together.
         notification_interval: Duration = "30", range: 1.0..=3600.0;
         /// Seconds allowed for one attempt to send a notification.
