@@ -5,10 +5,7 @@
 //! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]).
 //! Startup and reload share one code path, which reconciles the running threads with the configuration.
 //!
-//! A *pollster* measures one thing, such as storage connectivity, and one run of it is a *round*. The pipeline file
-//! defines sources and sinks. A *source* selects pollsters and sets their interval. A *sink* is a list of *publishers*,
-//! each of which sends a source's readings to one destination. A *task* is the thread that runs one pollster for one
-//! source.
+//! A *task* is the thread that runs one pollster for one source.
 #![warn(clippy::from_iter_instead_of_collect)]
 
 mod changes;

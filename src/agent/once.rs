@@ -1,7 +1,4 @@
 //! Implements `ceilometer-polling-ha --once`: runs every pollster once, and prints or also publishes the samples.
-//!
-//! A *pollster* measures one thing, and one run of it is a *round*. In the pipeline file, a *source* selects pollsters,
-//! and a *sink* lists the publishers that send their samples.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,7 +1,4 @@
 //! Loads the pipeline file, adds the external probe targets from `hosts_file`, and checks both against the pollsters.
-//!
-//! The pipeline file defines *sources*, which select pollsters, and *sinks*, which list publishers. An *external probe*
-//! is a ping that a central agent sends to a compute host.
 
 use ha_app::files;
 use ha_app::{DaemonError, output};

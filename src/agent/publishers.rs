@@ -2,8 +2,7 @@
 //!
 //! A queue closes when its last sender is dropped; its thread then drains it and exits.
 //!
-//! A *notifier* is a publisher that sends to a message broker. It keeps undelivered polling rounds in a *backlog*,
-//! which is held either in memory or in a *spool* on disk.
+//! A notifier keeps undelivered rounds in a backlog, either in memory or in the spool.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

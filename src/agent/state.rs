@@ -1,8 +1,6 @@
 //! Loads and saves `agent.json`, which holds the agent's epoch and the gateways that have answered.
 //!
 //! If the disk is missing, full or hung, or the file has a newer format, the agent logs an error and runs without it.
-//!
-//! The *epoch* is a number that identifies one run of the agent in its readings, and increases with every start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

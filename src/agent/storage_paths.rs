@@ -2,9 +2,6 @@
 //!
 //! If readings from those publishers still arrive, the storage network works although pings fail. This module only
 //! looks up routes. The publishers resolve names themselves and report the addresses that they use.
-//!
-//! The *verdict* is the `storage_connectivity` sample of a polling round: 1 if storage is reachable, and 0 if lost.
-//! A *gateway* is an address on the storage network that the agent pings.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

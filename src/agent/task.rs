@@ -3,9 +3,6 @@
 //! The thread polls when a round is due or an event arrives. Between rounds it checks its mailbox for new settings
 //! (interval, meters, publishers, pollster) or a stop request. A later reload can withdraw a stop request that is still
 //! pending.
-//!
-//! A *pollster* measures one thing, and one run of it is a *round*. A *source* is an entry of the pipeline file that
-//! selects pollsters and sets their interval. A *task* is the thread that runs one pollster for one source.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

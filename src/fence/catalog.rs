@@ -1,9 +1,6 @@
 //! Classifies fence agents by whether they cut the power. The catalog covers all agents in Debian 12, and the newer
 //! agents that do not cut the power.
 //!
-//! A fence agent is a program that isolates a failed host. A fence level is a set of agents and their devices that
-//! do so together. The operator lists the levels of each host in the devices file.
-//!
 //! The lists hold agent names without the prefix `fence_`, separated by spaces.
 //!
 //! Pure: no I/O and no clock.

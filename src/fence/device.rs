@@ -1,8 +1,5 @@
 //! Defines fence devices and levels, and derives their IDs.
 //!
-//! A device is a BMC or a power distribution unit (PDU), and is controlled by a program called a fence agent. A PDU's
-//! outlets are called plugs. A level is a set of devices that together cut a host's power, and a host may have several.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,5 @@
 //! Runs the decider's requests on the fence devices of a host.
 //!
-//! A fence level is one way to cut a host's power, such as its BMC, or both of its PDU outlets together. A Ceph level
-//! instead blocklists the host in a Ceph cluster.
-//!
 //! The devices file, which the operator writes, lists the levels of each host. A failure of the kind `NotSent` means
 //! that no device has received the request. After any other failure, the request may have taken effect.
 

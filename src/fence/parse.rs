@@ -10,8 +10,7 @@
 //!       - ceph: main
 //! ```
 //!
-//! A level is one way to fence a host: a device, a list of devices that must all be switched off, or the blocklist of a
-//! Ceph cluster. A method that returns None has reported why, and parsing continues with the next item.
+//! A method that returns None has reported why, and parsing continues with the next item.
 //!
 //! A typo can cause part of a password to be parsed as a key. Error messages therefore quote a key only if it looks
 //! like an option name and has a value.

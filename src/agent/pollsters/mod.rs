@@ -2,9 +2,6 @@
 //!
 //! A pollster measures one thing and returns samples. It may block, because each has its own thread. [`TABLE`] holds
 //! the built-in pollsters, and [`listed`] adds the configured plug-ins.
-//!
-//! One run of a pollster is a *round*. A *meter* is a named quantity, such as `storage_connectivity`, and a *sample* is
-//! one value of it. A *source* is an entry of the pipeline file that selects meters and sets their polling interval.
 
 pub mod exec;
 pub mod heartbeat;
@@ -338,7 +335,7 @@ pub(crate) fn pollsters_to_run<'a>(
         .chain(pollsters_of(source, settings))
 }
 
-/// Whether this agent is an *observer*: one that is not on a compute node, and pings other hosts.
+/// Whether this agent is an observer that is not on a compute node.
 fn is_observer(pipeline: &Pipeline, settings: &Settings) -> bool {
     if settings.polling_namespaces.contains(&Namespace::Compute) {
         return false;

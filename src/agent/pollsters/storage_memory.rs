@@ -6,8 +6,8 @@
 //! This state distinguishes an outage from a configuration that never worked. Losing the state is safe, because an
 //! outage is then reported as unknown. Routes are identified by subnet, because interface names can change.
 //!
-//! A *gateway* is an address on the storage network that the agent pings. If a gateway that has answered before falls
-//! silent, that is an outage. If it has never answered, its address may just be mistyped.
+//! If a gateway that has answered before falls silent, that is an outage. If it has never answered, its address may
+//! just be mistyped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

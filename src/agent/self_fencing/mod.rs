@@ -7,9 +7,8 @@
 //! [`judge`] decides when to start and stop the watchdog, [`destinations`] pings the collectors and brokers,
 //! [`reachability`] interprets the results and [`device`] controls the watchdog.
 //!
-//! A *destination* is where one publisher sends its readings: a collector or a message broker. The node is *isolated*
-//! while its storage and all destinations are lost. The storage pollster reports on the storage, and a thread of
-//! this module probes the destinations.
+//! The node is *isolated* while its storage and all destinations are lost. The storage pollster reports on the storage,
+//! and a thread of this module probes the destinations.
 
 mod destinations;
 mod device;

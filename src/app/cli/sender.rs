@@ -1,8 +1,8 @@
 //! Publishes readings for one-shot commands and reports how many were delivered.
 //!
-//! A command such as `send-sample` starts [`CommandPublishers`], sends polls, and calls `finish` for the totals. A poll
-//! is one batch of readings, as a pollster would produce it. A UDP publisher sends it at once. A broker publisher has a
-//! queue and a thread, which adds to the totals as the broker confirms each delivery.
+//! A command such as `send-sample` starts [`CommandPublishers`], sends polls, and calls `finish` for the totals. A UDP
+//! publisher sends a poll at once. A broker publisher has a queue and a thread, which adds to the totals as the broker
+//! confirms each delivery.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -3,9 +3,6 @@
 //! Each program gives its [`Reader`] the functions that load its own files, so this module depends on none of the
 //! programs. For example, the agent adds its pipeline, and the decider its fence devices. [`Reader::read`] loads the
 //! [`Configuration`] at startup. `read_for_reload` loads it again, and also lists what has changed.
-//!
-//! The pipeline is the YAML file that tells an agent which meters to poll and where to publish them. Host keys
-//! authenticate the readings of individual hosts.
 
 use std::any::Any;
 use std::path::PathBuf;

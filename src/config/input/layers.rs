@@ -1,7 +1,6 @@
 //! Holds each option's raw value and origin, after the `config` crate has merged the sources.
 //!
-//! The sources are configuration files, systemd credentials and environment variables. A "group" is oslo.config's word
-//! for a section of the INI file.
+//! The sources are configuration files, systemd credentials and environment variables.
 //!
 //! Pure: no I/O and no clock.
 

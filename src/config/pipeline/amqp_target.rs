@@ -1,8 +1,7 @@
 //! Parses `notifier://` publisher URLs, with the same query parameters as Ceilometer.
 //!
 //! Such a publisher sends readings to a topic of the message broker, as in
-//! `notifier://?topic=metering&policy=queue&max_queue_length=512`. The broker's address is not part of the URL. A
-//! "poll" is the batch of readings from one run of a pollster.
+//! `notifier://?topic=metering&policy=queue&max_queue_length=512`. The broker's address is not part of the URL.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,8 +1,6 @@
 //! Turns samples into readings by adding host tags, the polling interval and sequence numbers.
 //!
-//! A sample is what a pollster has measured. A reading is a sample with an identity: the reporting host (the observer),
-//! the epoch and a sequence number. The epoch identifies one run of the agent. Receivers order readings by epoch and
-//! sequence number, never by a clock.
+//! Receivers order readings by epoch and sequence number, never by a clock.
 //!
 //! Pure: no I/O and no clock.
 

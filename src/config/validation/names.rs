@@ -1,8 +1,7 @@
 //! Resolves section, variable and credential names, and suggests corrections for unknown ones.
 //!
 //! A suggestion, or hint, is a suffix for an error message, such as `; did you mean ping_count`. It is empty if no
-//! known name is similar. A "group" is oslo.config's word for a section, and a foreign name is one that belongs to
-//! another OpenStack service.
+//! known name is similar.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,6 @@
 //! Validates one entry of any source, and turns it into a fence device.
 //!
-//! The source is the imported file, and an entry is one device as that file describes it. [`accept`] collects the
-//! entry's values in a draft, completes and checks the draft, and builds the device from it.
+//! [`accept`] collects the entry's values in a draft, completes and checks the draft, and builds the device from it.
 //!
 //! Pure: no I/O and no clock.
 

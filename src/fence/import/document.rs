@@ -1,8 +1,8 @@
 //! Recognizes what a YAML or JSON source holds, and unpacks Kubernetes manifests.
 //!
-//! The source is a file from which fence devices are imported. It holds an inventory of hosts, or a `FencingConfig`,
-//! which is how TripleO and InstanceHA list fence devices. A `FencingConfig` may also be embedded in a Secret or a
-//! ConfigMap. The devices that are found go to the import builder, which validates and collects them.
+//! The source holds an inventory of hosts, or a `FencingConfig`, which is how TripleO and InstanceHA list fence
+//! devices. A `FencingConfig` may also be embedded in a Secret or a ConfigMap. The devices that are found go to the
+//! import builder, which validates and collects them.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,5 @@
 //! Holds one device as its source describes it, before validation.
 //!
-//! The source is the file that is being imported, such as a table or an Ansible inventory.
-//!
 //! Pure: no I/O and no clock.
 
 use std::borrow::Cow;

@@ -1,8 +1,5 @@
 //! Arranges imported BMCs in levels, and writes them as a devices file.
 //!
-//! A level is one way to fence a host: a set of devices that must all be switched off, or the blocklist of a Ceph
-//! cluster. The devices file lists each host's levels in order.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,6 @@
 //! Reads the Ceph clusters of a devices file, and the levels that use them.
 //!
-//! A level is one way to fence a host. A `ceph` level does so by blocklisting the host's addresses in a cluster. A
-//! method that returns None has reported why, and parsing continues with the next item.
+//! A method that returns None has reported why, and parsing continues with the next item.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,6 @@
 //! The bounded queue between the pollsters and one publisher.
 //!
-//! A *round* is the set of readings from one poll. When the queue is full, the oldest round is dropped, because the
-//! newest state matters most.
+//! When the queue is full, the oldest round is dropped, because the newest state matters most.
 //!
 //! A consumer that is a thread blocks in one of the `pop` methods. An async consumer uses the `take` methods, which
 //! never block, and awaits [`Queue::changed`] in between.

@@ -1,8 +1,7 @@
 //! The `udp://host:port` publisher: sends signed messages in small datagrams.
 //!
 //! The publisher uses one of two wire formats: Ceilometer's, with one signed message per reading, or compact frames,
-//! which hold several readings under one authentication code. A poll is the set of readings that one pollster took in
-//! one run.
+//! which hold several readings under one authentication code.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};

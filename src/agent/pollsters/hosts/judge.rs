@@ -2,9 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! The *observer* is the agent that pings other hosts. A *verdict* says whether an address is up, or why that is
-//! unknown. A *witness* is another address on the same network that replied. Without one (`NoWitness`), the observer's
-//! own connection may be what has failed.
+//! Without a witness (`NoWitness`), the observer's own connection may be what has failed.
 
 use ha_model::{FailReason, GatewayStatus};
 

@@ -7,8 +7,8 @@
 //! that agents report. [`ping`](super::ping) probes all targets, and `networks`, `silence` and [`judge`] evaluate the
 //! results.
 //!
-//! The agent that sends the probes is the *observer*. It trusts a host's silence only if a *witness*, another machine
-//! on the same network, replies. Otherwise the observer's own connection may be what has failed.
+//! An observer trusts a host's silence only if a witness, another machine on the same network, replies. Otherwise the
+//! observer's own connection may be what has failed.
 
 pub mod judge;
 pub mod list;

@@ -3,10 +3,10 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! The *observer* is the agent that sends these probes. A network is either *configured* by the operator, or *learned*
-//! from the addresses that other agents report. The observer may be unable to reach a learned network at all, or the
-//! network may contain no other machine to compare with. A host's missing replies on a learned network therefore count
-//! only after another machine, a *witness*, has replied on that network. A reply always counts.
+//! A network is either *configured* by the operator, or *learned* from the addresses that other agents report. The
+//! observer may be unable to reach a learned network at all, or the network may contain no other machine to compare
+//! with. A host's missing replies on a learned network therefore count only after another machine, a witness, has
+//! replied on that network. A reply always counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

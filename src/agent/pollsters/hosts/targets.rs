@@ -2,9 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! The *observer* is the agent that pings the targets. A *learned* target is one that is not configured, but comes from
-//! another agent's report of its own addresses. A *witness* is a router or storage gateway that is pinged only to show
-//! that a network works, so that the silence of a host on it can be trusted.
+//! Routers and storage gateways are pinged only as witnesses, to show that a network works.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -2,8 +2,7 @@
 //! delays a probe.
 //!
 //! Compute hosts report their addresses to a collector, which lists them in the targets file. This agent pings those
-//! addresses and the configured ones. It also pings routers and storage gateways as *witnesses*: their replies show
-//! that a network works, so that a host's silence on it can be trusted.
+//! addresses, the configured ones and the witnesses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

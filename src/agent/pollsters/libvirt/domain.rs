@@ -7,8 +7,7 @@
 //!
 //! Tenants control names and properties, so all are bounded to keep readings small enough to send.
 //!
-//! A *domain* is libvirt's term for a guest. Nova adds an element of its own to the domain's XML, which holds the
-//! instance's name, owner, flavor and image.
+//! Nova adds an element of its own to the domain's XML, which holds the instance's name, owner, flavor and image.
 
 use ha_model::{Metadata, Value, metadata as metadata_from};
 use roxmltree::{Document, Node, ParsingOptions};

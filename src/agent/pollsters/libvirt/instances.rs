@@ -4,8 +4,8 @@
 //! therefore always reflects the state after the last event.
 //!
 //! A *complete round* lists all instances. It runs at every poll, and also in between if events may have been lost or
-//! an instance has disappeared. A *domain* is libvirt's term for an instance, and its *definition* is its XML. This
-//! module talks to libvirt, and [`Inventory`] remembers the answers and builds the samples.
+//! an instance has disappeared. This module talks to libvirt, and [`Inventory`] remembers the answers and builds the
+//! samples.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

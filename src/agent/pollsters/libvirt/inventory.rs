@@ -6,9 +6,7 @@
 //! metadata, so they are emitted on change and at least every ten minutes. A complete round ends with `instance.round`,
 //! the number of preceding `instance.state` samples, which lets a consumer verify that it has them all.
 //!
-//! A *complete round* is a poll that lists all of libvirt's domains, as opposed to an event about one of them. A
-//! domain's *definition* is its parsed XML. Methods that take both `now` and `at` use `now` for intervals and `at` as
-//! the samples' timestamp.
+//! Methods that take both `now` and `at` use `now` for intervals and `at` as the samples' timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

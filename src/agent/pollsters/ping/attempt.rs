@@ -4,8 +4,8 @@
 //!
 //! The caller supplies the functions that access the kernel and the network.
 //!
-//! A *probe* is one ping. An *attempt* is a round's probes to one address over one route, and its *tally* counts their
-//! results. A round is *void* if a local problem, such as late timers, makes all its results unreliable.
+//! An *attempt* is a round's probes to one address over one route, and its *tally* counts their results. A round is
+//! *void* if a local problem, such as late timers, makes all its results unreliable.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -13,7 +13,7 @@
 //! Many gateways rate-limit echo replies across all clients, so only the necessary probes are sent. One reply is enough
 //! from a target with no loss in this round or the previous one.
 //!
-//! A *probe* is one ping, and a *round* sends up to [`Plan::count`] probes to each target. The round is divided into
+//! A *probe* is one ping, and a round sends up to [`Plan::count`] probes to each target. The round is divided into
 //! *phases*: the first phase sends every target its first probe, the second phase its second, and so on. Within a
 //! phase, the probes go out in *bursts* of [`BURST`].
 

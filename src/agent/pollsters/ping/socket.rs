@@ -3,10 +3,9 @@
 //! Each probe is sent on a given interface. A socket is used for one round only, so that late replies, pending errors and
 //! drop counts cannot leak into the next.
 //!
-//! A *probe* is one echo request, and a *round* is one batch of probes to all targets. If a probe causes an ICMP error,
-//! such as "host unreachable", Linux reports that in two ways. It adds an entry to the socket's *error queue*, which
-//! says which probe failed. It also sets the socket's *pending error*, which makes the next send or receive fail once,
-//! even if that call concerns another target.
+//! If a probe causes an ICMP error, such as "host unreachable", Linux reports that in two ways. It adds an entry to the
+//! socket's *error queue*, which says which probe failed. It also sets the socket's *pending error*, which makes the
+//! next send or receive fail once, even if that call concerns another target.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{IoSlice, IoSliceMut};

@@ -7,8 +7,6 @@
 //!
 //! A gateway is therefore reported as lost (0) only if it has answered this node before. It is reported as up (1) only
 //! if it replies over a route as direct as the best route seen so far. See docs/reference/evidence.md.
-//!
-//! The *best route* is the most direct route over which an address has ever answered; see [`BestRoute`].
 
 use std::net::IpAddr;
 

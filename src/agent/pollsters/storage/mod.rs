@@ -6,10 +6,6 @@
 //! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates
 //! the results and [`storage_memory`](super::storage_memory) holds the persistent state. `probes` runs the service
 //! probes (see [`protocol`]) and the path probes (see `io_probe`).
-//!
-//! A *gateway* is an address that is pinged, a *service* is a storage server that is probed over TCP, and a *path* is a
-//! file or device that is read. The *verdict* is their combined result: storage is reachable, lost or unknown. A round
-//! of pings is *void* if a local problem, such as late timers, makes all its results unreliable.
 
 pub(crate) mod io_probe;
 pub mod judge;

@@ -3,8 +3,8 @@
 //! A switch that drops jumbo frames lets small pings through while storage I/O hangs. This pollster has its own thread
 //! and sockets, so it neither delays nor changes the storage verdict.
 //!
-//! A *gateway* is an address or host name on the storage network that the agent pings. Its reading is 1 if it answers
-//! full-size pings, and 0 if it repeatedly answers only small ones. Otherwise it has no reading.
+//! A gateway's reading is 1 if it answers full-size pings, and 0 if it repeatedly answers only small ones. Otherwise it
+//! has no reading.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

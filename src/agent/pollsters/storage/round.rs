@@ -8,8 +8,7 @@
 //! `storage_interface` if it is set. If that interface was renamed or added to a bond, a second, fallback attempt uses
 //! the route that the kernel chooses.
 //!
-//! For each address, the agent saves the *best route*: the most direct one over which it has ever answered. Comparing
-//! with it shows when a reply has only come through another network.
+//! Comparing with each address's [`BestRoute`] shows when a reply has only come through another network.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,7 +1,6 @@
 //! The backlog of undelivered polling rounds, kept or dropped according to the publisher URL's `policy`.
 //!
-//! A *round* is the set of readings from one poll. Readings sent from the backlog become history only, never current
-//! state.
+//! Readings sent from the backlog become history only, never current state.
 //!
 //! The publisher adds a round with [`Backlog::put`]. To retry, it gets copies from [`Backlog::peek`], publishes them,
 //! and only then removes them with [`Backlog::sent`]. [`Memory`] is one implementation, and the disk spool the other.

@@ -1,7 +1,7 @@
 //! The `notifier://` publisher: sends signed messages to a RabbitMQ topic, with publisher confirms.
 //!
-//! A *round* is the set of readings from one poll. Rounds arrive through a [`Queue`]. One that cannot be delivered in
-//! time moves to the [`Backlog`], which keeps it for a retry or drops it, according to the publisher's policy.
+//! Rounds arrive through a [`Queue`]. One that cannot be delivered in time moves to the [`Backlog`], which keeps it for
+//! a retry or drops it, according to the publisher's policy.
 //!
 //! Each publisher runs on its own thread ([`NotifierPublisher::run`]). Each connection gets a new tokio runtime, so an
 //! abandoned connection leaks no tasks. Fresh readings are sent first, to the exchange. Delayed and retried readings

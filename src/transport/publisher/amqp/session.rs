@@ -3,10 +3,9 @@
 //! Messages are sent in groups, fresh readings before the backlog. The next group is sent once the broker has confirmed
 //! or rejected the whole previous one.
 //!
-//! A round is the set of readings from one poll. It is encoded as one or more batches, and a batch as one or more
-//! message bodies. A group is all the batches that are published before waiting for the broker. A fresh (live) round
-//! has just been polled and updates the collector's current state. The backlog holds rounds that were delayed or could
-//! not be delivered; these are sent later, as history only.
+//! A round is encoded as one or more batches, and a batch as one or more message bodies. A group is all the batches
+//! that are published before waiting for the broker. A fresh (live) round has just been polled and updates the
+//! collector's current state. Rounds from the backlog are sent later, as history only.
 //!
 //! For each message, the broker either confirms it, rejects it (for example because the queue is full), or returns it
 //! as unroutable because no queue is bound to its routing key.

@@ -2,8 +2,8 @@
 //!
 //! An exclusive `flock` keeps other publishers out; the kernel releases it when the process exits.
 //!
-//! A segment is a numbered file of spooled records. Besides the segments, the directory holds a lock file, the format
-//! version, and the progress file with the position up to which records have been sent.
+//! Besides the segments, the directory holds a lock file, the format version, and the progress file with the position
+//! up to which records have been sent.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -6,9 +6,9 @@
 //! While the disk fails or hangs, a bounded number of rounds is kept in memory and sent from there. On overflow, the
 //! oldest round that is not being written is dropped.
 //!
-//! A round is the batch of readings from one poll. Normally, an undelivered round moves through these stages: it waits
-//! in memory (`to_write`), the worker writes it to disk as a record and later reads it back (`read_ahead`), the
-//! publisher takes it (`in_flight`), and after the broker's confirmation the worker deletes the record.
+//! Normally, an undelivered round moves through these stages: it waits in memory (`to_write`), the worker writes it to
+//! disk as a record and later reads it back (`read_ahead`), the publisher takes it (`in_flight`), and after the
+//! broker's confirmation the worker deletes the record.
 
 pub mod disk;
 pub mod events;

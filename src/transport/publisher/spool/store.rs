@@ -6,8 +6,8 @@
 //! written record is therefore always the last record in its segment. A segment is deleted once it has no pending
 //! records.
 //!
-//! A record is one line of text that holds a batch of readings. A segment is a numbered file of records. The progress
-//! is a saved position before which all records have been sent, so that a restarted agent does not send them again.
+//! The progress is a saved position before which all records have been sent, so that a restarted agent does not send
+//! them again.
 //!
 //! A record goes through three steps: it is appended, then read in order to be published, and finally marked as sent
 //! once the broker has confirmed it. It stays on disk until the last step.

@@ -1,8 +1,7 @@
 //! The spool's I/O thread: writes undelivered readings, reads them back for sending, and retries after disk errors.
 //!
-//! The thread takes one task after another from the [`Spool`], and applies it to the [`Store`] on disk. A task
-//! deletes the records that were sent, writes new *rounds* (the readings of one poll), and reads records ahead for the
-//! publisher.
+//! The thread takes one task after another from the [`Spool`], and applies it to the [`Store`] on disk. A task deletes
+//! the records that were sent, writes new rounds, and reads records ahead for the publisher.
 
 use std::io;
 use std::time::{Duration, Instant};

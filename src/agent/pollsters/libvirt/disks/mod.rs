@@ -3,8 +3,8 @@
 //! Storage may be hung, so only the mount table, sysfs and paths on local disks are read. Whatever cannot be resolved
 //! is `unknown`, never `local`.
 //!
-//! Examples are `rbd:vms` for a Ceph pool and `local:sda` for a local disk. Such a string names the disk's *backing
-//! storage*. Nova and libvirt may run in containers, and then name paths that differ from the host's. The option
+//! Examples are `rbd:vms` for a Ceph pool and `local:sda` for a local disk. Such a string is a *storage location*, or
+//! *store*. Nova and libvirt may run in containers, and then name paths that differ from the host's. The option
 //! `container_mounts` translates between the two.
 
 mod block;

@@ -2,8 +2,6 @@
 //! compared.
 //!
 //! An evacuation keeps such a disk only if the new host has the same RBD pool or the same shared directory.
-//!
-//! A *storage location*, or *store*, is a string such as `rbd:vms`, `nfs:filer:/nova/instances` or `local:sda`.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};

@@ -3,9 +3,9 @@
 //! A probe chooses a route, connects, sends one request in the service's protocol and waits for the reply. The route is
 //! checked too, so that a reply that arrives through another network does not hide an outage.
 //!
-//! For each address, the agent saves the *best route*: the most direct one over which the service has ever answered.
-//! Suppose that the storage link fails, and the kernel falls back to the default route on the management network. The
-//! server may still answer over that *detour*, but the probe reports it as lost.
+//! Each address is compared with its best route. Suppose that the storage link fails, and the kernel falls back to the
+//! default route on the management network. The server may still answer over that detour, but the probe reports it as
+//! lost.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! A *backend* is a group of probes that stand for the same storage, such as the Ceph monitors. It is lost if too few
-//! of them respond for `storage_quorum`. A service is *unused* if nothing on this node depends on it.
+//! A backend is lost if too few of its probes respond for `storage_quorum`. A service is *unused* if nothing on this
+//! node depends on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
