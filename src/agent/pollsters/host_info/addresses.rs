@@ -9,9 +9,10 @@ use std::net::IpAddr;
 
 use nix::net::if_::if_indextoname;
 
+use super::address_kinds::is_stable;
 use super::ceph_sources::CephSources;
 use crate::pollsters::ping::netlink::KernelAddress;
-use crate::pollsters::ping::routes::{LOOPBACK, Routes};
+use crate::pollsters::ping::routes::Routes;
 
 /// Maximum number of reported addresses, so that the reading fits a small datagram. Those that reach Ceph are kept
 /// first, then IPv4 addresses.
@@ -106,24 +107,6 @@ fn merge_within_limit(
     addresses.dedup_by_key(|local| local.address);
     addresses.truncate(ADDRESSES_MAX);
     addresses
-}
-
-/// Whether the address stays with this host. A virtual IP does not; it is typically a /32 or /128, or on loopback.
-pub(super) fn is_stable(local: &KernelAddress) -> bool {
-    let single_address_prefix = if local.address.is_ipv4() { 32 } else { 128 };
-    let may_be_virtual_ip = local.prefix >= single_address_prefix || local.interface == LOOPBACK;
-    is_primary_unicast(local) && !may_be_virtual_ip
-}
-
-/// Whether the address is a global unicast address that is neither secondary nor temporary.
-pub(super) fn is_primary_unicast(local: &KernelAddress) -> bool {
-    // For IPv6, the secondary flag marks temporary addresses. Cluster managers add IPv6 virtual IPs as deprecated.
-    let excluded = libc::IFA_F_SECONDARY | libc::IFA_F_DEPRECATED | libc::IFA_F_DADFAILED;
-    let is_link_local = matches!(local.address, IpAddr::V4(address) if address.is_link_local());
-    let is_global_unicast =
-        local.scope == libc::RT_SCOPE_UNIVERSE && !is_link_local && !local.address.is_multicast();
-    let has_excluded_flag = u32::from(local.flags) & excluded != 0;
-    is_global_unicast && !has_excluded_flag
 }
 
 fn is_on_nat_bridge(local: &KernelAddress) -> bool {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use super::addresses::{is_primary_unicast, is_stable};
+use super::address_kinds::{is_primary_unicast, is_stable};
 use crate::pollsters::ping::netlink::KernelAddress;
 use crate::pollsters::ping::path::Directness;
 use crate::pollsters::ping::routes::Routes;

@@ -1,5 +1,6 @@
 //! Produces `compute.host`: the host's boot ID, system UUID and addresses.
 
+mod address_kinds;
 mod addresses;
 mod ceph_sources;
 pub(crate) mod identity;
