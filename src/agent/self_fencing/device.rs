@@ -15,7 +15,7 @@ use nix::sys::stat::{major, minor};
 use nix::unistd::{AccessFlags, faccessat};
 
 /// The device number of `/dev/watchdog`, which belongs to the first driver that claims it.
-const LEGACY_DEVICE: (u64, u64) = (10, 130);
+const MISC_DEVICE: (u64, u64) = (10, 130);
 
 /// The properties of a watchdog that are known without opening it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +92,7 @@ fn inspect(device: &Path) -> Result<WatchdogInfo, &'static str> {
 fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static str> {
     const NO_PROPERTIES: &str = "is not a watchdog, or its driver reports no timeout in sysfs";
 
-    if number != LEGACY_DEVICE {
+    if number != MISC_DEVICE {
         let (major_number, minor_number) = number;
         let directory = sysfs.join(format!("dev/char/{major_number}:{minor_number}"));
         return describe_core_driver(&directory).ok_or(NO_PROPERTIES);
@@ -160,7 +160,7 @@ mod tests {
             fs::write(path, format!("{value}\n")).unwrap();
         };
         let described = || {
-            let info = describe(sysfs.path(), LEGACY_DEVICE);
+            let info = describe(sysfs.path(), MISC_DEVICE);
             info.map(|info| (info.timeout.as_secs(), info.can_be_stopped, info.is_running))
         };
         set("class/watchdog/watchdog1/timeout", "30");

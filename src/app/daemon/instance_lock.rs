@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lock_is_exclusive_until_released() {
+    fn lock_is_exclusive_until_dropped() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state/agent.lock");
         let first = try_lock(&path).unwrap();

@@ -196,7 +196,7 @@ impl Linter {
                 continue;
             }
             let (severity, message) = if section.name == MISSPELT_DEFAULT {
-                // The legacy sample file has this typo, so files copied from it must load even in strict mode.
+                // The original installation's sample file has this typo, so files copied from it must load even in strict mode.
                 let message = format!("unknown section, read as [{DEFAULT}]; correct the header");
                 (Severity::Warning, message)
             } else {

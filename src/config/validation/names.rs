@@ -11,7 +11,7 @@ use crate::schema::lookup::{find_by_any_name, same_group};
 use crate::schema::options::OPTIONS;
 use crate::schema::spec::{DEFAULT, OptionSpec};
 
-/// The misspelling of `DEFAULT` in the legacy sample file. Configurations copied from that file must keep working.
+/// The misspelling of `DEFAULT` in the original sample file. Configurations copied from that file must keep working.
 pub(super) const MISSPELT_DEFAULT: &str = "DEAFULT";
 
 /// Maximum length of a name that is quoted in a message. A longer one is probably a stray line, which may contain a
@@ -183,7 +183,7 @@ pub(crate) fn option_of_credential(credential: &str) -> Option<&'static OptionSp
     find_by_any_name(group, name).map(|(spec, _)| spec)
 }
 
-/// Maps the legacy misspelling of `DEFAULT` to the correct name. Other names are unchanged.
+/// Maps the original sample's misspelling of `DEFAULT` to the correct name. Other names are unchanged.
 pub(crate) fn corrected_section(name: &str) -> &str {
     match name {
         MISSPELT_DEFAULT => DEFAULT,

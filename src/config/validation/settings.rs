@@ -368,7 +368,7 @@ fn check_quorum(compute: &ComputeSettings, values: &mut Values<'_>) {
     }
 }
 
-/// Warns if legacy agents would read `ping_loss_ratio` differently and `ping_ratio_meaning` is not set.
+/// Warns if the original agents would read `ping_loss_ratio` differently and `ping_ratio_meaning` is not set.
 fn check_ping_loss_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
     let ratio = compute.ping_loss_ratio;
     let is_unambiguous = (ratio - UNAMBIGUOUS_RATIO).abs() <= f64::EPSILON;

@@ -954,7 +954,7 @@ fn next_run_sends_only_the_unsent_rounds() {
     assert_eq!(second.drain(), [90, 91]);
     first.put(21..=22);
     first.end();
-    // Once the lock is released, the second spool takes over the directory and the first spool's unsent rounds.
+    // Once the lock is free, the second spool takes over the directory and the first spool's unsent rounds.
     second.wait_for(|events| events.contains(&SpoolEvent::Works));
     assert_eq!(second.drain(), (8..=22).collect::<Vec<_>>());
     second.end();

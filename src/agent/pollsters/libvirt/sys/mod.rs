@@ -230,7 +230,7 @@ impl LibvirtConnection {
 
 impl Drop for LibvirtConnection {
     fn drop(&mut self) {
-        // SAFETY: each callback is deregistered once, and the only reference is released last. Errors are ignored.
+        // SAFETY: each callback is deregistered once, and the only reference is dropped last. Errors are ignored.
         unsafe {
             for callback in &self.callbacks {
                 sys::virConnectDomainEventDeregisterAny(self.ptr(), *callback);
