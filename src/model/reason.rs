@@ -203,6 +203,11 @@ reasons! {
         OwnAddress = 29, "own_address", "the gateway's address belongs to this node, so pinging it does not test the storage",
             "set `storage_server_address` to an address of another machine; a virtual IP cannot \
              be probed while this node holds it";
+        /// The probes fail, but established connections to the storage exchange data.
+        OnlyProbesFail = 30, "only_probes_fail", "the storage probes fail, although established storage connections work",
+            "the guests work, but may fail at their next reconnect. Check this node's firewall, \
+             and compare `nf_conntrack_count` with `nf_conntrack_max`; if other nodes report \
+             the same, check the servers";
     }
 }
 

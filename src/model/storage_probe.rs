@@ -124,12 +124,17 @@ pub fn other_port(name: &str) -> Option<u16> {
     if ProbeKind::of(name) != ProbeKind::Ceph {
         return None;
     }
-    let (_, port) = name.rsplit_once(':')?;
-    match port.parse().ok()? {
+    match port(name)? {
         CEPH_V1_PORT => Some(CEPH_V2_PORT),
         CEPH_V2_PORT => Some(CEPH_V1_PORT),
         _ => None,
     }
+}
+
+/// The port in a service's canonical name.
+pub fn port(name: &str) -> Option<u16> {
+    let (_, port) = name.rsplit_once(':')?;
+    port.parse().ok()
 }
 
 /// The IP address in a probe's name, if it has one.

@@ -593,6 +593,7 @@ failure-bmc_silent = BMC 不应答
 failure-never_answered = 从未应答本节点的网关：请检查其地址或名称
 failure-path_changed = 网关经由本节点的另一个网络应答
 failure-own_address = 网关地址是本节点自己的：其应答不能说明存储的状况
+failure-only_probes_fail = 存储探测失败，但已建立的存储连接仍在工作
 
 ## Instance states and faults, by code name
 

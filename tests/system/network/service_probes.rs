@@ -9,7 +9,9 @@ use crate::support::ceph::Ceph;
 use crate::support::one_node::{AgentConfig, OneNode, gateway_status, verdict};
 use crate::support::process::Process;
 use crate::support::storage_servers::{Iscsi, Nfs};
-use crate::support::{first_zero_after, query, wait_for, wait_for_value, wall_clock};
+use crate::support::{
+    LIMIT, first_zero_after, query, wait_for, wait_for_value, wait_within, wall_clock,
+};
 
 const GATEWAY: &str = "10.77.1.11";
 const NFS: &str = "nfs://10.77.1.11:2049";
@@ -124,6 +126,33 @@ fn responding_service_overrides_failed_pings_but_a_cut_cable_is_a_loss() {
     };
     let lost_pings = first("storage_gateway.status", "> 0");
     assert_eq!(first("storage_connectivity", "= 0"), lost_pings);
+}
+
+#[test]
+fn storage_is_not_lost_while_only_new_connections_fail() {
+    let lab = OneNode::new();
+    let (_collector, _nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
+    let _agent = lab.agent(&AgentConfig::new(&[GATEWAY, NFS]));
+    wait_until_up(&lab, &[GATEWAY, NFS]);
+
+    // No client uses the server, so the only established connection is the agent's own.
+    lab.inside("gw1", "iptables -A INPUT -p tcp --syn -j DROP");
+    lab.inside("gw1", &format!("iptables -A {DROP_PINGS}"));
+    let failure = (
+        "node-1/storage_connectivity".to_owned(),
+        "only_probes_fail".to_owned(),
+    );
+    wait_for("the doubt", || {
+        lab.failures().contains(&failure).then_some(())
+    });
+    lab.wait_for_node("an unknown state", |node| verdict(node) == "unknown");
+
+    let verdicts = lab.verdicts().len();
+    lab.inside("switch", "ip link set gw1 down");
+    wait_within(LIMIT * 2, "the loss", || {
+        let is_lost = lab.verdicts()[verdicts..].contains(&0.0);
+        is_lost.then_some(()).ok_or_else(String::new)
+    });
 }
 
 #[test]

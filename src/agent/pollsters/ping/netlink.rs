@@ -107,7 +107,7 @@ pub(crate) struct KernelAddress {
 
 /// The progress of a dump after one datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dump {
+pub enum Dump {
     More,
     Done,
     /// The list changed during the dump, which may have skipped entries.
@@ -121,7 +121,12 @@ pub(crate) fn ask_addresses() -> Vec<u8> {
 }
 
 /// Appends the addresses in one datagram of a dump.
-pub(crate) fn read_addresses(mut datagram: &[u8], addresses: &mut Vec<KernelAddress>) -> Dump {
+pub(crate) fn read_addresses(datagram: &[u8], addresses: &mut Vec<KernelAddress>) -> Dump {
+    read_dump(datagram, |message| addresses.extend(read_address(message)))
+}
+
+/// Passes each message in one datagram of a dump to `read`.
+pub(crate) fn read_dump(mut datagram: &[u8], mut read: impl FnMut(&[u8])) -> Dump {
     while !datagram.is_empty() {
         let Some(Header {
             length,
@@ -137,7 +142,7 @@ pub(crate) fn read_addresses(mut datagram: &[u8], addresses: &mut Vec<KernelAddr
         match i32::from(kind) {
             libc::NLMSG_DONE => return Dump::Done,
             libc::NLMSG_ERROR => return Dump::Failed,
-            _ => addresses.extend(read_address(datagram)),
+            _ => read(datagram),
         }
         datagram = skip_aligned(datagram, length);
     }
@@ -313,7 +318,7 @@ pub fn is_silent(answer: &[u8]) -> bool {
 }
 
 /// Returns what follows the header, if the message is of this kind.
-fn body_of(answer: &[u8], kind: u16) -> Option<&[u8]> {
+pub(crate) fn body_of(answer: &[u8], kind: u16) -> Option<&[u8]> {
     let header = Header::read(answer)?;
     if header.kind != kind {
         return None;
@@ -326,7 +331,7 @@ fn simple_request(kind: u16, body: &[u8]) -> Vec<u8> {
 }
 
 /// Builds a netlink message: `struct nlmsghdr`, followed by `body`.
-fn build_request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
+pub(crate) fn build_request(kind: u16, flags: i32, body: &[u8]) -> Vec<u8> {
     // Neither conversion can fail: requests are short, and netlink's flags have 16 bits.
     let length = u32::try_from(HEADER_LEN + body.len()).unwrap_or(0);
     let flags = u16::try_from(libc::NLM_F_REQUEST | flags).unwrap_or(1);
@@ -348,7 +353,7 @@ fn append_attribute(body: &mut Vec<u8>, kind: u16, value: &[u8]) {
 }
 
 /// Returns the value of the first attribute of the wanted kind.
-fn find_attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub(crate) fn find_attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     while !bytes.is_empty() {
         let length = usize::from(u16_at(bytes, RTA_LEN_OFFSET)?);
         let kind = u16_at(bytes, RTA_TYPE_OFFSET)?;
@@ -378,7 +383,7 @@ fn encode_address(address: IpAddr) -> (u8, Vec<u8>) {
 }
 
 /// Converts 4 or 16 octets into an IPv4 or IPv6 address.
-fn decode_address(octets: &[u8]) -> Option<IpAddr> {
+pub(crate) fn decode_address(octets: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(octets) {
         return Some(v4.into());
     }

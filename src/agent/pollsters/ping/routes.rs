@@ -168,19 +168,11 @@ impl Routes {
     /// Returns every address of this host. Fails with `Interrupted` if the addresses changed while they were being
     /// listed.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<KernelAddress>> {
-        self.socket.send(&netlink::ask_addresses())?;
         let mut addresses = Vec::new();
-        loop {
-            // Each read makes the kernel queue the next part.
-            let length = self.socket.read(&mut self.buffer)?;
-            let datagram = self.buffer.get(..length).unwrap_or_default();
-            match netlink::read_addresses(datagram, &mut addresses) {
-                Dump::More => {}
-                Dump::Done => return Ok(addresses),
-                Dump::Interrupted => return Err(io::ErrorKind::Interrupted.into()),
-                Dump::Failed => return Err(io::Error::other("netlink address dump failed")),
-            }
-        }
+        dump(&self.socket, &netlink::ask_addresses(), |datagram| {
+            netlink::read_addresses(datagram, &mut addresses)
+        })?;
+        Ok(addresses)
     }
 
     /// Whether the interface is enabled but has no carrier.
@@ -218,6 +210,26 @@ impl Routes {
         self.socket.send(request)?;
         let length = self.socket.read(&mut self.buffer)?;
         Ok(self.buffer.get(..length).unwrap_or_default())
+    }
+}
+
+/// Requests a dump over a netlink socket, and passes each datagram of the response to `read`.
+pub(crate) fn dump(
+    mut socket: &Socket,
+    request: &[u8],
+    mut read: impl FnMut(&[u8]) -> Dump,
+) -> io::Result<()> {
+    socket.send(request)?;
+    let mut buffer = vec![0; netlink::ANSWER_MAX];
+    loop {
+        // Each read makes the kernel queue the next part.
+        let length = socket.read(&mut buffer)?;
+        match read(buffer.get(..length).unwrap_or_default()) {
+            Dump::More => {}
+            Dump::Done => return Ok(()),
+            Dump::Interrupted => return Err(io::ErrorKind::Interrupted.into()),
+            Dump::Failed => return Err(io::Error::other("netlink dump failed")),
+        }
     }
 }
 

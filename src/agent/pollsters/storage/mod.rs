@@ -5,8 +5,10 @@
 //!
 //! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates
 //! the results and [`storage_memory`](super::storage_memory) holds the persistent state. `probes` runs the service
-//! probes (see [`protocol`]) and the path probes (see `io_probe`).
+//! probes (see [`protocol`]) and the path probes (see `io_probe`). `traffic` overrules failed probes while the
+//! node's [`connections`] to the storage work.
 
+pub mod connections;
 pub(crate) mod io_probe;
 pub mod judge;
 
@@ -15,6 +17,7 @@ pub mod names;
 pub(crate) mod probes;
 pub mod protocol;
 pub mod round;
+mod traffic;
 
 use std::io;
 use std::net::IpAddr;
@@ -22,13 +25,15 @@ use std::time::{Duration, Instant};
 
 use ha_config::ComputeSettings;
 use ha_model::storage_probe::{self, LOST_STORAGE, is_ping};
-use ha_model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
+use ha_model::{FailReason, GatewayStatus, Sample, UtcTime, Value, Volume, metadata, meters};
 use ha_support::clock;
+use ha_support::log::now_and_then;
 
 use self::judge::GatewayVerdict;
 use self::probes::Probes;
 use self::probes::verdict::{ProbeReport, Storage, combine};
 use self::round::{Network, Rounds};
+use self::traffic::{FailedProbe, Traffic};
 use super::ping::path::{LocalPath, SourceNetwork};
 use super::ping::prober::{self, ProbeResults};
 use super::ping::round::{Plan, ProbeTarget};
@@ -55,6 +60,8 @@ pub struct StoragePollster {
     ping_rounds: Rounds,
     /// Probes the services and paths.
     probes: Probes,
+    /// Empty unless the probes report a loss.
+    traffic: Traffic,
     /// Whether this pollster is polled only once; see [`Self::one_shot`].
     is_one_shot: bool,
 }
@@ -67,6 +74,7 @@ impl StoragePollster {
         StoragePollster {
             interval: context.interval,
             probes: Probes::new(context),
+            traffic: Traffic::default(),
             is_one_shot: false,
             host: context.settings.host.clone(),
             ping_plan: Plan {
@@ -126,6 +134,76 @@ impl StoragePollster {
         let unanswered_pings_take =
             self.ping_plan.spacing * gaps_between_pings + self.ping_plan.timeout;
         unanswered_pings_take.min(self.interval * 4 / 5)
+    }
+
+    /// Combines the round's results. Storage whose established connections work is not lost: its probes become unknown,
+    /// and so does the verdict, unless other storage is lost.
+    fn verdict(
+        &mut self,
+        mut pings: Result<bool, FailReason>,
+        gateways: &[GatewayVerdict],
+        probes: &mut [ProbeReport],
+    ) -> Result<Storage, FailReason> {
+        let quorum = self.settings.storage_quorum;
+        let verdict = combine(pings, probes, quorum);
+        if !matches!(verdict, Ok(Storage::Lost(_))) {
+            self.traffic = Traffic::default();
+            return verdict;
+        }
+        let now = clock::now();
+        let connections = connections::established().unwrap_or_else(|error| {
+            if now_and_then("connections", "", now).is_some() {
+                tracing::warn!(%error, "failed to list the TCP connections");
+            }
+            Vec::new()
+        });
+        self.traffic.update(connections, now);
+
+        let mut pinged = self.gateways().iter().zip(gateways);
+        if pings == Ok(false)
+            && pinged.any(|(name, result)| self.is_contradicted(name, result, now))
+        {
+            pings = Err(FailReason::OnlyProbesFail);
+        }
+        for probe in probes.iter_mut() {
+            if self.is_contradicted(&probe.name, &probe.result, now) {
+                probe.result.verdict = Err(FailReason::OnlyProbesFail);
+            }
+        }
+        match combine(pings, probes, quorum) {
+            Ok(Storage::Lost(lost)) => Ok(Storage::Lost(lost)),
+            _ => Err(FailReason::OnlyProbesFail),
+        }
+    }
+
+    /// Whether this ping or probe has failed although its storage works.
+    fn is_contradicted(&self, name: &str, result: &GatewayVerdict, now: Instant) -> bool {
+        // Without this node's own link or route, traffic can only be taking a detour.
+        let has_failed_remotely = result.verdict.is_ok_and(|found| {
+            matches!(
+                found.status,
+                GatewayStatus::Silent | GatewayStatus::Unreachable | GatewayStatus::Prohibited
+            )
+        });
+        if !has_failed_remotely {
+            return false;
+        }
+        let Some(address) = result.address else {
+            return false;
+        };
+        let interface = self.settings.storage_interface.as_deref();
+        let egress = Routes::open()
+            .ok()
+            .and_then(|mut routes| routes.egress(address, None, interface));
+        let source = egress.map(|(_, source)| source);
+        self.traffic.contradicts(
+            &FailedProbe {
+                name,
+                address,
+                source,
+            },
+            now,
+        )
     }
 
     /// Builds the `storage_connectivity` sample, or `pollster.failed` if there is no verdict.
@@ -210,7 +288,7 @@ impl Pollster for StoragePollster {
             }
             Err(reason) => (Vec::new(), Err(reason)),
         };
-        let probes = if self.is_one_shot {
+        let mut probes = if self.is_one_shot {
             self.probes.once()
         } else {
             let deadline = started + self.probe_wait_limit();
@@ -218,7 +296,7 @@ impl Pollster for StoragePollster {
         };
 
         let at = clock::utc();
-        let verdict = combine(pings, &probes, self.settings.storage_quorum);
+        let verdict = self.verdict(pings, &gateways, &mut probes);
         let mut samples = vec![self.verdict_sample(verdict, at)];
         for (name, gateway) in self.gateways().iter().zip(&gateways) {
             samples.extend(self.gateway_samples(name, gateway, at));

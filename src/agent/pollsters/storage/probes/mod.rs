@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use ha_config::ComputeSettings;
-use ha_model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping, other_port};
+use ha_model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping, other_port, port};
 use ha_model::{FailReason, GatewayStatus};
 use ha_support::clock;
 
@@ -242,19 +242,20 @@ impl Probes {
     }
 
     fn start_service_worker(&self, name: &str, ip: IpAddr) -> io::Result<Worker> {
-        let probe = ServiceProbe {
+        let mut probe = ServiceProbe {
             protocol: match ProbeKind::of(name) {
                 ProbeKind::Ceph => Some(Protocol::Ceph),
                 ProbeKind::Nfs => Some(Protocol::Nfs),
                 ProbeKind::Iscsi => Some(Protocol::Iscsi),
                 ProbeKind::Tcp | ProbeKind::Ping | ProbeKind::Path => None,
             },
-            address: SocketAddr::new(ip, port_of(name)),
+            address: SocketAddr::new(ip, port(name).unwrap_or_default()),
             other_port: other_port(name),
             route_key: self.route_key(name, ip),
             timeout: self.compute.storage_probe_timeout,
             settings: self.compute.clone(),
             memory: self.memory.clone(),
+            established: None,
         };
         Worker::start(move |progress| probe.run(progress))
     }
@@ -263,7 +264,7 @@ impl Probes {
     fn route_key(&self, name: &str, ip: IpAddr) -> String {
         let scheme = ProbeKind::of(name).prefix();
         let gateway = gateway_key(ip, &self.compute);
-        format!("{scheme}{gateway} port {}", port_of(name))
+        format!("{scheme}{gateway} port {}", port(name).unwrap_or_default())
     }
 
     /// Whether this address of a service, or this path, has ever responded to this node.
@@ -410,10 +411,4 @@ fn representative_report(mut reports: Vec<ProbeReport>) -> Option<ProbeReport> {
 /// Whether the target has answered before, and its latest probe failed.
 fn is_lost(progress: &Progress) -> bool {
     progress.last_outcome.as_ref().is_some_and(Outcome::is_lost)
-}
-
-/// The port in a service's canonical name.
-fn port_of(name: &str) -> u16 {
-    let port = name.rsplit(':').next().and_then(|port| port.parse().ok());
-    port.unwrap_or_default()
 }

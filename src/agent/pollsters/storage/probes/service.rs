@@ -52,6 +52,9 @@ pub(super) struct ServiceProbe {
     pub(super) settings: ComputeSettings,
     /// The agent's saved state, which survives restarts.
     pub(super) memory: SharedMemory,
+    /// The connection of the last successful NFS probe. An idle NFS client is silent for minutes, so after a failure
+    /// this one provides the traffic that shows whether established connections work.
+    pub(super) established: Option<Socket>,
 }
 
 /// The route that one probe takes.
@@ -122,11 +125,20 @@ impl From<io::Error> for Failure {
 impl ServiceProbe {
     /// Runs the probe once, and records early findings in `progress`. The timeout applies separately to connecting and
     /// to waiting for the reply.
-    pub(super) fn run(&self, progress: &SharedProgress) -> Outcome {
+    pub(super) fn run(&mut self, progress: &SharedProgress) -> Outcome {
         let best = self.memory.best_route(&self.route_key);
         let has_answered_before = best.is_some();
-        match self.probe(progress, best) {
-            Ok(outcome) => outcome,
+        let result = self.probe(progress, best);
+        if result.is_err() {
+            self.call_over_established_connection();
+        }
+        match result {
+            Ok((outcome, socket)) => {
+                if self.protocol == Some(Protocol::Nfs) {
+                    self.established = Some(socket);
+                }
+                outcome
+            }
             Err(Failure::Remote(status, error)) => {
                 Outcome::failed(status, error, has_answered_before)
             }
@@ -136,13 +148,24 @@ impl ServiceProbe {
         }
     }
 
+    /// Discards the earlier replies and sends another request, without waiting.
+    fn call_over_established_connection(&mut self) {
+        let Some(mut socket) = self.established.as_ref() else {
+            return;
+        };
+        let _ = socket.read(&mut [0; CHUNK_BYTES]);
+        if socket.write_all(&Protocol::Nfs.request(0)).is_err() {
+            self.established = None;
+        }
+    }
+
     /// Connects to the service, exchanges one request, and judges the result by its route. Saves the route if it is
     /// more direct than `best`.
     fn probe(
         &self,
         progress: &SharedProgress,
         best: Option<BestRoute>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<(Outcome, Socket), Failure> {
         let chosen = if self.runs_on_this_node()? {
             self.local_route()
         } else {
@@ -162,7 +185,7 @@ impl ServiceProbe {
         } else {
             progress.record_server_not_reached();
         }
-        let reply = connection.and_then(|socket| self.exchange(&socket, started));
+        let reply = connection.and_then(|socket| Ok((self.exchange(&socket, started)?, socket)));
 
         match (reply, chosen.compared) {
             // The kernel takes a detour only if the link of the best route is down, so report that as the cause.
@@ -170,15 +193,15 @@ impl ServiceProbe {
             (Err(failure), _) => Err(failure),
             // A reply counts only if its route is as good as the best one.
             (Ok(_), Some(Compared::Around)) => Err(ONLY_BY_DETOUR),
-            (Ok(_), Some(Compared::Changed)) => {
+            (Ok((_, socket)), Some(Compared::Changed)) => {
                 let error = "responds over another route than before";
-                Ok(Outcome::unknown(FailReason::PathChanged, error))
+                Ok((Outcome::unknown(FailReason::PathChanged, error), socket))
             }
-            (Ok(rtt), Some(Compared::Better | Compared::Same) | None) => {
+            (Ok((rtt, socket)), Some(Compared::Better | Compared::Same) | None) => {
                 if best.is_none() || chosen.compared == Some(Compared::Better) {
                     self.save_best_route(chosen.route);
                 }
-                Ok(Outcome::up(rtt, chosen.is_local))
+                Ok((Outcome::up(rtt, chosen.is_local), socket))
             }
         }
     }
