@@ -71,15 +71,12 @@ check-msrv: ## Check the build with the oldest supported Rust
 	@scripts/install-conda-parts rust-$(MSRV)
 	PATH='$(SERVERS)/rust-$(MSRV)/bin':"$$PATH" cargo check --locked --target-dir target/msrv
 
-test-servers: ## Run long simulations and the tests against other server versions and earlier releases
+test-servers: ## Run long simulations and the tests against other server versions and the latest release
 	@scripts/install-build-parts
 	@scripts/install-test-parts
 	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
 	@scripts/install-newer-mariadb
 	target/openstack/venv/bin/python tests/policies/check.py target/policies
-	scripts/build-release 0.1
-	scripts/build-release 0.2
-	scripts/build-release 0.4
 	scripts/build-release latest
 	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
 	cargo clean --workspace --target-dir target/installed/build
@@ -94,7 +91,6 @@ test-hosts: release ## Build the packages and test them on whole hosts
 	@scripts/install-test-parts
 	@scripts/install-host-parts
 	@scripts/install-kolla-parts
-	scripts/build-release-packages 0.2
 	scripts/build-release-packages latest
 	cargo nextest run --profile long --filterset 'binary(hosts) or test(/^long::kolla::/)'
 

@@ -66,7 +66,7 @@ sinks:
       publishers:
           # A bare udp:// sends to all of [publisher] collectors in ceilometer_ha.conf. You can
           # also give an address here (IPv6 in brackets). Without format=compact it sends
-          # Ceilometer's messages, which older collectors need: see docs/guide/upgrade.md.
+          # Ceilometer's messages, which Ceilometer's own collector needs.
           - udp://?format=compact
           # - udp://10.20.0.6:4953?format=compact
           # - udp://[fd00:20::6]:4953

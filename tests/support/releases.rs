@@ -40,12 +40,12 @@ pub fn build_directory(release: &str) -> PathBuf {
     builds.join(commit_of(release))
 }
 
-/// Builds a release's programs unless they exist, and returns their directory.
-pub fn programs(release: &str) -> PathBuf {
+/// Builds the latest release's programs unless they exist, and returns their directory.
+pub fn latest_programs() -> PathBuf {
     let script = repository().join("scripts/build-release");
-    let status = Command::new(script).arg(release).status().unwrap();
-    assert!(status.success(), "building release {release} failed");
-    build_directory(release).join("bin")
+    let status = Command::new(script).arg(latest()).status().unwrap();
+    assert!(status.success(), "building the latest release failed");
+    build_directory(latest()).join("bin")
 }
 
 pub fn fixture_path(release: &str, name: &str) -> PathBuf {

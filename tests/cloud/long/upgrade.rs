@@ -28,24 +28,7 @@ fn wait_for_dbsync(lab: &Lab, expected: &str) {
 
 #[test]
 fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
-    let lab = upgrade_and_fail_over(releases::latest(), Layout::Quiet);
-    compare_with_simulation(&lab);
-}
-
-#[test]
-fn a_rolling_upgrade_from_0_4_switches_the_layout_and_a_failover_works() {
-    upgrade_and_fail_over("0.4", Layout::Plain);
-}
-
-/// The layout of a release's database.
-#[derive(Clone, Copy, PartialEq)]
-enum Layout {
-    Plain,
-    Quiet,
-}
-
-fn upgrade_and_fail_over(release: &str, layout: Layout) -> Lab {
-    let lab = Lab::up_with(&releases::programs(release), &[]);
+    let lab = Lab::up_with(&releases::latest_programs(), &[]);
     lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     let history = format!(
@@ -57,15 +40,9 @@ fn upgrade_and_fail_over(release: &str, layout: Layout) -> Lab {
     // This replaces the programs on all machines, and restarts the deciders.
     lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
     lab.run(&["service", "restart", "ctl-1", "collector", "agent"]);
-    if layout == Layout::Plain {
-        wait_for_dbsync(&lab, "last ran an earlier release: ctl-2");
-    }
     lab.wait_until_protected("node-1");
     lab.run(&["service", "restart", "ctl-2", "collector", "agent"]);
-    match layout {
-        Layout::Plain => wait_for_dbsync(&lab, "switched to the quiet layout"),
-        Layout::Quiet => wait_for_dbsync(&lab, "nothing to do"),
-    }
+    wait_for_dbsync(&lab, "nothing to do");
     // The node that fails keeps the old agent.
     for node in ["node-2", "node-3"] {
         lab.run(&["service", "restart", node, "agent"]);
@@ -78,7 +55,7 @@ fn upgrade_and_fail_over(release: &str, layout: Layout) -> Lab {
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);
-    lab
+    compare_with_simulation(&lab);
 }
 
 /// Checks that the benchmarks' hosts send every meter that real ones send, with similar metadata. The collectors would

@@ -1,13 +1,12 @@
-//! Rolling upgrades with the real programs of each release, built from the git history.
+//! Rolling upgrades with the real programs of the latest release, built from the git history.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::databases::interrupt_migration;
 use super::{connection, wait_for_rows};
-use crate::support::loopback::{Daemon, HOST, Loopback};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::{program, releases, run, wait_for};
@@ -20,8 +19,8 @@ impl Build {
         Build(program("compute-ha").parent().unwrap().to_owned())
     }
 
-    fn release(version: &str) -> Self {
-        Build(releases::programs(version))
+    fn latest_release() -> Self {
+        Build(releases::latest_programs())
     }
 
     fn command(&self, program: &str, config: &Path) -> Command {
@@ -67,40 +66,10 @@ fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
     wait_for_rows(scratch, query, expected);
 }
 
-/// Upgrades the collector of a release 0.1 installation, then its agent, then rolls the agent back.
-fn upgrade_from_0_1(
-    scratch: &Scratch,
-    site: &Loopback,
-    (collector, agent): (&str, &str),
-    quality: &str,
-) {
-    let (old, new) = (Build::release("0.1"), Build::current());
-    let lines = format!("{collector}\n{}", connection(scratch));
-    old.dbsync(site, &lines);
-    let collector = old.collector(site, &lines);
-    let old_agent = old.agent(site, agent);
-    wait_for_more_readings(site);
-    assert!(collector.terminate().success());
-
-    let collector = new.collector(site, &lines);
-    wait_for_storage(scratch, &["up|legacy|0"]);
-    assert!(old_agent.terminate().success());
-    let new_agent = new.agent(site, agent);
-    wait_for_storage(scratch, &[&format!("up|{quality}|1")]);
-    assert_eq!(site.refused_messages(), 0);
-    assert!(new_agent.terminate().success());
-
-    assert!(collector.terminate().success());
-    let collector = new.collector(site, &lines);
-    let _agent = old.agent(site, agent);
-    collector.wait_for_log("accept_legacy_agents = true");
-    assert_eq!(site.readings("stored"), 0);
-}
-
-/// Runs a collector and an agent of a release, and of this build, on one database. Each agent reports to the collector
-/// of the other build.
-fn run_beside_this_build(scratch: &Scratch, release: &str) {
-    let old = Build::release(release);
+/// Runs a collector and an agent of the latest release, and of this build, on one database. Each agent reports to the
+/// collector of the other build.
+fn run_beside_this_build(scratch: &Scratch) {
+    let old = Build::latest_release();
     let new = Build::current();
     let first = Loopback::new();
     let second = Loopback::new();
@@ -115,9 +84,7 @@ fn run_beside_this_build(scratch: &Scratch, release: &str) {
     assert!(status.contains("node-1"), "{status}");
 
     let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
-    if release == "0.2" {
-        new_collector.wait_for_log("applied migration 1");
-    }
+    new_collector.wait_for_log("applied migration 6");
     let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
     for site in [&first, &second] {
         wait_for_more_readings(site);
@@ -146,27 +113,7 @@ fn run_beside_this_build(scratch: &Scratch, release: &str) {
 
 on_each_engine! {
     async fn the_latest_release_and_this_build_work_together(scratch: Scratch) {
-        run_beside_this_build(&scratch, releases::latest());
-    }
-
-    async fn release_0_2_and_this_build_work_together(scratch: Scratch) {
-        run_beside_this_build(&scratch, "0.2");
-    }
-
-    async fn release_0_1_agent_reports_until_it_is_upgraded(scratch: Scratch) {
-        upgrade_from_0_1(&scratch, &Loopback::new(), ("", ""), "shared_secret");
-    }
-
-    async fn release_0_1_agent_with_a_host_key_reports_until_it_is_upgraded(scratch: Scratch) {
-        let site = Loopback::new();
-        let key = format!("{HOST} 1 {}\n", "5a".repeat(32));
-        for (name, text) in [("keys", &format!("key {key}")), ("key", &key)] {
-            fs::write(site.path(name), text).unwrap();
-            fs::set_permissions(site.path(name), fs::Permissions::from_mode(0o600)).unwrap();
-        }
-        let collector = format!("require_proof = true\nhost_keys_file = {}", site.path("keys").display());
-        let agent = format!("[publisher]\nhost_key_file = {}\n", site.path("key").display());
-        upgrade_from_0_1(&scratch, &site, (&collector, &agent), "host_key");
+        run_beside_this_build(&scratch);
     }
 }
 
