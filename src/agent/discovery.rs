@@ -1,4 +1,4 @@
-//! Adds the storage services that the node uses to `[compute] storage_server_address`, if `storage_discovery` is set.
+//! Adds the storage services that the node uses to `[compute] storage_server_address`, unless `storage_discovery` is off.
 //!
 //! A service is probed only while something on the node names it. Otherwise a server that was retired would count as
 //! lost storage on every host that once used it.

@@ -23,7 +23,7 @@ use ha_app::{
     signals,
 };
 use ha_collector::Collector;
-use ha_config::{LibvirtSettings, Scope, Settings};
+use ha_config::{ComputeSettings, LibvirtSettings, Scope, Settings};
 use ha_decider::daemon::{self, Decider, DeciderFiles};
 use ha_model::Secret;
 use ha_operator::cli::status;
@@ -62,6 +62,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         .with_files(DeciderFiles::load)
         .adjusting(|settings| {
             fall_back_to_test_driver(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS));
+            fall_back_to_loopback_gateways(&mut settings.compute);
         });
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
@@ -196,6 +197,13 @@ async fn serve_dashboard(settings: &Settings) -> Option<SocketAddr> {
             tracing::error!("continuing without the dashboard: {}", Chain(&error));
             None
         }
+    }
+}
+
+/// Gives a machine without configured storage something to ping, so that a trial shows readings.
+fn fall_back_to_loopback_gateways(compute: &mut ComputeSettings) {
+    if compute.storage_server_address.is_empty() && compute.storage_paths.is_empty() {
+        compute.storage_server_address = vec!["127.0.0.1".to_owned(), "127.0.0.2".to_owned()];
     }
 }
 

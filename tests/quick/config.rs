@@ -83,10 +83,7 @@ fn sample_configuration_loads_without_warnings_in_strict_mode() {
     let loaded = load(Scope::Everything, &files, &[], "node-1", true).unwrap();
     assert_eq!(lines(&loaded.warnings), "");
     let settings = loaded.settings;
-    assert_eq!(
-        settings.compute.storage_server_address,
-        ["127.0.0.1", "127.0.0.2"]
-    );
+    assert_eq!(loaded.options.len(), 0, "the sample sets an option");
     assert_eq!(settings.publisher.telemetry_secret, None);
     assert_eq!(
         settings.pipeline_cfg_file,

@@ -59,8 +59,6 @@ fn builtin_configuration() -> io::Result<String> {
         "[DEFAULT]\n\
          state_path = {}\n\
          pipeline_cfg_file = {PIPELINE_NAME}\n\
-         [compute]\n\
-         storage_server_address = 127.0.0.1, 127.0.0.2\n\
          [collector]\n\
          udp_address = 127.0.0.1\n\
          [decider]\n\

@@ -275,7 +275,7 @@ options! {
         host_tags: Vec<(String, String)>, takes: "list of key:value";
         /// Also probe the Ceph, NFS and iSCSI servers that ceph.conf, Nova's instance directory and the guests' disks
         /// name. A scheme that storage_server_address lists is left alone.
-        storage_discovery: bool = "false";
+        storage_discovery: bool = "true";
         /// Directories that the containers of Nova and libvirt see under another path, such as
         /// /srv/nova:/var/lib/nova. The agent needs them to find what a disk is stored on.
         container_mounts: Vec<ContainerMount>, takes: "list of HOST_PATH:CONTAINER_PATH";
@@ -438,7 +438,7 @@ options! {
             deprecated: &[("database", "time_to_live")];
         /// Sample heartbeats, host details, external probes, gateway states, hypervisor connectivity and instance counts
         /// every ten minutes instead of every history_interval. Their changes are always recorded.
-        sparse_history: bool = "false";
+        sparse_history: bool = "true";
     }
 
     /// Export to Gnocchi.
@@ -601,7 +601,7 @@ options! {
         auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
         /// Seconds until an evacuated host that the decider itself switched off is returned to service; 0 leaves it
         /// off. `auto_recover_after` takes precedence.
-        return_fenced_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
+        return_fenced_after: Option<Duration> = "600", range: 0.0..=2_592_000.0;
         /// Seconds until a host that was found off is powered on for instances that can run nowhere else. If the
         /// decider itself switched the host off, it does not wait. With 0, no host is powered on for its instances; use
         /// `compute-ha recover`.
@@ -611,7 +611,7 @@ options! {
         recovery_probation: Duration = "300", range: 1.0..=86_400.0;
         /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
         /// Needs the right to reboot instances.
-        crash_restarts_per_hour: u16 = "0", range: 0.0..=60.0;
+        crash_restarts_per_hour: u16 = "3", range: 0.0..=60.0;
         /// Whether a host is drained by live migration when one of its storage probes fails, but works on other hosts.
         /// The cluster's mode applies instead if it is more cautious.
         drain_mode: DrainMode = "off";

@@ -18,7 +18,6 @@ fn wait_until_moved(lab: &Lab, id: &str, status: &str) -> String {
 #[test]
 fn an_owners_stop_is_honoured_and_a_guest_killed_after_its_evacuation_runs_again() {
     let lab = Lab::up(&[]);
-    lab.configure_deciders("crash_restarts_per_hour = 3");
     let [web, db] = lab.boot(["web:node-1:port,boot-volume", "db:node-1:port"]);
     lab.wait_until_protected("node-1");
 

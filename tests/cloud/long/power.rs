@@ -12,7 +12,7 @@ use crate::lab::{Lab, items, wait_for};
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const GUESTS: [&str; 3] = ["web", "pair", "db"];
 /// The product's own timings, and what the playbook adds to a new installation.
-const DEFAULTS: &str = "startup_period = 30\nrecovery_probation = 300\ncrash_restarts_per_hour = 3\nreturn_fenced_after = 600";
+const DEFAULTS: &str = "startup_period = 30\nrecovery_probation = 300";
 
 #[expect(clippy::disallowed_methods, reason = "the length of a fault")]
 fn last_for(seconds: u64) {

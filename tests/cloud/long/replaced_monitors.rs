@@ -70,7 +70,7 @@ fn guests_that_name_only_retired_monitors_stay_protected_and_are_recovered() {
     let lab = Lab::up(&[]);
     // The playbook's agents discover the monitors.
     for node in NODES {
-        let options = "[compute]\nstorage_server_address =\nstorage_discovery = true\n";
+        let options = "[compute]\nstorage_server_address =\n";
         lab.append(node, "ceilometer/ceilometer_ha.conf", options);
         lab.run(&["service", "restart", node, "agent"]);
     }

@@ -131,7 +131,6 @@ fn wait_for_action(lab: &Lab, id: &str, name: &str) -> Vec<String> {
 #[test]
 fn missing_permissions_are_reported_and_cause_no_damage() {
     let lab = Lab::up(&["--credential", "evacuator"]);
-    lab.configure_deciders("crash_restarts_per_hour = 3");
     let [id] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     lab.run_command("drill node-1 --instance web --dry-run");

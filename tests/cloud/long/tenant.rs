@@ -9,7 +9,7 @@ use crate::lab::{Lab, items, wait_for, wait_within};
 
 /// What the playbook deploys, except that the two waits after a failover are shorter. The probation still outlasts
 /// the start of nova-compute.
-const SETTINGS: &str = "startup_period = 30\ncrash_restarts_per_hour = 3\n\
+const SETTINGS: &str = "startup_period = 30\n\
                         return_fenced_after = 30\nrecovery_probation = 60";
 
 /// Timeout for a host's return, which may include a stall.

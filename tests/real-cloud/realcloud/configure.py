@@ -52,7 +52,7 @@ def common_values(lab: Lab) -> dict[str, object]:
     is_converged = lab.converged.exists()
     return {
         "venv": lab.venv, "fsid": FSID, "secret_uuid": SECRET_UUID, "mon_host": mon_host,
-        "storage_probes": "storage_discovery = true" if is_converged or lab.for_soak.exists() else probes,
+        "storage_probes": "" if is_converged or lab.for_soak.exists() else probes,
         "storage_network": f"{PREFIXES['storage']}.0/24", "replicas": len(lab.ceph_hosts),
         "read_lease_ratio": 0.8 if is_converged else 30,
         "objectstore": "bluestore" if is_converged else "memstore",

@@ -31,10 +31,7 @@ fn configure(lab: &OneNode, disk: &str, lines: &str) {
     let guest = if disk.is_empty() { "" } else { &guest };
     write(lab, "node.xml", &format!("<node>{guest}</node>"));
     let xml = lab.path("node.xml");
-    let lines = format!(
-        "storage_discovery = true\nlibvirt_uri = test://{}\n{lines}",
-        xml.display()
-    );
+    let lines = format!("libvirt_uri = test://{}\n{lines}", xml.display());
     lab.agent_config(&AgentConfig {
         meters: "[storage_connectivity, storage_gateway.*, compute.heartbeat, instance.*]",
         ..AgentConfig::new(&[]).compute(&lines)
