@@ -29,5 +29,6 @@ mod second_failures;
 mod shared_directory;
 mod soak;
 mod speed;
+mod storage_links;
 mod tenant;
 mod upgrade;
