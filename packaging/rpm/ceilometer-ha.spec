@@ -151,21 +151,8 @@ done
 systemd-sysusers --replace=/usr/lib/sysusers.d/%{name}.conf - <<'END'
 %(cat "%{_sourcedir}/%{name}-common.sysusers")
 END
-# rpm replaces an unedited pipeline file with the packaged one, whose compact format older
-# collectors cannot read. This mark has the next scriptlet restore the format that was in use.
-pipeline=%{_sysconfdir}/ceilometer/pipeline_ha.yaml
-if [ -f "$pipeline" ] && ! grep -q '^[^#]*format=compact' "$pipeline"; then
-    touch "$pipeline.keep-format"
-fi
 
 %post common
-pipeline=%{_sysconfdir}/ceilometer/pipeline_ha.yaml
-if [ -e "$pipeline.keep-format" ]; then
-    if grep -qs '^ *- udp://?format=compact$' "$pipeline"; then
-        sed -i --follow-symlinks 's|^\( *- udp://\)?format=compact$|\1|' "$pipeline"
-    fi
-    rm -f "$pipeline.keep-format"
-fi
 if [ "$1" -eq 1 ] && [ -d /run/systemd/system ]; then
     /usr/lib/systemd/systemd-sysctl --prefix=net.core.rmem_max --prefix=net.ipv4.ping_group_range || :
 fi

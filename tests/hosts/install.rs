@@ -314,18 +314,6 @@ pub(crate) fn assert_unit_is_hardened(host: &Host, unit: &str, exposure: f64) {
 
 #[test]
 fn upgrade_under_load_keeps_readings_state_and_configuration() {
-    upgrade_under_load(releases::latest(), SHIPPED_PIPELINE);
-}
-
-/// The collectors of 0.2 cannot read compact frames.
-#[test]
-fn upgrade_from_0_2_also_keeps_the_wire_format() {
-    let pipeline = SHIPPED_PIPELINE.replace("- udp://?format=compact\n", "- udp://\n");
-    upgrade_under_load("0.2", &pipeline);
-}
-
-/// Upgrades both hosts from a release. `expected_pipeline` is what an unedited pipeline file must become.
-fn upgrade_under_load(release: &str, expected_pipeline: &str) {
     let deployment = Deployment::bare();
     let broker = rabbitmq::Server::start();
     let address = format!("{}:5672", Family::V4.controller_mgmt());
@@ -334,7 +322,7 @@ fn upgrade_under_load(release: &str, expected_pipeline: &str) {
 
     let older = "/root/older";
     for host in [&deployment.node, &deployment.controller] {
-        host.copy_release(release, older);
+        host.copy_release(releases::latest(), older);
     }
     deployment.install(older, &[]);
     for host in [&deployment.node, &deployment.controller] {
@@ -374,7 +362,7 @@ fn upgrade_under_load(release: &str, expected_pipeline: &str) {
     let replaced = deployment
         .controller
         .run("cat /etc/ceilometer/pipeline_ha.yaml*");
-    assert_eq!(replaced.trim(), expected_pipeline.trim());
+    assert_eq!(replaced.trim(), SHIPPED_PIPELINE.trim());
     for ((host, unit), old) in daemons.into_iter().zip(old_builds) {
         let new = running_build(host, unit);
         assert_ne!(
