@@ -10,7 +10,7 @@ ceilometer_ha_options: {}
 # Directory on the Ansible control node with your list of BMCs and the generated secrets. Back it up.
 ceilometer_ha_directory: "{{ ceilometer_ha_kolla_config ~ '/ceilometer-ha' if ceilometer_ha_is_kolla else inventory_dir }}"
 
-# Directory on the control node with the packages of one version. Change it to upgrade or downgrade.
+# Directory on the control node with the packages of one version. Change it to upgrade.
 ceilometer_ha_packages: "{{ playbook_dir ~ ('/..' if (playbook_dir ~ '/../SHA256SUMS') is file else '/../../target/packages') }}"
 
 # The BMCs, in any format that `compute-ha import-devices` reads, and its further arguments. The file may be encrypted

@@ -2,13 +2,11 @@
 - name: Install the packages
   ansible.builtin.import_tasks: packages.yml
 
-# Releases before 0.5 lack this option, and exit with 2. A password file among the decider's files is not there yet.
+# A password file among the decider's files is not there yet.
 - name: Check the list of BMCs
   ceilometer_ha_generate:
     words: "{{ ['compute-ha', 'import-devices', '--validate'] + ceilometer_ha_bmc_arguments }}"
     input: "{{ lookup('ansible.builtin.unvault', ceilometer_ha_bmcs) | b64encode }}"
-  register: ceilometer_ha_validated
-  failed_when: ceilometer_ha_validated.rc | default(1) not in [0, 2]
   when: inventory_hostname == ceilometer_ha_source and ceilometer_ha_has_decider and ceilometer_ha_makes_devices
     and ceilometer_ha_bmcs | length > 0 and ceilometer_ha_decider_files | length == 0
 
@@ -57,11 +55,6 @@
   retries: 5
   delay: 2
   when: ceilometer_ha_has_collector
-
-# The switch to the quiet layout waits until the last collector of an earlier release has been replaced.
-- name: Complete the upgrade of the database
-  ansible.builtin.include_tasks: accounts.yml
-  when: ceilometer_ha_makes_database and ceilometer_ha_has_collector
 
 - name: Run the node checks
   ansible.builtin.command: ceilometer-polling-ha --check --format=json

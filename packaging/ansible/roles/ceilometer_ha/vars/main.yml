@@ -105,10 +105,7 @@ ceilometer_ha_suffix: "{{ '_*.deb' if ansible_facts.os_family == 'Debian' else '
 # Whether the inventory asks for an agent on this host, as it does for compute nodes.
 ceilometer_ha_has_own_agent: "{{ 'ceilometer-polling-ha' in ceilometer_ha_programs or inventory_hostname in ceilometer_ha_computes }}"
 
-# Releases without the observer package cannot learn their probe targets.
-ceilometer_ha_is_observer: >-
-  {{ ceilometer_ha_external_probes | bool and 'ceilometer-collector-ha' in ceilometer_ha_programs
-     and query('ansible.builtin.fileglob', ceilometer_ha_packages ~ '/ceilometer-ha-observer' ~ ceilometer_ha_suffix) | length > 0 }}
+ceilometer_ha_is_observer: "{{ ceilometer_ha_external_probes | bool and 'ceilometer-collector-ha' in ceilometer_ha_programs }}"
 
 ceilometer_ha_units: >-
   {{ (ceilometer_ha_programs + (['ceilometer-polling-ha'] if ceilometer_ha_has_own_agent or ceilometer_ha_is_observer else []))
