@@ -120,7 +120,7 @@ impl Readiness {
     }
 
     /// Changes a pollster's expected interval, starting at `now`.
-    pub fn retimed(&mut self, labels: [&str; 2], interval: Duration, now: Instant) {
+    pub(crate) fn retimed(&mut self, labels: [&str; 2], interval: Duration, now: Instant) {
         if let Some(status) = self.pollsters.get_mut(&pollster_key(labels)) {
             status.interval = interval;
             status.last_progress = now;
@@ -128,7 +128,7 @@ impl Readiness {
     }
 
     /// Removes a stopped pollster.
-    pub fn forget_pollster(&mut self, labels: [&str; 2]) {
+    pub(crate) fn forget_pollster(&mut self, labels: [&str; 2]) {
         self.pollsters.remove(&pollster_key(labels));
     }
 
@@ -169,7 +169,7 @@ impl Readiness {
     }
 
     /// Removes a stopped publisher.
-    pub fn forget_publisher(&mut self, path: &str) {
+    pub(crate) fn forget_publisher(&mut self, path: &str) {
         self.publishers.remove(path);
     }
 
@@ -217,7 +217,7 @@ impl Readiness {
     }
 
     /// Whether the publisher is disconnected from its message broker.
-    pub fn is_away(&self, path: &str) -> bool {
+    pub(crate) fn is_away(&self, path: &str) -> bool {
         let status = self.publishers.get(path);
         status.is_some_and(|status| status.failures.contains_key(&Disconnected))
     }

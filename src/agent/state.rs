@@ -318,9 +318,8 @@ mod tests {
 
     #[test]
     fn state_files_of_earlier_releases_keep_their_epoch_and_gateways() {
-        /// The structure that release 0.2 deserializes.
         #[derive(serde::Deserialize)]
-        struct Released {
+        struct Saved {
             epoch: u64,
             gateways: crate::pollsters::storage_memory::AgentMemory,
         }
@@ -336,8 +335,7 @@ mod tests {
             let new = upgraded(&text);
             assert_eq!(new["version"], 2);
             assert_eq!(new["gateways"][key], old["gateways"][key]);
-            let [old, new] =
-                [old, new].map(|json| serde_json::from_value::<Released>(json).unwrap());
+            let [old, new] = [old, new].map(|json| serde_json::from_value::<Saved>(json).unwrap());
             assert_eq!((new.epoch, new.gateways), (old.epoch + 2, old.gateways));
         }
     }

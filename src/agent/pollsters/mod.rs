@@ -46,7 +46,7 @@ pub struct Context {
 impl Context {
     /// Whether both contexts build equivalent pollsters, so that a reload need not rebuild one. The host, memory,
     /// wake-up callback and self-fencing time are not compared, because they are constant for one run of the agent.
-    pub fn says_the_same(&self, other: &Context) -> bool {
+    pub(crate) fn says_the_same(&self, other: &Context) -> bool {
         let has_same_source = self.interval == other.interval && self.resources == other.resources;
         has_same_source && have_same_pollster_options(&self.settings, &other.settings)
     }
@@ -249,7 +249,7 @@ impl<'a> PollsterEntry<'a> {
     }
 
     /// Whether a source with this meter filter runs the pollster.
-    pub fn is_wanted_by(self, wanted: &MeterFilter) -> bool {
+    pub(crate) fn is_wanted_by(self, wanted: &MeterFilter) -> bool {
         match self {
             PollsterEntry::BuiltIn(entry) => {
                 entry.meters.iter().any(|meter| selects(wanted, meter))
@@ -303,7 +303,7 @@ pub fn failed(host: &str, pollster: &str, reason: FailReason, timestamp: UtcTime
 }
 
 /// Returns the pollsters that a source's meters select, among those of the configured namespaces.
-pub fn pollsters_of<'a>(
+pub(crate) fn pollsters_of<'a>(
     source: &'a Source,
     settings: &'a Settings,
 ) -> impl Iterator<Item = PollsterEntry<'a>> {

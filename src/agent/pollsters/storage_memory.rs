@@ -180,7 +180,7 @@ impl SharedMemory {
     }
 
     /// Returns the most direct route over which this gateway has answered, if any.
-    pub fn best_route(&self, gateway_key: &str) -> Option<BestRoute> {
+    pub(crate) fn best_route(&self, gateway_key: &str) -> Option<BestRoute> {
         let inner = self.inner.lock();
         inner.state.memory.routes.get(gateway_key).copied()
     }
@@ -256,12 +256,12 @@ impl SharedMemory {
     }
 
     /// Whether the libvirt at `uri` has ever responded.
-    pub fn hypervisor_answered(&self, uri: &str) -> bool {
+    pub(crate) fn hypervisor_answered(&self, uri: &str) -> bool {
         self.inner.lock().state.memory.hypervisors.contains(uri)
     }
 
     /// Records that the libvirt at `uri` responded.
-    pub fn hypervisor_answers(&self, uri: &str) {
+    pub(crate) fn hypervisor_answers(&self, uri: &str) {
         let mut inner = self.inner.lock();
         let is_new = inner.state.memory.hypervisors.insert(uri.to_owned());
         if is_new {
@@ -270,7 +270,7 @@ impl SharedMemory {
     }
 
     /// Returns the current version and the state to save, if the state has changed since version `seen`.
-    pub fn changed_since(&self, seen: u64) -> Option<(u64, AgentMemory)> {
+    pub(crate) fn changed_since(&self, seen: u64) -> Option<(u64, AgentMemory)> {
         let (version, snapshot) = self.snapshot_since(seen)?;
         Some((version, snapshot.memory))
     }

@@ -137,7 +137,7 @@ impl Link {
     }
 
     /// Like [`Self::declare`], for an exchange that belongs to another service and must already exist.
-    pub async fn declare_queues(
+    pub(crate) async fn declare_queues(
         &self,
         declared: &Declared,
         queues: &[Queue],

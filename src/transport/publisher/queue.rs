@@ -96,7 +96,7 @@ impl Queue {
     }
 
     /// Removes and returns the next round if it arrived before `than`.
-    pub fn take_older(&self, than: Instant) -> Option<Batch> {
+    pub(crate) fn take_older(&self, than: Instant) -> Option<Batch> {
         let mut inner = self.inner.lock();
         let (arrived_at, _) = inner.batches.front()?;
         if *arrived_at >= than {

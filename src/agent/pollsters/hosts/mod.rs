@@ -42,7 +42,7 @@ pub const NAME: &str = "host.connectivity";
 const NETWORK_PREFIX: &str = "host_network";
 
 /// Probes other hosts.
-pub struct HostsPollster {
+pub(crate) struct HostsPollster {
     /// The name of this host, which sends the probes.
     observer: String,
     plan: Plan,

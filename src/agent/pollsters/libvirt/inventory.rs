@@ -173,7 +173,7 @@ impl Inventory {
     }
 
     /// Returns up to `count` instances whose definitions are due to be read, and marks them as read.
-    pub fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
+    pub(crate) fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
         let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD_INTERVAL;
         let due = self
             .instances
@@ -258,7 +258,7 @@ impl Inventory {
     }
 
     /// Applies a domain event. Returns an `instance.state` sample if the instance's state is known.
-    pub fn happened(
+    pub(crate) fn happened(
         &mut self,
         uuid: Uuid,
         name: &str,

@@ -185,7 +185,7 @@ impl LibvirtLink {
     }
 
     /// Returns libvirt's message for the last failure; empty after a successful request.
-    pub fn last_words(&self) -> &str {
+    pub(crate) fn last_words(&self) -> &str {
         let last = self.last_failure.as_ref();
         last.map_or("", |failure| &failure.text)
     }

@@ -21,7 +21,7 @@ pub mod sys;
 use uuid::Uuid;
 
 /// The names of the pollsters that query libvirt.
-pub const POLLSTERS: [&str; 3] = [hypervisor::NAME, instances::NAME, statistics::NAME];
+pub(crate) const POLLSTERS: [&str; 3] = [hypervisor::NAME, instances::NAME, statistics::NAME];
 
 /// Parses a domain's XML, and logs a warning if that fails.
 fn read_definition(uuid: Uuid, xml: &str) -> Option<domain::Domain> {

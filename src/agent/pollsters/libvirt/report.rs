@@ -40,7 +40,7 @@ pub enum DomainEvent {
 
 impl DomainEvent {
     /// The domain stopped because it migrated to another host (`VIR_DOMAIN_EVENT_STOPPED_MIGRATED`).
-    pub const MIGRATED_AWAY: DomainEvent = DomainEvent::Lifecycle(5, 3);
+    pub(crate) const MIGRATED_AWAY: DomainEvent = DomainEvent::Lifecycle(5, 3);
 }
 
 /// Statistics of one domain by their names in `virConnectGetAllDomainStats`.

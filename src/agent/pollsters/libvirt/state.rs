@@ -205,7 +205,7 @@ const EVENTS: [EventType; 9] = [
 pub type Lifecycle = (&'static str, &'static str, Option<(i64, i64)>);
 
 /// The name of a state's reason.
-pub fn reason_name(state: i64, reason: i64) -> &'static str {
+pub(crate) fn reason_name(state: i64, reason: i64) -> &'static str {
     entry_at(reasons_of(state), reason)
         .copied()
         .unwrap_or(UNKNOWN)
@@ -239,7 +239,7 @@ pub fn watchdog_action(action: i32) -> &'static str {
 }
 
 /// Normalizes QEMU's I/O error reason to `enospc`, `eperm` or `other`.
-pub fn io_error_reason(reason: &str) -> &'static str {
+pub(crate) fn io_error_reason(reason: &str) -> &'static str {
     match reason {
         "enospc" => "enospc",
         "eperm" => "eperm",

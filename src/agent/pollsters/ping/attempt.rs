@@ -53,7 +53,7 @@ impl<T> Attempt<T> {
     }
 
     /// Whether any probe was lost.
-    pub fn has_loss(&self) -> bool {
+    pub(crate) fn has_loss(&self) -> bool {
         self.tally.is_some_and(|tally| tally.has_loss())
     }
 
@@ -96,7 +96,7 @@ pub fn probe<T>(
 
 /// Looks up the path again for attempts that lost probes, because a link may have gone down during the round. The
 /// interface used for probing is kept; a route that has moved to another interface counts as a lost path.
-pub fn look_again<T>(
+pub(crate) fn look_again<T>(
     attempts: &mut [Attempt<T>],
     mut path_now: impl FnMut(&Attempt<T>) -> Result<LocalPath, FailReason>,
 ) {
@@ -123,7 +123,7 @@ pub fn record(probes: Probes, [source, pollster]: [&str; 2]) {
 
 /// Counts a round's probes by result, given `due` scheduled probes per target. Each probe is counted once, so the
 /// counters add up to rounds × targets × probes.
-pub fn count_probes(
+pub(crate) fn count_probes(
     due: u16,
     tallies: impl IntoIterator<Item = Option<ProbeTally>>,
     is_void: bool,

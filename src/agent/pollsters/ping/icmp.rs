@@ -12,13 +12,13 @@ use pnet_packet::util::checksum;
 use surge_ping::{Icmpv4Packet, Icmpv6Packet};
 
 /// Bytes of ICMP header before the payload.
-pub const HEADER_LEN: usize = 8;
+pub(crate) const HEADER_LEN: usize = 8;
 /// Length of the cookie in a probe's payload, which identifies its reply.
 pub const COOKIE_LEN: usize = 16;
 /// Offset of the checksum in the ICMP header, in 16-bit words.
 const CHECKSUM_WORD: usize = 1;
 /// Total length of a probe.
-pub const PROBE_LEN: usize = HEADER_LEN + COOKIE_LEN;
+pub(crate) const PROBE_LEN: usize = HEADER_LEN + COOKIE_LEN;
 
 /// IPv4 or IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -68,7 +68,7 @@ pub struct ProbeReply {
 }
 
 /// Maps an ICMP type and code to a status; `None` for a message that is not a probe error, such as a redirect.
-pub fn error_of(family: Family, kind: u8, code: u8) -> Option<GatewayStatus> {
+pub(crate) fn error_of(family: Family, kind: u8, code: u8) -> Option<GatewayStatus> {
     match family {
         Family::V4 => icmpv4_error(kind, code),
         Family::V6 => icmpv6_error(kind, code),

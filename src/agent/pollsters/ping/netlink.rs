@@ -12,7 +12,7 @@
 use std::net::IpAddr;
 
 /// Size of the buffer for one response. An interface description without statistics is about 2 KiB.
-pub const ANSWER_MAX: usize = 32 * 1024;
+pub(crate) const ANSWER_MAX: usize = 32 * 1024;
 
 /// Size of `struct nlmsghdr`.
 const HEADER_LEN: usize = 16;
@@ -53,7 +53,7 @@ const RTEXT_FILTER_SKIP_STATS: u32 = 8;
 
 /// The kind of result that a route lookup returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RouteLookup {
+pub(crate) enum RouteLookup {
     /// The route that packets take. If the given interface has no such route, the kernel responds as if the address
     /// were on-link.
     Route = 0,
@@ -204,7 +204,7 @@ fn has_link_flag(body: &[u8], flag: i32) -> bool {
 }
 
 /// Builds a route request for `target`, optionally with a source address and an outgoing interface.
-pub fn ask_route(
+pub(crate) fn ask_route(
     lookup: RouteLookup,
     target: IpAddr,
     source: Option<IpAddr>,
@@ -227,7 +227,7 @@ pub fn ask_route(
 }
 
 /// Builds a request for the interface with this index.
-pub fn ask_link(index: u32) -> Vec<u8> {
+pub(crate) fn ask_link(index: u32) -> Vec<u8> {
     // `struct ifinfomsg`, in which only the index is set.
     let mut body = [[0; 4], index.to_ne_bytes(), [0; 4], [0; 4]].concat();
     let without_statistics = RTEXT_FILTER_SKIP_STATS.to_ne_bytes();
@@ -236,7 +236,7 @@ pub fn ask_link(index: u32) -> Vec<u8> {
 }
 
 /// Builds a request for the neighbour table entry of `address` on this interface.
-pub fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
+pub(crate) fn ask_neighbour(interface: u32, address: IpAddr) -> Vec<u8> {
     let (family, address) = encode_address(address);
     // `struct ndmsg`, in which only the family and the interface are set.
     let mut body = [[family, 0, 0, 0], interface.to_ne_bytes(), [0; 4]].concat();

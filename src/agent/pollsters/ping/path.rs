@@ -27,7 +27,7 @@ pub enum PathState {
 impl PathState {
     /// Whether probes can be sent. Probes are sent even if the link is reported as down, because a reply would prove
     /// that the path works.
-    pub fn can_send(self) -> bool {
+    pub(crate) fn can_send(self) -> bool {
         matches!(self, PathState::Usable | PathState::LinkDown)
     }
 }

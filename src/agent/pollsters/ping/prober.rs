@@ -29,7 +29,7 @@ pub fn probe(plan: Plan, targets: Vec<ProbeTarget>, sources: &[IpAddr]) -> Probe
 }
 
 /// Like [`probe`], with unfragmentable packets of `packet_bytes`, including headers.
-pub fn probe_with_packets_of(
+pub(crate) fn probe_with_packets_of(
     packet_bytes: usize,
     plan: Plan,
     targets: Vec<ProbeTarget>,

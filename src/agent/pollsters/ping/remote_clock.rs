@@ -14,7 +14,7 @@ const ANSWER_MAX: usize = 128;
 
 /// Returns how many milliseconds the local clock is behind that of `host`; `None` on timeout. Many firewalls drop ICMP
 /// timestamp requests.
-pub fn behind_ms(host: Ipv4Addr, limit: Duration) -> io::Result<Option<i64>> {
+pub(crate) fn behind_ms(host: Ipv4Addr, limit: Duration) -> io::Result<Option<i64>> {
     let mut socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?;
     socket.connect(&SocketAddr::new(host.into(), 0).into())?;
     let [low, high, ..] = socket::random().to_ne_bytes();

@@ -26,10 +26,10 @@ use super::icmp::ProbeReply;
 
 /// Maximum delay of a timer. A longer delay makes the round void (inconclusive): the process was paused or starved of
 /// CPU, so a local fault may explain missing replies.
-pub const LATENESS_MAX: Duration = Duration::from_millis(100);
+pub(crate) const LATENESS_MAX: Duration = Duration::from_millis(100);
 /// Probes sent between two socket reads: about a quarter of the capacity of the smallest default receive buffer, so
 /// that a burst's replies cannot overflow it.
-pub const BURST: usize = 64;
+pub(crate) const BURST: usize = 64;
 /// Pause between two bursts within a phase, so that a thousand targets don't answer at once. A phase sends one probe to
 /// every target.
 const BURST_PAUSE: Duration = Duration::from_millis(1);
@@ -111,7 +111,7 @@ pub struct ProbeTally {
 
 impl ProbeTally {
     /// Whether any sent probe went unanswered.
-    pub fn has_loss(&self) -> bool {
+    pub(crate) fn has_loss(&self) -> bool {
         self.answered < self.sent
     }
 }
@@ -129,7 +129,7 @@ pub struct ProbeTarget {
 
 /// One round in progress.
 #[derive(Debug)]
-pub struct ProbeRound {
+pub(crate) struct ProbeRound {
     plan: Plan,
     targets: Vec<ProbeTarget>,
     start: Instant,
@@ -233,7 +233,7 @@ impl ProbeRound {
     }
 
     /// Returns the next wake-up time if no reply arrives: the next probe's send time, or the last deadline.
-    pub fn wake_at(&self) -> Instant {
+    pub(crate) fn wake_at(&self) -> Instant {
         if self.has_unsent_probes() {
             self.due_at(self.next_seq)
         } else {
@@ -242,14 +242,14 @@ impl ProbeRound {
     }
 
     /// Records a wake-up at `now`, and marks the round as late if a pending send or deadline is overdue.
-    pub fn looked_at(&mut self, now: Instant) {
+    pub(crate) fn looked_at(&mut self, now: Instant) {
         if self.has_unsent_probes() || self.unanswered > 0 {
             self.woke(self.wake_at(), now);
         }
     }
 
     /// Records a wake-up at `now` that was scheduled for `wanted`, and marks the round as late if needed.
-    pub fn woke(&mut self, wanted: Instant, now: Instant) {
+    pub(crate) fn woke(&mut self, wanted: Instant, now: Instant) {
         self.is_late |= now.saturating_duration_since(wanted) > LATENESS_MAX;
     }
 

@@ -84,7 +84,7 @@ impl Routes {
     }
 
     /// Like [`Self::path`], and also fills in the route details if there is a route.
-    pub fn path_and_route(
+    pub(crate) fn path_and_route(
         &mut self,
         target: IpAddr,
         source: Option<IpAddr>,
@@ -98,7 +98,7 @@ impl Routes {
     }
 
     /// Whether the address is local to this node.
-    pub fn is_ours(&mut self, address: IpAddr) -> io::Result<bool> {
+    pub(crate) fn is_ours(&mut self, address: IpAddr) -> io::Result<bool> {
         let route = self.query_route(RouteLookup::Route, address, None, None)?;
         Ok(route.is_some_and(|route| route.is_ours))
     }
@@ -137,7 +137,7 @@ impl Routes {
 
     /// Whether the next hop to `target` fails to answer ARP or NDP. Call this right after sending to `target`. Always
     /// false on links without neighbour resolution, such as tunnels.
-    pub fn next_hop_is_silent(&mut self, target: IpAddr) -> io::Result<bool> {
+    pub(crate) fn next_hop_is_silent(&mut self, target: IpAddr) -> io::Result<bool> {
         let route = self.query_route(RouteLookup::Route, target, None, None)?;
         let Some(hop) = route.and_then(|route| route.hops.first().copied()) else {
             return Ok(false);
@@ -234,13 +234,13 @@ pub(crate) fn dump(
 }
 
 /// Returns the name of a path's outgoing interface.
-pub fn interface_name(path: LocalPath) -> Option<String> {
+pub(crate) fn interface_name(path: LocalPath) -> Option<String> {
     let name = if_indextoname(path.interface?).ok()?;
     name.into_string().ok()
 }
 
 /// Returns the subnet of a local address, or a host-length subnet if the kernel reports no netmask.
-pub fn subnet_of(local: IpAddr) -> SourceNetwork {
+pub(crate) fn subnet_of(local: IpAddr) -> SourceNetwork {
     let host_bits = if local.is_ipv4() { 32 } else { 128 };
     SourceNetwork::of(local, prefix_length(local).unwrap_or(host_bits))
 }

@@ -124,7 +124,7 @@ impl IcmpSocket {
 
     /// Pads subsequent probes to `packet_bytes`, including headers, and forbids fragmentation both locally and by
     /// routers.
-    pub fn fill_up_to(&mut self, packet_bytes: usize) -> nix::Result<()> {
+    pub(crate) fn fill_up_to(&mut self, packet_bytes: usize) -> nix::Result<()> {
         let result = match self.family {
             Family::V4 => set_ip_mtu_discover(&self.socket, Ipv4PathMtuDiscovery::PROBE),
             Family::V6 => set_ipv6_mtu_discover(&self.socket, Ipv6PathMtuDiscovery::PROBE),
@@ -378,7 +378,7 @@ fn arrival_time(last_read: Instant, stamp: Option<Duration>) -> Instant {
 
 /// Whether `net.ipv4.ping_group_range` lets this process open ICMP sockets of both families without `CAP_NET_RAW`. An
 /// unsupported family, such as disabled IPv6, counts as allowed.
-pub fn needs_no_privilege() -> bool {
+pub(crate) fn needs_no_privilege() -> bool {
     let is_granted = |family| match open_icmp_socket(SockType::Datagram, family) {
         Ok(_) => true,
         Err(errno) => errno == Errno::EAFNOSUPPORT,

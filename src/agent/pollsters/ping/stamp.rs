@@ -54,7 +54,11 @@ fn timestamp_at(icmp: &[u8], offset: usize) -> Option<i64> {
 /// `request_ms` and `reply_ms` are the local times of sending the request and receiving the reply. The network delay is
 /// assumed to be the same in both directions, so it cancels out in the average of the two differences. Timestamps wrap
 /// daily, so the result is at most half a day.
-pub fn behind_ms((received_ms, answered_ms): (i64, i64), request_ms: i64, reply_ms: i64) -> i64 {
+pub(crate) fn behind_ms(
+    (received_ms, answered_ms): (i64, i64),
+    request_ms: i64,
+    reply_ms: i64,
+) -> i64 {
     let outbound = within_half_a_day(received_ms - request_ms);
     let inbound = within_half_a_day(answered_ms - reply_ms);
     (outbound + inbound) / 2

@@ -27,7 +27,7 @@ pub struct PingResult {
 
 impl PingResult {
     /// The result when the local link, address or route is gone.
-    pub const LOCAL_PATH_LOST: PingResult = PingResult {
+    pub(crate) const LOCAL_PATH_LOST: PingResult = PingResult {
         status: GatewayStatus::LocalPathLost,
         loss_ratio: 1.0,
         rtt: None,

@@ -83,7 +83,7 @@ fn judge_known_address(
 
 /// Combines the verdicts of an address that was probed twice: through `storage_interface`, and through the interface
 /// that the kernel chose. A reply to either probe is enough.
-pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> PingVerdict {
+pub(crate) fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> PingVerdict {
     match (by_interface, without) {
         (Ok(result), _) if result.is_up() => by_interface,
         (_, Ok(result)) if result.is_up() => without,
@@ -105,7 +105,7 @@ enum Preference {
 
 /// Selects the address whose verdict represents a gateway with several addresses: preferably one that is up, then one
 /// whose state is unknown, then a lost one, and last one that has never answered. Among equals, the first wins.
-pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
+pub(crate) fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
     addresses
         .iter()
         .min_by_key(|address| match address.verdict {
@@ -146,7 +146,7 @@ pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
 }
 
 /// Returns the reason for a missing verdict: the reason shared by all counted gateways, or else `NoQuorum`.
-pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
+pub(crate) fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
     // Gateways that have never answered count only if there are no others.
     let has_any_answered = gateways.iter().any(|gateway| gateway.has_answered);
     let mut verdicts = gateways

@@ -44,12 +44,12 @@ use crate::pollsters::storage_memory::SharedMemory;
 use crate::pollsters::storage_memory::{BestRoute, gateway_key};
 
 /// The pollster's name, also used in `pollster.failed` when there is no verdict.
-pub const VERDICT: &str = "storage_connectivity";
+pub(crate) const VERDICT: &str = "storage_connectivity";
 /// Prefix of the `pollster.failed` resource ID for a single gateway.
 const GATEWAY: &str = "storage_gateway";
 
 /// Probes the storage gateways of one host.
-pub struct StoragePollster {
+pub(crate) struct StoragePollster {
     host: String,
     /// The compute settings, with `storage_server_address` reduced to the pinged gateways.
     settings: ComputeSettings,
@@ -96,7 +96,7 @@ impl StoragePollster {
 
     /// Makes every round send all probes, for one-off checks that measure packet loss.
     #[must_use]
-    pub fn thorough(mut self) -> Self {
+    pub(crate) fn thorough(mut self) -> Self {
         // The pings to a gateway normally stop early, once `enough` of them are answered.
         self.ping_plan.enough = self.ping_plan.count;
         self.ping_rounds.treats_all_as_lossy = true;
@@ -316,7 +316,7 @@ impl Pollster for StoragePollster {
 
 /// Looks up the route to a gateway without probing it. Returns the local path under the current settings, including
 /// route details, and the most direct route over which the gateway has answered.
-pub fn check_route(
+pub(crate) fn check_route(
     gateway: IpAddr,
     settings: &ComputeSettings,
     memory: &SharedMemory,

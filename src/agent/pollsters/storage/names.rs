@@ -19,12 +19,12 @@ metrics! {
 }
 
 /// Interval between lookups when all names resolve.
-pub const REFRESH: Duration = Duration::from_secs(60);
+pub(crate) const REFRESH: Duration = Duration::from_secs(60);
 /// Interval between lookups while any name fails to resolve.
 pub const RETRY: Duration = Duration::from_secs(2);
 
 /// Returns the host names of the `configured` gateways and services, without duplicates. IP addresses are left out.
-pub fn names_in(configured: &[String]) -> Vec<String> {
+pub(crate) fn names_in(configured: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let mut names = Vec::new();
     for host in configured.iter().filter_map(|entry| host_of(entry)) {

@@ -37,7 +37,7 @@ pub trait Network {
 
 /// State carried from one round to the next.
 #[derive(Debug)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     settings: ComputeSettings,
     /// The agent's saved state: resolved names and best routes.
     memory: SharedMemory,

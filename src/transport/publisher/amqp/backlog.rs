@@ -59,7 +59,7 @@ pub trait Backlog: Send {
 
 /// A bounded in-memory backlog that drops the oldest rounds first.
 #[derive(Debug)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// The rounds with their numbers, oldest first.
     rounds: VecDeque<(u64, Undelivered)>,
     /// The number assigned to the newest round.

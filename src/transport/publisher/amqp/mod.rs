@@ -34,7 +34,7 @@ use crate::broker::{self, Backoff, Broker, BrokerError, Link};
 
 /// How long a round may wait and still be sent as current state. If an older round were sent that way, the collector
 /// would mistake outdated readings for the current state.
-pub const LIVE_LIMIT: Duration = Duration::from_secs(3);
+pub(crate) const LIVE_LIMIT: Duration = Duration::from_secs(3);
 /// How long a publisher keeps sending queued rounds during shutdown. The publisher's policy decides what happens to the
 /// rounds that remain unsent.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(4);

@@ -32,7 +32,7 @@ const TIME_DIGITS: usize = 20;
 const OVERHEAD_BYTES: usize = CHECKSUM_DIGITS + TIME_DIGITS + "\n\n  []".len();
 
 /// Maximum size of a record in bytes.
-pub const RECORD_BYTES_MAX: usize = OVERHEAD_BYTES + READINGS_BYTES_MAX;
+pub(crate) const RECORD_BYTES_MAX: usize = OVERHEAD_BYTES + READINGS_BYTES_MAX;
 
 /// A position in the spool: a segment, and an offset in its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -131,7 +131,7 @@ impl LibvirtConnection {
     }
 
     /// Returns a domain's XML definition; `None` if there is no such domain.
-    pub fn xml_of(&self, uuid: Uuid) -> Result<Option<String>, LibvirtFailure> {
+    pub(crate) fn xml_of(&self, uuid: Uuid) -> Result<Option<String>, LibvirtFailure> {
         self.with_domain(uuid, |domain| {
             // SAFETY: the domain is valid, and the caller owns the returned string and must free it.
             unsafe {
@@ -154,7 +154,7 @@ impl LibvirtConnection {
     }
 
     /// Returns a domain's statistics for Ceilometer's meters; `None` if there is no such domain.
-    pub fn statistics_of(&self, uuid: Uuid) -> Result<Option<Counters>, LibvirtFailure> {
+    pub(crate) fn statistics_of(&self, uuid: Uuid) -> Result<Option<Counters>, LibvirtFailure> {
         self.with_domain(uuid, |domain| {
             let mut list = [domain, ptr::null_mut()];
             let mut records = ptr::null_mut();
