@@ -1,8 +1,5 @@
 //! Produces the samples that an agent would report on a simulated host.
 //!
-//! A sample is one value (its *volume*) of one *meter*, such as storage connectivity, for one resource. A connectivity
-//! meter has the volume 1 if the target responds, and 0 if not.
-//!
 //! Pure: no I/O and no clock.
 
 use std::time::Duration;
@@ -15,7 +12,7 @@ use super::cloud::{Cloud, Host, Instance, SHARED_DISK, stable_uuid};
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of hosts that also act as observers and probe the other hosts.
-pub(super) const OBSERVERS: u8 = 3;
+pub(super) const OBSERVERS: u16 = 3;
 
 #[derive(Clone, Copy)]
 struct Network {
@@ -126,10 +123,10 @@ fn instance_state_sample(cloud: &Cloud, host: &Host, instance: &Instance) -> Sam
         ("node", host.name.as_str().into()),
         ("host", host.name.as_str().into()),
         ("name", instance.name.as_str().into()),
-        ("project", "demo".into()),
+        ("project", instance.project.as_str().into()),
         ("reason", reason.into()),
-        ("disks", Value::List(vec![instance.disk.into()])),
-        ("nova_storage", Value::List(vec![instance.disk.into()])),
+        ("disks", Value::List(vec![SHARED_DISK.into()])),
+        ("nova_storage", Value::List(vec![SHARED_DISK.into()])),
     ]);
     let id = instance.id.as_str();
     Sample::new(

@@ -11,9 +11,9 @@ use ha_decider::journal::Journal;
 use ha_status::i18n::{Language, tr};
 use maud::{Markup, html};
 
-use super::SharedCloud;
 use super::directory::Switches;
 use super::scenario::{self, FAIL_AFTER, FAILING_HOST, HOSTS};
+use super::shared::SharedCloud;
 
 /// The form values and label keys of the buttons. The first four actions apply to the selected host.
 const ACTIONS: [(&str, &str); 6] = [

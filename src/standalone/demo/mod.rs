@@ -16,6 +16,7 @@ mod controls;
 mod directory;
 mod nova;
 mod scenario;
+mod shared;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -35,28 +36,11 @@ use ha_model::Secret;
 use ha_operator::dashboard::Dashboard;
 use ha_support::clock;
 use ha_wire::Signing;
-use parking_lot::{Mutex, MutexGuard};
 
-pub use self::cloud::{Cloud, Instance};
+pub use self::cloud::{Cloud, Host, Instance, stable_uuid};
 use self::directory::{Directory, Switches};
-pub use self::nova::serve as serve_nova;
-
-/// The simulated cloud, shared by the simulated hosts, the simulated Nova and the dashboard's controls.
-#[derive(Clone)]
-pub struct SharedCloud(Arc<Mutex<Cloud>>);
-
-impl SharedCloud {
-    pub fn new(cloud: Cloud) -> Self {
-        SharedCloud(Arc::new(Mutex::new(cloud)))
-    }
-
-    /// Locks the cloud and advances it to the current time.
-    pub fn lock(&self) -> MutexGuard<'_, Cloud> {
-        let mut cloud = self.0.lock();
-        cloud.advance(clock::utc());
-        cloud
-    }
-}
+pub use self::nova::{routes as nova_routes, serve as serve_nova};
+pub use self::shared::SharedCloud;
 
 /// Runs the demo, with its dashboard at `listen`, until SIGTERM, SIGINT or SIGHUP.
 pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
@@ -158,7 +142,7 @@ struct SimulatedHosts {
     signing: Signing,
     publishers: CommandPublishers,
     /// Each agent's emitter, which tags and numbers its readings, by host number.
-    emitters: BTreeMap<u8, Emitter>,
+    emitters: BTreeMap<u16, Emitter>,
     stop: Stop,
 }
 
@@ -197,7 +181,8 @@ impl SimulatedHosts {
                 emitter.begin(epoch);
             }
             // The collector tells senders apart by their address, so each host has its own.
-            let source = Ipv4Addr::new(127, 64, 0, host.number);
+            let [high, low] = host.number.to_be_bytes();
+            let source = Ipv4Addr::new(127, 64, high, low);
             self.publishers.pretend(&self.signing, source);
             for samples in agents::poll(&cloud, host) {
                 emitter.emit(agents::INTERVAL, samples, |readings| {

@@ -10,8 +10,8 @@ use ha_decider::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
 use ha_decider_core::{DrainOrder, Order, Response};
 use ha_model::UtcTime;
 
-use super::SharedCloud;
 use super::cloud::{Cloud, Instance};
+use super::shared::SharedCloud;
 
 pub(super) const HOSTS: [&str; 6] = [
     "compute-1",
