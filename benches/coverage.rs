@@ -1,7 +1,7 @@
 //! Times one coverage report for 1,000 hosts and 50,000 instances. The limit is 2 s on top of the API's response time.
 //!
 //! `cargo bench --bench coverage -- mariadb` uses MariaDB instead of SQLite. The time includes the requests, parsing,
-//! reading the database and publishing. The API is a mock on loopback; its response time is measured by replaying the
+//! reading the database and publishing. The API is the demo's Nova; its response time is measured by replaying the
 //! same requests over a plain socket.
 
 // A benchmark reads the clock and may panic on the first error.

@@ -272,7 +272,8 @@ impl Request {
         Ok(Request { at, head, body })
     }
 
-    fn forward(&self, address: &str) -> Response {
+    /// Sends the request to another server, and returns its response.
+    pub fn forward(&self, address: &str) -> Response {
         let head = self.head.replacen("\r\n", "\r\nconnection: close\r\n", 1);
         let mut answer = Vec::new();
         // If the server is down, the client gets no answer either.

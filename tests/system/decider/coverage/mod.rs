@@ -5,11 +5,13 @@ pub(crate) mod fleet;
 use std::fs;
 use std::process::Command;
 
+use ceilometer_ha::standalone::demo::{Host, Instance, SharedCloud};
 use ha_db::Database;
 use ha_model::Secret;
-use serde_json::{Value as Json, json};
+use ha_support::clock;
+use serde_json::Value as Json;
 
-use self::fleet::{Api, Fleet, instance_id, server};
+use self::fleet::{Api, Fleet, instance_id};
 use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
 use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value, write_private};
@@ -87,10 +89,12 @@ impl Setup {
         wait_for_value(series, &value, || self.site.metric(Daemon::Decider, series));
     }
 
-    fn change_first_instance(&self, change: impl FnOnce(&mut Json)) {
-        let mut first = server(0, "node-0");
-        change(&mut first);
-        self.api.contents.lock().unwrap().servers[0] = first.to_string();
+    fn cloud(&self) -> SharedCloud {
+        self.api.contents.lock().unwrap().cloud.clone()
+    }
+
+    fn change_first_instance(&self, change: impl FnOnce(&mut Instance)) {
+        change(&mut self.cloud().lock().instances[0]);
     }
 
     fn fail(&self, text: &'static str, status: u16) {
@@ -107,9 +111,11 @@ mod quick {
     fn coverage_command_shows_gaps_as_table_and_json_on_sqlite() {
         let setup = Setup::start(ON_REQUEST);
         assert!(setup.error("coverage --cached").contains("no report yet"));
-        setup.change_first_instance(|server| {
-            server["name"] = json!("vault\x1b[2J");
-            server["flavor"]["extra_specs"]["hw:tpm_version"] = json!("2.0");
+        setup.change_first_instance(|instance| {
+            instance.name = "vault\x1b[2J".to_owned();
+            instance
+                .extra_specs
+                .insert("hw:tpm_version".to_owned(), "2.0".to_owned());
         });
         let table = run(&mut setup.command("coverage"));
         println!("{table}");
@@ -151,16 +157,16 @@ mod quick {
             let sql = "SELECT name, updated_at FROM ha_decider_data WHERE kind = 'coverage_host' ORDER BY name";
             query(&setup.site.database(), sql)
         };
-        let hosts = || setup.api.contents.lock().unwrap();
-        hosts().hosts.push("node-9".to_owned());
+        let host = Host::new("node-9", 9, clock::utc());
+        setup.cloud().lock().hosts.push(host);
         let report = setup.json("--host node-9");
         assert_eq!(report["hosts"][0]["findings"][0]["reason"], "no_agent");
         let count = rows().len();
-        hosts().hosts.pop();
+        setup.cloud().lock().hosts.pop();
         setup.json("");
         let before = rows();
         assert_eq!(before.len(), count - 1);
-        setup.change_first_instance(|server| server["OS-EXT-STS:vm_state"] = json!("paused"));
+        setup.change_first_instance(|instance| instance.vm_state = "paused");
         setup.json("");
         let after = rows();
         assert_ne!(after[0], before[0]);
@@ -188,12 +194,7 @@ mod quick {
                 report["warning"]
             );
         };
-        setup.change_first_instance(|server| {
-            server
-                .as_object_mut()
-                .unwrap()
-                .remove("OS-EXT-SRV-ATTR:host");
-        });
+        setup.api.contents.lock().unwrap().hides_a_host = true;
         assert_stale(&setup, "", "os-extended-server-attributes");
         setup.fail("servers", 503);
         assert_stale(&setup, "", "503");
@@ -206,7 +207,7 @@ mod quick {
     #[test]
     fn slow_listing_does_not_block_the_decider_and_updates_metrics_on_sqlite() {
         let setup = Setup::start("clouds_file = clouds.yaml\nmode = auto\nstartup_period = 3");
-        // The mock API blocks while its contents are locked.
+        // The API blocks while its contents are locked.
         let contents = setup.api.contents.lock().unwrap();
         let logins = || setup.api.server.requests("/auth/tokens").len();
         wait_for("the report's own login", || (logins() >= 2).then_some(()));
