@@ -24,7 +24,7 @@ fn with_options(options: &'static str) -> Setup {
 }
 
 #[track_caller]
-fn assert_nothing_was_released(region: &Region, node: &str) {
+fn assert_no_failover_began(region: &Region, node: &str) {
     assert!(region.evacuations().is_empty());
     assert_eq!(region.lab.service(node)["forced_down"], false);
 }
@@ -64,7 +64,7 @@ fn bmc_that_falsely_reports_off_causes_no_evacuation() {
     region.cut_storage("node-1");
     region.wait_for_state("node-1", "fence_failed");
     assert_eq!(region.bmcs["node-1"].off_commands(), 1);
-    assert_nothing_was_released(&region, "node-1");
+    assert_no_failover_began(&region, "node-1");
     assert_eq!(region.assert_runs_once(&region.instances[0]), "node-1");
 }
 
@@ -74,7 +74,7 @@ fn a_host_whose_bmc_hangs_is_evacuated_after_confirm_off() {
     region.bmcs["node-1"].behave(Behaviour::Hangs);
     region.lose_power("node-1");
     let id = region.wait_for_state("node-1", "fence_failed")["id"].to_string();
-    assert_nothing_was_released(&region, "node-1");
+    assert_no_failover_began(&region, "node-1");
     region.compute_ha(&["confirm-off", &id, "--reason", "pulled the plug"]);
     region.wait_for_state("node-1", "evacuated");
     region.assert_evacuated("node-1", &region.instances);
@@ -122,7 +122,7 @@ fn mass_outage_is_evacuated_only_after_a_single_approval_for_all_hosts() {
     }
     for node in failed {
         assert_eq!(region.bmcs[node].off_commands(), 0);
-        assert_nothing_was_released(&region, node);
+        assert_no_failover_began(&region, node);
     }
     region.compute_ha(&["approve", "--all"]);
     for (node, instances) in failed.into_iter().zip([&region.instances[..], &on_second]) {
@@ -156,7 +156,7 @@ fn previously_running_guests_are_restarted_after_an_unplanned_host_reboot() {
     assert_eq!(region.assert_runs_once(running), "node-1");
     assert_eq!(region.lab.server(stopped)["status"], "SHUTOFF");
     region.assert_untouched("node-1");
-    assert_nothing_was_released(&region, "node-1");
+    assert_no_failover_began(&region, "node-1");
 }
 
 fn stop(region: &Region, id: &str) {
