@@ -1,18 +1,24 @@
-//! Simulates a leader for the command tests. It runs the real decision logic and journal against five scripted hosts.
+//! Simulates a leader for the command tests. It runs the real decision logic and journal against five scripted hosts
+//! and the demo's Nova.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::sync::{Arc, Mutex};
 
+use ceilometer_ha::standalone::demo::{self, Instance, SharedCloud, serve_nova};
 use ha_decider::daemon::PreviewPublisher;
 use ha_decider::journal::DeciderStatus;
+use ha_decider::nova::Nova;
 use ha_decider_core::{
-    Access, Action, Decider, Devices, Facts, Failure, FailureKind, Gateway, Guest, GuestDevices,
-    GuestState, Heartbeat, Host, Hosting, Inventory, LevelCheck, Mode, Outcome, Policy, Power,
-    Preflight, Reply, Request, Server, Service, State, Storage, Survey, step,
+    Action, Decider, Devices, Facts, Failure, FailureKind, Gateway, Guest, GuestDevices,
+    GuestState, Heartbeat, Host, Hosting, LevelCheck, Mode, Outcome, Policy, Power, Reply, Request,
+    State, Storage, Survey, step,
 };
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::*;
+use crate::decider::openstack::client;
+use crate::support::LIMIT;
 use crate::support::store::{EPOCH, reading_of};
 
 /// The name of each host's only instance, with control characters that a malicious tenant could choose.
@@ -21,17 +27,23 @@ const INSTANCE_NAME: &str = "web\u{1b}[2J\n🔥";
 /// A simulated cloud with the hosts `node-1.example` to `node-5.example`. The first four hosts have a fence device,
 /// which refuses every power-off request.
 pub(crate) struct Cloud {
-    world: Arc<Mutex<World>>,
+    hosts: Hosts,
+    nova_cloud: SharedCloud,
     leader: JoinHandle<()>,
 }
 
-struct World {
-    hosts: BTreeMap<String, Host>,
-    services: BTreeMap<String, Service>,
-}
+/// The evidence about each host.
+type Hosts = Arc<Mutex<BTreeMap<String, Host>>>;
 
 fn name(node: u8) -> String {
     format!("node-{node}.example")
+}
+
+fn instance_on(host: &str) -> Instance {
+    Instance {
+        id: format!("00000000-0000-0000-0000-00000000000{}", &host[5..6]),
+        ..Instance::new(INSTANCE_NAME, host)
+    }
 }
 
 impl Cloud {
@@ -57,12 +69,18 @@ impl Cloud {
         };
         journal.announce("ctl-1", &status).await.unwrap();
         acquire(&journal).await.unwrap();
-        let world = Arc::new(Mutex::new(World {
-            hosts: (1..=5).map(|node| (name(node), healthy())).collect(),
-            services: (1..=5).map(|node| (name(node), service(node))).collect(),
-        }));
-        let leader = tokio::spawn(lead(journal, policy, status, Arc::clone(&world)));
-        Cloud { world, leader }
+        let names: Vec<String> = (1..=5).map(name).collect();
+        let instances = names.iter().map(|host| instance_on(host)).collect();
+        let nova_cloud = SharedCloud::new(demo::Cloud::new(&names, instances, clock::utc()));
+        let nova = client(&serve_nova(nova_cloud.clone()).await.unwrap(), LIMIT);
+        let hosts = names.into_iter().map(|host| (host, healthy())).collect();
+        let hosts = Arc::new(Mutex::new(hosts));
+        let leader = tokio::spawn(lead(journal, policy, status, Arc::clone(&hosts), nova));
+        Cloud {
+            hosts,
+            nova_cloud,
+            leader,
+        }
     }
 
     pub(crate) fn lose_storage(&self, node: u8) {
@@ -77,6 +95,7 @@ impl Cloud {
     }
 
     pub(crate) fn power_off(&self, node: u8) {
+        self.nova_cloud.lock().set_power(&name(node), false);
         self.change(node, |host| {
             host.heartbeat = Heartbeat::Silent { since: ago(20) };
             host.storage = Storage::Unknown;
@@ -94,8 +113,8 @@ impl Cloud {
     }
 
     fn change(&self, node: u8, change: impl FnOnce(&mut Host)) {
-        let mut world = self.world.lock().unwrap();
-        change(world.hosts.get_mut(&name(node)).unwrap());
+        let mut hosts = self.hosts.lock().unwrap();
+        change(hosts.get_mut(&name(node)).unwrap());
     }
 }
 
@@ -140,22 +159,13 @@ fn healthy() -> Host {
     }
 }
 
-fn service(node: u8) -> Service {
-    Service {
-        id: name(node),
-        host: name(node),
-        is_enabled: true,
-        disabled_reason: None,
-        is_forced_down: false,
-        is_up: true,
-        updated_at: None,
-        zone: None,
-        may_be_ironic: false,
-        aggregates: [].into(),
-    }
-}
-
-async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Arc<Mutex<World>>) {
+async fn lead(
+    journal: Journal,
+    policy: Policy,
+    status: DeciderStatus,
+    shared_hosts: Hosts,
+    nova: Nova,
+) {
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
         external: Vec::new(),
@@ -165,14 +175,17 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
     };
     let devices = BTreeMap::from_iter((1..=4).map(|node| (name(node), devices.clone())));
     let mut state = State::restore(journal.load(1).await.unwrap());
-    let (mut replies, continuous_since) = (Vec::new(), ago(3600));
+    let continuous_since = ago(3600);
+    let nova = Arc::new(nova);
+    // Requests run beside the loop, because Nova blocks one that disables a host which has just lost its power.
+    let mut requests = JoinSet::new();
     let mut publisher = PreviewPublisher::default();
     loop {
         tokio::time::sleep(Duration::from_millis(50)).await;
         journal.announce("ctl-1", &status).await.unwrap();
         let lease = journal.renew(1, EFFECT).await.unwrap().lease;
         let commands = journal.pending_commands().await.unwrap();
-        let mut hosts = world.lock().unwrap().hosts.clone();
+        let mut hosts = shared_hosts.lock().unwrap().clone();
         let now = clock::utc();
         hosts.values_mut().for_each(|host| host.read_at = now);
         let decider = Decider {
@@ -187,6 +200,9 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
             brokers: Vec::new(),
             powered_off: Default::default(),
         };
+        let replies = iter::from_fn(|| requests.try_join_next())
+            .map(Result::unwrap)
+            .collect();
         let facts = Facts {
             decider,
             hosts,
@@ -200,87 +216,82 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
             .publish(&journal, 1, decision.report.previews)
             .await;
         state = decision.state;
-        let reply = |request: &Request| Reply {
-            id: request.id,
-            result: world.lock().unwrap().execute(request),
-        };
-        replies = decision.actions.iter().map(reply).collect();
+        for request in decision.actions {
+            let nova = Arc::clone(&nova);
+            let hosts = facts.hosts.clone();
+            requests.spawn(async move {
+                Reply {
+                    id: request.id,
+                    result: execute(&request, &nova, &hosts).await,
+                }
+            });
+        }
     }
 }
 
-impl World {
-    fn execute(&mut self, request: &Request) -> Result<Outcome, Failure> {
-        let service = self.services.get_mut(&request.host);
-        match (&request.action, service) {
-            (Action::ListServices, _) => return Ok(Outcome::Services(self.services.clone())),
-            (Action::Survey { .. }, _) => return Ok(Outcome::Survey(self.survey(&request.host))),
-            (Action::CheckRights { samples }, _) => {
-                return Ok(Outcome::Preflight(Preflight {
-                    rights: samples
-                        .keys()
-                        .map(|right| (*right, Access::Granted))
-                        .collect(),
-                    groups: Ok(BTreeMap::new()),
-                }));
-            }
-            (Action::CheckDevices, _) => {
-                return Ok(Outcome::Devices(vec![LevelCheck {
-                    outlets_off: Vec::new(),
-                    level: "bmc".to_owned(),
-                    power: Ok(Power::On),
-                    system_uuid: None,
-                    ceph: None,
-                    log: None,
-                }]));
-            }
-            (Action::Disable { reason, .. }, Some(service)) => {
-                (service.is_enabled, service.disabled_reason) = (false, Some(reason.clone()));
-            }
-            (Action::ForceDown { is_down, .. }, Some(service)) => {
-                (service.is_forced_down, service.is_up) = (*is_down, !is_down);
-            }
-            _ => {
-                return Err(Failure {
-                    kind: FailureKind::Refused,
-                    message: "refused by the test".to_owned(),
-                });
-            }
+/// Refuses every effect but those on a service, so that an incident stays in its phase until an operator acts.
+async fn execute(
+    request: &Request,
+    nova: &Nova,
+    hosts: &BTreeMap<String, Host>,
+) -> Result<Outcome, Failure> {
+    let host = &request.host;
+    Ok(match &request.action {
+        Action::ListServices => {
+            let services = nova.services().await?.into_iter();
+            Outcome::Services(
+                services
+                    .map(|service| (service.host.clone(), service))
+                    .collect(),
+            )
         }
-        Ok(Outcome::Done)
-    }
-
-    fn survey(&self, host: &str) -> Survey {
-        let id = format!("00000000-0000-0000-0000-00000000000{}", &host[5..6]);
-        let server = Server {
-            id: id.clone(),
-            name: INSTANCE_NAME.to_owned(),
-            host: Some(host.to_owned()),
-            vm_state: "active".to_owned(),
-            ..Server::default()
-        };
-        let guest = Guest {
-            has_crashed: false,
-            ran_until: None,
-            instance: id,
-            host: host.to_owned(),
-            state: GuestState::Running,
-            is_current: self.hosts[host].heartbeat == Heartbeat::Alive,
-            since: UtcTime::from_unix_micros(0),
-            disks: Some(vec!["rbd:vms".to_owned()]),
-            rbd_monitors: Vec::new(),
-            rbd_fsids: Vec::new(),
-            starts_on_boot: false,
-            nova_storage: None,
-            devices: GuestDevices::default(),
-        };
-        let inventory = Inventory {
-            servers: vec![server],
-            migrations: Vec::new(),
-        };
-        Survey {
-            nova: Some(inventory),
-            guests: vec![guest],
+        Action::Survey {
+            instances, traced, ..
+        } => Outcome::Survey(Survey {
+            nova: Some(nova.inventory(host, instances, traced).await?),
+            guests: vec![guest_on(host, &hosts[host])],
             polled_at: BTreeMap::new(),
+        }),
+        Action::CheckRights { samples } => Outcome::Preflight(nova.preflight(samples).await),
+        Action::CheckDevices => Outcome::Devices(vec![LevelCheck {
+            outlets_off: Vec::new(),
+            level: "bmc".to_owned(),
+            power: Ok(Power::On),
+            system_uuid: None,
+            ceph: None,
+            log: None,
+        }]),
+        Action::Disable { service, reason } => {
+            nova.disable(service, reason).await?;
+            Outcome::Done
         }
+        Action::ForceDown { service, is_down } => {
+            nova.force_down(service, *is_down).await?;
+            Outcome::Done
+        }
+        _ => {
+            return Err(Failure {
+                kind: FailureKind::Refused,
+                message: "refused by the test".to_owned(),
+            });
+        }
+    })
+}
+
+fn guest_on(host: &str, evidence: &Host) -> Guest {
+    Guest {
+        has_crashed: false,
+        ran_until: None,
+        instance: instance_on(host).id,
+        host: host.to_owned(),
+        state: GuestState::Running,
+        is_current: evidence.heartbeat == Heartbeat::Alive,
+        since: UtcTime::from_unix_micros(0),
+        disks: Some(vec!["rbd:vms".to_owned()]),
+        rbd_monitors: Vec::new(),
+        rbd_fsids: Vec::new(),
+        starts_on_boot: false,
+        nova_storage: None,
+        devices: GuestDevices::default(),
     }
 }

@@ -24,7 +24,7 @@ use crate::support::write_private;
 /// An ID that no instance or service has.
 const UNUSED_ID: &str = "00000000-0000-4000-8000-000000000000";
 
-fn client(clouds_yaml: &str, timeout: Duration) -> Nova {
+pub(super) fn client(clouds_yaml: &str, timeout: Duration) -> Nova {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("clouds.yaml");
     write_private(&path, clouds_yaml);
