@@ -84,7 +84,7 @@ pub(super) fn run(
         clock_jump::clamp(incident, context.timer.now);
     }
     let guest_problems = GuestProblems::on_host(state, name);
-    let (memory, case) = prepare_case(context, state, name, incident.as_mut(), &output.report);
+    let (memory, case) = prepare_case(context, state, name, incident.as_ref(), &output.report);
     // An incident is inherited while a request of the previous leader for it may still be running.
     let is_inherited = incident
         .as_ref()
@@ -154,19 +154,16 @@ pub(super) fn run(
     journal_events(&mut output.report, case, incident_id, events);
 }
 
-/// Builds the host's case, and corrects what a clock jump or an earlier release has left in its records.
+/// Builds the host's case, and corrects what a clock jump has left in its records.
 fn prepare_case(
     context: &Context<'_>,
     state: &mut State,
     name: &str,
-    incident: Option<&mut Incident>,
+    incident: Option<&Incident>,
     report: &Report,
 ) -> (Box<HostMemory>, Case) {
-    let (memory, mut case) = context.build_case(state, name, incident.as_deref());
+    let (memory, mut case) = context.build_case(state, name, incident);
     clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
-    if let Some(incident) = incident {
-        upgrade_maintenance_flag(incident, &mut case.record);
-    }
     // Hosts that were fenced earlier in this step count against the hourly limit too.
     case.decider
         .powered_off
@@ -213,16 +210,6 @@ fn take_turn(
     // `explain` comes last, so that it shows the result of this turn.
     answer_explain(turn, incident.as_ref(), commands, output);
     expire_command_checks(turn);
-}
-
-/// Moves the mark of the decider's own maintenance from the drain, where release 0.4 stored it, to the host's record.
-fn upgrade_maintenance_flag(incident: &mut Incident, record: &mut HostRecord) {
-    if let Some(drain) = &mut incident.drain
-        && drain.has_set_maintenance
-    {
-        drain.has_set_maintenance = false;
-        record.has_maintenance = true;
-    }
 }
 
 /// Opens an incident with the ID `next_id` if the host has failed, has lost a storage path, or has rebooted. If it has

@@ -244,7 +244,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub(crate) fn new(goal: Goal, since: UtcTime) -> Entry {
+    pub fn new(goal: Goal, since: UtcTime) -> Entry {
         Entry {
             goal,
             since,
@@ -336,12 +336,6 @@ pub struct Incident {
     /// Whether each guest should run.
     #[serde(default)]
     pub ledger: Ledger,
-    /// What releases 0.3 and 0.4 stored instead of `ledger`. The field remains because those releases cannot read an
-    /// incident without it. It is empty once the incident has been loaded.
-    pub running: BTreeSet<String>,
-    /// In those releases, whether a reboot had stopped the guests in `running`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub needs_starts: bool,
     /// When the fenced host began to return to service without an operator's command. The next fence clears this.
     pub tried_return_at: Option<UtcTime>,
     /// How often the host has begun to return to service without an operator's command.
@@ -464,9 +458,6 @@ pub struct Drain {
     pub is_empty: bool,
     /// Why no further migration is requested until the drain is ordered again.
     pub halt: Option<String>,
-    /// Release 0.4's form of [`HostRecord::has_maintenance`].
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_set_maintenance: bool,
     /// Whether the host is returning to service.
     pub is_ended: bool,
 }
@@ -650,9 +641,6 @@ pub struct Instance {
     pub errors: u32,
     /// The highest migration ID before the latest request. Only a migration with a higher ID can be its result.
     pub migration_floor: u64,
-    /// The form of [`Goal::Start`] in releases 0.3 and 0.4. It is false once the incident has been loaded.
-    #[serde(default)]
-    pub needs_start: bool,
     /// The name of the instance's new host in Nova.
     pub destination: Option<String>,
     /// The target host of the latest evacuation.
@@ -690,13 +678,9 @@ pub struct Instance {
     /// The target of a request that got no answer, and may still arrive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unanswered_target: Option<String>,
-    /// Whether a drain has requested a cold migration. The stored name comes from release 0.4, whose failovers used the
-    /// field to mean that the instance had been stopped.
+    /// Whether a drain has requested a cold migration.
     #[serde(default, rename = "was_stopped")]
     pub is_cold: bool,
-    /// Release 0.4's form of [`Entry::io_error_at`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub io_error_at: Option<UtcTime>,
     /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
     #[serde(default)]
     pub are_disks_accepted: bool,

@@ -68,11 +68,11 @@ impl Journalled {
         let known: Vec<&Need> = previous.iter().chain(paused).collect();
         let new_needs = current
             .iter()
-            .filter(|need| !known.iter().any(|other| is_same_need(need, other)))
+            .filter(|need| !known.contains(need))
             .collect();
 
         for need in previous {
-            if !current.iter().any(|other| is_same_need(need, other)) {
+            if !current.contains(need) {
                 self.ended_needs.push((need.clone(), now));
             }
         }
@@ -86,9 +86,4 @@ impl Journalled {
     pub(crate) fn on_phase_change(&mut self) {
         self.waits = Waits::default();
     }
-}
-
-/// Ignores `cause`, because a `Need` that an earlier release has stored has none.
-fn is_same_need(first: &Need, second: &Need) -> bool {
-    first.code == second.code && first.message == second.message
 }

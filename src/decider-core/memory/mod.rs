@@ -8,7 +8,6 @@ pub(super) mod fence_round;
 pub(super) mod host_memory;
 pub(super) mod hosts_to_process;
 pub(super) mod journalled;
-pub(super) mod legacy;
 pub(super) mod observations;
 pub(super) mod outages;
 pub(super) mod progress;

@@ -8,7 +8,6 @@ use ha_model::UtcTime;
 
 use super::duplicates::DuplicateSearch;
 use super::host_memory::HostMemory;
-use super::legacy;
 use super::requests::Requests;
 use super::services::Services;
 use super::sessions::SessionHistory;
@@ -57,8 +56,7 @@ pub struct State {
 
 impl State {
     /// The state of a new leader.
-    pub fn restore(mut stored: Stored) -> State {
-        legacy::upgrade(&mut stored);
+    pub fn restore(stored: Stored) -> State {
         let fenced_or_abandoned = stored
             .hosts
             .iter()

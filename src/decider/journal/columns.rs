@@ -42,9 +42,17 @@ pub(super) fn decode<T: DeserializeOwned>(
     subject: impl Display,
     json: &str,
 ) -> Result<T, JournalError> {
-    serde_json::from_str(json).map_err(|source| JournalError::Unreadable {
+    serde_json::from_str(json).map_err(|source| unreadable(table, subject, source))
+}
+
+pub(super) fn unreadable(
+    table: &'static str,
+    subject: impl Display,
+    source: serde_json::Error,
+) -> JournalError {
+    JournalError::Unreadable {
         table,
         subject: subject.to_string(),
         source,
-    })
+    }
 }

@@ -80,21 +80,24 @@ impl Journal {
     }
 }
 
-/// Loads the open incidents into `stored`. Fails if a host has two of them.
+/// Loads the open incidents into `stored`, and writes back those that had to be converted. Fails if a host has two
+/// of them.
 async fn add_open_incidents(
     session: &mut DbSession,
     stored: &mut Stored,
 ) -> Result<(), JournalError> {
     let text = "SELECT id, record FROM ha_incident WHERE closed_at IS NULL ORDER BY id";
     let operation = "failed to load the open incidents";
-    for incident in fetch_incidents(session, operation, text, vec![]).await? {
-        if let Some(other) = stored.incidents.insert(incident.host.clone(), incident) {
+    let mut conversions = Vec::new();
+    for parsed in fetch_incidents(session, operation, text, vec![]).await? {
+        if let Some(other) = stored.incidents.get(&parsed.incident.host) {
             let subject = format!("incident {}: its host has another open one", other.id);
             let table = INCIDENTS.name;
             return Err(StoreError::Damaged { table, subject }.into());
         }
+        conversions.extend(parsed.add_to(stored));
     }
-    Ok(())
+    records::store(session, &RecordCache::default().apply(&conversions)).await
 }
 
 /// Appends the events to the journal. A basis that several events share is stored only once.

@@ -166,7 +166,10 @@ impl Journal {
             session.begin_read(operation).await?;
             let incidents = fetch_incidents(session, operation, text, values).await?;
             session.commit(operation).await?;
-            Ok(incidents)
+            Ok(incidents
+                .into_iter()
+                .map(|parsed| parsed.incident)
+                .collect())
         })
     }
 }

@@ -13,6 +13,7 @@
 //! | `commit` | loading the state and committing a step |
 //! | `amendments` | which records a commit writes whole, as pure functions |
 //! | `records` | the rows of records and their amendments |
+//! | `upgrade` | parsing records, including those of earlier releases |
 //! | `queue` | operator commands and their answers |
 //! | `published` | further data that the leader publishes |
 //! | `history` | reads of incidents, entries and assessments |
@@ -31,6 +32,7 @@ mod published;
 mod queue;
 mod records;
 mod takeover;
+mod upgrade;
 
 pub use self::deciders::{DeciderStatus, RunningDecider};
 pub use self::error::JournalError;

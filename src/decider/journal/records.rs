@@ -13,8 +13,9 @@ use ha_model::UtcTime;
 use serde::Serialize;
 
 use super::amendments::{Changes, FleetAmendment, GuestAmendment, is_amendable};
-use super::columns::{self, decode, encode};
+use super::columns::{self, decode, encode, unreadable};
 use super::error::JournalError;
+use super::upgrade::{IncidentRecord, ParsedIncident, parse_host, parse_incident};
 
 const RECORDS: SqlTable = table(
     "ha_decider_record",
@@ -47,7 +48,11 @@ pub(super) async fn load(session: &mut DbSession) -> Result<Stored, JournalError
         let subject = format!("{kind} {name:?}");
         match kind.as_str() {
             FLEET => stored.apply(Write::Fleet(decode(table, "the fleet", &json)?)),
-            HOST => stored.apply(Write::Host(name, decode(table, subject, &json)?)),
+            HOST => {
+                let record =
+                    parse_host(&json).map_err(|error| unreadable(table, subject, error))?;
+                stored.hosts.insert(name, record);
+            }
             FLEET_AMENDMENT => amendments.push((name, decode(table, subject, &json)?)),
             _ => return Err(StoreError::Damaged { table, subject }.into()),
         }
@@ -66,16 +71,17 @@ pub(super) async fn fetch_incidents(
     operation: &'static str,
     sql: &'static str,
     values: Vec<SqlValue>,
-) -> Result<Vec<Incident>, JournalError> {
+) -> Result<Vec<ParsedIncident>, JournalError> {
     let rows: Vec<(i64, String)> = session.fetch_all(operation, sql, values).await?;
     let mut incidents = Vec::new();
     for (id, json) in rows {
-        let mut incident = decode(INCIDENTS.name, format!("incident {id}"), &json)?;
+        let mut parsed = parse_incident(&json)
+            .map_err(|error| unreadable(INCIDENTS.name, format!("incident {id}"), error))?;
         // Only an incident that is evacuating can have amendments.
-        if is_amendable(&incident) {
-            apply_stored_amendments(session, operation, &mut incident).await?;
+        if is_amendable(&parsed.incident) {
+            apply_stored_amendments(session, operation, &mut parsed.incident).await?;
         }
-        incidents.push(incident);
+        incidents.push(parsed);
     }
     Ok(incidents)
 }
@@ -168,6 +174,6 @@ fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
         ("opened_at", incident.opened_at.unix_micros().into()),
         ("fenced_at", fenced_at.into()),
         ("closed_at", closed_at.into()),
-        ("record", encode(incident)?.into()),
+        ("record", encode(&IncidentRecord::new(incident))?.into()),
     ])
 }

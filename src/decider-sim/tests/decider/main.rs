@@ -13,4 +13,3 @@ mod model;
 mod scenarios;
 mod simulation;
 mod tool;
-mod upgrade;

@@ -5,13 +5,15 @@
 
 use std::path::Path;
 
-use ha_decider_core::{Hold, Phase, Request, State, Stored};
+use ha_decider_core::{Hold, Phase, Request, Stored, Write};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use ha_decider_sim::scenario::final_facts;
 use ha_decider_sim::world::trace::{Trace, starts_with_words};
 use ha_decider_sim::world::{Call, Seconds, World};
+
+use super::{IncidentRecord, parse_host, parse_incident};
 
 const END: Seconds = 1000;
 
@@ -24,7 +26,25 @@ enum Line {
         timeline: Vec<(Seconds, String)>,
     },
     Effect(Seconds, Request),
-    Stored(Seconds, Stored),
+    Stored(Seconds, Value),
+}
+
+/// Parses each record as the journal does. Returns the result, and the records that have to be written back.
+fn load(records: &Value) -> (Stored, Vec<Write>) {
+    let mut stored = Stored {
+        fleet: serde_json::from_value(records["fleet"].clone()).unwrap(),
+        ..Stored::default()
+    };
+    for (name, record) in records["hosts"].as_object().unwrap() {
+        let record = parse_host(&record.to_string()).unwrap();
+        stored.hosts.insert(name.clone(), record);
+    }
+    let mut writes = Vec::new();
+    for record in records["incidents"].as_object().unwrap().values() {
+        let parsed = parse_incident(&record.to_string()).unwrap();
+        writes.extend(parsed.add_to(&mut stored));
+    }
+    (stored, writes)
 }
 
 #[test]
@@ -86,7 +106,8 @@ fn resume_all(release: &str) -> Vec<Phase> {
                     result: None,
                 });
             }
-            Line::Stored(at, stored) => {
+            Line::Stored(at, records) => {
+                let (stored, _) = load(&records);
                 let (name, world) = run.as_mut().expect("a run comes first");
                 world.run_until(at, &mut Trace::default());
                 phases.push(stored.incidents["n1"].phase);
@@ -139,6 +160,7 @@ fn resume(name: &str, mut world: World) {
 fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
     let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
     let mut incident: Value = serde_json::from_str(text).unwrap();
+    incident["host"] = json!("n1");
     let instances = incident["instances"].as_object().unwrap();
     let mut pending = instances.values().next().unwrap().clone();
     let mut failing = pending.clone();
@@ -149,10 +171,8 @@ fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
     failing["io_error_at"] = json!(7);
     incident["instances"] = json!({"a": pending, "b": failing});
     let stored = json!({"fleet": {}, "hosts": {}, "incidents": {"n1": incident}});
-    let stored: Stored = serde_json::from_value(stored).unwrap();
 
-    let state = State::restore(stored);
-    let stored = state.stored();
+    let (stored, _) = load(&stored);
 
     let ledger = json!(stored.incidents["n1"].ledger);
     assert_eq!(ledger["a"]["goal"], "start");
@@ -161,9 +181,10 @@ fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
 }
 
 #[test]
-fn upgrade_converts_legacy_messages_to_typed_fields() {
+fn upgrade_converts_old_messages_to_typed_fields() {
     let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
     let mut incident: Value = serde_json::from_str(text).unwrap();
+    incident["host"] = json!("n1");
     let instances = incident["instances"].as_object().unwrap();
     let template = instances.values().next().unwrap().clone();
     let instance = |state: &str, detail: &str| {
@@ -187,10 +208,8 @@ fn upgrade_converts_legacy_messages_to_typed_fields() {
         "pdu": problem("timed out"),
     });
     let stored = json!({"fleet": {}, "hosts": {"n1": {"device_problems": problems}}, "incidents": {"n1": incident}});
-    let stored: Stored = serde_json::from_value(stored).unwrap();
 
-    let state = State::restore(stored);
-    let stored = state.stored();
+    let (stored, _) = load(&stored);
 
     let incident = &stored.incidents["n1"];
     let holds: Vec<_> = incident
@@ -203,4 +222,48 @@ fn upgrade_converts_legacy_messages_to_typed_fields() {
     let problems = stored.hosts["n1"].device_problems.values();
     let reports_off: Vec<bool> = problems.map(|problem| problem.reports_off).collect();
     assert_eq!(reports_off, [true, false]);
+}
+
+#[test]
+fn a_converted_incident_is_written_back_once_with_its_maintenance() {
+    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+    let mut incident: Value = serde_json::from_str(text).unwrap();
+    incident["host"] = json!("n1");
+    incident["drain"] = json!({"has_set_maintenance": true});
+    let (stored, writes) = load(&json!({"fleet": {}, "hosts": {}, "incidents": {"n1": incident}}));
+    assert!(stored.hosts["n1"].has_maintenance);
+    assert!(matches!(writes[..], [Write::Host(..), Write::Incident(_)]));
+
+    let written = json!(IncidentRecord::new(&stored.incidents["n1"]));
+    assert_eq!(written["running"], json!([]), "0.7 requires this field");
+    let records = json!({"fleet": {}, "hosts": stored.hosts, "incidents": {"n1": written}});
+    assert_eq!(load(&records), (stored, Vec::new()));
+}
+
+#[test]
+fn an_incident_of_release_0_3_loses_only_its_converted_flags() {
+    fn assert_kept(before: &Value, after: &Value) {
+        let Some(fields) = before.as_object() else {
+            if let Some(items) = before.as_array() {
+                for (index, item) in items.iter().enumerate() {
+                    assert_kept(item, &after[index]);
+                }
+            } else {
+                assert_eq!(after, before);
+            }
+            return;
+        };
+        for (name, field) in fields {
+            if !["running", "needs_start"].contains(&name.as_str()) {
+                assert_kept(field, &after[name]);
+            }
+        }
+    }
+    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+    let before: Value = serde_json::from_str(text).unwrap();
+    let incident = parse_incident(text).unwrap().incident;
+    assert_kept(&before, &json!(incident));
+    for id in before["running"].as_array().unwrap() {
+        assert!(incident.ledger.contains_key(id.as_str().unwrap()), "{id}");
+    }
 }
