@@ -19,3 +19,4 @@ pub(super) mod records;
 pub(super) mod sorted;
 pub(super) mod states;
 pub(super) mod timer;
+mod transitions;

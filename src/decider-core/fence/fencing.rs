@@ -25,8 +25,8 @@ use crate::memory::host_memory::HostMemory;
 use crate::memory::requests::Finished;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Case, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Host, Incident,
-    NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
+    Action, Case, DeviceProblem, EventKind, FailureKind, FencedBy, Goal, Host, Incident, NeedCode,
+    PastFence, Phase, Power, Verdict, between, seconds,
 };
 
 /// Minimum interval between the two "off" readings that confirm a fence.
@@ -151,9 +151,8 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         }
         LevelResult::Failed(_) => {
             turn.memory.attempts.forget(&power_off);
-            // If the host is found off after a failed request, someone else may have done that, and be working on it.
             if off.result.is_err() {
-                incident.is_switched_off = false;
+                incident.on_power_off_failed();
             }
             turn.memory.round.on_power_level_failed(level);
         }
@@ -175,13 +174,7 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
     if !is_sent {
         return;
     }
-    // A host that was off already has not been switched off by the decider, which then waits longer to power it on.
-    if may_have_power(&turn.case, incident) {
-        incident.is_switched_off = true;
-    }
-    if !incident.levels_off.contains(&level) {
-        incident.levels_off.push(level);
-    }
+    incident.on_power_off_sent(level, may_have_power(&turn.case, incident));
 }
 
 /// What has become of the attempt to fence a host through one level.
@@ -420,8 +413,6 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     }
     let shows_power = turn.case.host.responds() || turn.case.power == Some(Power::On);
     turn.memory.observed.on_fence_confirmed(now, shows_power);
-    incident.fenced_boot_id.clone_from(&turn.case.host.boot_id);
-    incident.tried_return_at = None;
     queues::require_deletion(turn, incident);
     let why = match &by {
         FencedBy::Level(level) => {
@@ -432,19 +423,15 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         }
         FencedBy::Operator(operator) => format!("{operator} confirmed that the host is off"),
     };
-    incident.fenced_by = Some(by.clone());
-    incident.fence = Some(Fence { at: now, by });
+    incident.confirm_fence(by, turn.case.host.boot_id.clone(), now);
     turn.enter_phase(incident, Phase::Fenced, &why);
 }
 
 /// Adds a level that was skipped as unresponsive to those that are powered on when the host returns. Typically the BMC
 /// was skipped and a PDU has fenced the host. Switching the outlets on again may not start the host without the BMC.
 fn plan_power_on_of_skipped_level(turn: &Turn<'_>, incident: &mut Incident) {
-    if let Some(skipped) = turn.memory.round.deferred_level()
-        && !incident.levels_off.contains(skipped)
-    {
-        // Levels are powered on in reverse order, so this one follows the outlets.
-        incident.levels_off.insert(0, skipped.clone());
+    if let Some(skipped) = turn.memory.round.deferred_level() {
+        incident.plan_last_power_on(skipped);
     }
 }
 
@@ -476,7 +463,7 @@ fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &Fenced
 
 /// Adds the fence to the host's history, and evicts the Ceph clients of a host that is off. Both happen only once in an
 /// incident, however often its fence is repeated.
-fn record_first_fence(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedBy) {
+fn record_first_fence(turn: &mut Turn<'_>, incident: &Incident, by: &FencedBy) {
     let timer = turn.timer;
     // A drill is no failure, so the gate `flapping` and the probation must not count it.
     if incident.drill.is_none() {
@@ -490,7 +477,6 @@ fn record_first_fence(turn: &mut Turn<'_>, incident: &mut Incident, by: &FencedB
     if !matches!(by, FencedBy::Storage(_)) {
         ceph_clients::evict(turn);
     }
-    incident.fenced_at = Some(timer.now);
 }
 
 /// Returns the fence level whose power state is polled to check that the host is off.
@@ -532,7 +518,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
 
 /// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
 pub(crate) fn fence_again(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
-    incident.fence = None;
+    incident.revoke_fence();
     turn.memory.reads.discard_off_series();
     turn.enter_phase(incident, Phase::Fencing, why);
 }

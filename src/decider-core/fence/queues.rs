@@ -8,7 +8,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use crate::turn::Turn;
-use crate::{Action, Incident, Phase, Queued, Timer, seconds};
+use crate::{Action, Incident, Phase, Timer, seconds};
 
 /// How long the evacuations wait for the deletion. Only the host's return depends on it.
 const DELETION_WAIT: Duration = seconds(5);
@@ -19,40 +19,25 @@ impl Incident {
         let is_recent = |due_at: UtcTime| timer.age(due_at) < DELETION_WAIT;
         !self.are_queues_deleted && self.queues_due_at.is_some_and(is_recent)
     }
-
-    /// Records that the queues hold no request for the instances that have left so far.
-    pub(crate) fn clear_queue(&mut self) {
-        self.queues_due_at = None;
-        for departure in self.departures.values_mut() {
-            departure.queued = Queued::Nothing;
-        }
-    }
-
-    pub(crate) fn note_queues_deleted(&mut self) {
-        self.are_queues_deleted = true;
-        self.clear_queue();
-    }
 }
 
 /// Makes a deletion due, if the host has a verified broker.
 pub(crate) fn require_deletion(turn: &Turn<'_>, incident: &mut Incident) {
     if turn.case.verified_broker().is_some() {
-        incident.queues_due_at = Some(turn.timer.now);
+        incident.require_queue_deletion(turn.timer.now);
     }
 }
 
 /// Records a deletion that the broker has confirmed. Call it before the phase can change, which forgets the reply.
 pub(crate) fn apply_result(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let Some(due_at) = &mut incident.queues_due_at else {
+    let Some(due_at) = incident.queues_due_at else {
         return;
     };
-    // The clock may have been set back.
-    *due_at = turn.timer.now.min(*due_at);
     if let Some(action) = deletion(turn)
         && let Some(ended) = turn.finished_attempt(&action)
         && ended.result.is_ok()
     {
-        if ended.sent_at >= *due_at {
+        if ended.sent_at >= due_at {
             incident.note_queues_deleted();
         }
         turn.memory.attempts.forget(&action);
@@ -64,7 +49,7 @@ pub(crate) fn delete(turn: &mut Turn<'_>, incident: &mut Incident) {
     // The host is starting or back, and its queue holds only requests for its own instances.
     let is_needless = incident.fence.is_none() && incident.departures.is_empty();
     if is_needless || incident.phase == Phase::Releasing {
-        incident.queues_due_at = None;
+        incident.cancel_queue_deletion();
     }
     // An incident from a backup must not cost a host that is in service its requests.
     let is_out_of_service = turn.is_fence_recent() || turn.services.is_forced_down(&turn.case.name);

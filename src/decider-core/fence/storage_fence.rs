@@ -189,10 +189,11 @@ fn poll_while_off(turn: &mut Turn<'_>, blocklist: &Blocklist) {
 
 /// Records whether a fresh reading of the blocklist shows all of the host's entries.
 pub(crate) fn track_entries(turn: &Turn<'_>, incident: &mut Incident) {
-    if let Some(blocklist) = &mut incident.blocklist
+    if let Some(blocklist) = &incident.blocklist
         && turn.fresh_blocklist().is_some()
     {
-        blocklist.is_unconfirmed = missing_address(turn, blocklist).is_some();
+        let lacks_entry = missing_address(turn, blocklist).is_some();
+        incident.on_blocklist_read(lacks_entry);
     }
 }
 
@@ -265,13 +266,12 @@ fn add_entries(
         ..Blocklist::default()
     });
     blocklist.addresses.extend(clients);
-    blocklist.is_unconfirmed = true;
     blocklist.fsid = cluster.fsid;
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
     let is_sent = turn.send_effect(blocklist.add_action(), what);
     if is_sent {
-        incident.blocklist = Some(blocklist);
+        incident.on_blocklist_sent(blocklist);
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn remove_entries(
 
 /// If a removal that an earlier step requested has ended, records its success or failure in the incident.
 fn apply_removal_result(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let Some(blocklist) = &mut incident.blocklist else {
+    let Some(blocklist) = &incident.blocklist else {
         return;
     };
     let removal = blocklist.remove_action();
@@ -69,10 +69,10 @@ fn apply_removal_result(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     };
     if ended.result.is_ok() {
-        incident.blocklist = None;
+        incident.on_blocklist_removed();
         turn.journal(EventKind::Device, REMOVAL_NOTE);
     } else {
-        blocklist.has_removal_failed = true;
+        incident.on_blocklist_removal_failed();
     }
 }
 

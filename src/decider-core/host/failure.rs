@@ -154,17 +154,4 @@ impl Incident {
         // A spare host that was enabled to make room may have to be disabled again.
         self.reserves.retain(|reserve| !reserve.is_released);
     }
-
-    /// Resets what the incident knows of its earlier fence, and of the host's return from it.
-    fn forget_fence_and_return(&mut self) {
-        self.approval = None;
-        self.fenced_at = None;
-        self.kdump_at = None;
-        self.migration_floor = None;
-        self.tried_return_at = None;
-        self.returns = 0;
-        self.boot_risks = None;
-        self.queues_due_at = None;
-        self.are_queues_deleted = false;
-    }
 }

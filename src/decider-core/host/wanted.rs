@@ -287,18 +287,7 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     if is_off_pending {
         return;
     }
-    // The host may run from now on, so the incident must no longer count on its being off.
-    incident.is_switched_off = false;
-    incident.found_off_at = None;
-    let was_fenced = incident.fence.take().is_some();
-    // `levels_off` lists the levels that need an `on`. It is empty if the fence was confirmed without an `off`, for
-    // example by an operator. The first level is then used to power the host on.
-    if was_fenced
-        && incident.levels_off.is_empty()
-        && let Some(level) = turn.case.levels().next()
-    {
-        incident.levels_off.push(level.clone());
-    }
+    incident.begin_power_on(turn.case.levels().next());
     switch_levels_on(turn, incident);
 }
 
@@ -313,7 +302,7 @@ fn switch_levels_on(turn: &mut Turn<'_>, incident: &mut Incident) {
         // A failed `on` no longer matters once the host runs.
         let is_on = ended.is_some_and(|ended| ended.result.is_ok() || turn.case.host.is_alive());
         if is_on {
-            incident.levels_off.retain(|other| *other != level);
+            incident.on_level_powered_on(&level);
             continue;
         }
         let what = format!("powering on through {level}");

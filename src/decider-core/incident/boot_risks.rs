@@ -20,7 +20,8 @@ const RISK_MAX: Duration = seconds(120);
 /// Stores the risks of the host's boot in the incident. While Nova does not answer, the last ones stand.
 pub(crate) fn update(turn: &Turn<'_>, incident: &mut Incident) {
     if let Some(host_instances) = turn.host_instances() {
-        incident.boot_risks = Some(find(turn, incident, host_instances));
+        let risks = find(turn, incident, host_instances);
+        incident.on_boot_risks_surveyed(risks);
     }
 }
 

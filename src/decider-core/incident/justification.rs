@@ -233,8 +233,7 @@ fn give_up_fence(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else {
         Phase::Releasing
     };
-    incident.fence = None;
-    incident.levels_off.clear();
+    incident.give_up_fence();
     let why = "the host is running again, and has none of the evacuated guests";
     turn.enter_phase(incident, phase, why);
 }

@@ -173,22 +173,17 @@ fn with_options(turn: &Turn<'_>, incident: &Incident, options: RecoverOptions) -
     let mut updated = incident.clone();
     if options.is_queue_purged {
         updated.note_queues_deleted();
+        updated.waive_boot_risks(RiskKind::QueuedRequest);
     }
     if options.accepts_disks {
+        updated.waive_boot_risks(RiskKind::ReplacedDisk);
         for instance in updated.instances.values_mut() {
             if instance.may_have_left_a_disk() {
                 instance.are_disks_accepted = true;
             }
         }
     }
-    // The stored risks stand while Nova does not answer, except for those that the options remove.
-    if let Some(risks) = &mut updated.boot_risks {
-        risks.retain(|risk| match risk.kind {
-            RiskKind::QueuedRequest => !options.is_queue_purged,
-            RiskKind::ReplacedDisk => !options.accepts_disks,
-            _ => true,
-        });
-    }
+    // The other stored risks stand while Nova does not answer.
     boot_risks::update(turn, &mut updated);
     updated
 }

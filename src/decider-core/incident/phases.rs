@@ -125,7 +125,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         boot_risks::contain(turn, incident);
         connections::watch_waiting_instances(turn, incident);
     } else {
-        incident.boot_risks = None;
+        incident.forget_boot_risks();
     }
     report_if_unable_to_act(turn, incident);
     watchdog::check(turn, incident);

@@ -54,21 +54,12 @@ pub(crate) fn track_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     match turn.case.power {
         Some(Power::Off) if incident.phase != Phase::Recovering => {
-            incident.found_off_at.get_or_insert(turn.timer.now);
+            incident.on_found_off(turn.timer.now);
         }
-        Some(Power::On) => {
-            incident.found_off_at = None;
-            // The host has power while an `off` is under way, perhaps because someone switched it on just before. It is
-            // then the decider that switches it off, even if the host was found off earlier.
-            if turn.is_powering_off() {
-                incident.is_switched_off = true;
-            }
-        }
-        _ => {
-            if turn.case.host.is_alive() {
-                incident.found_off_at = None;
-            }
-        }
+        Some(Power::On) if turn.is_powering_off() => incident.on_found_on_during_power_off(),
+        Some(Power::On) => incident.on_found_on(),
+        _ if turn.case.host.is_alive() => incident.on_found_on(),
+        _ => {}
     }
 }
 
@@ -105,13 +96,7 @@ pub(crate) fn try_leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     if !incident.may_boot() || may_run_copies(turn, incident) {
         return false;
     }
-    incident.fence = None;
-    incident.is_switched_off = false;
-    // The host is starting, so its BMC needs no `on`. External levels such as PDU outlets stay in the list to be
-    // switched on, because the host may be running on only some of its outlets.
-    incident
-        .levels_off
-        .retain(|level| turn.case.devices.external.contains(level));
+    incident.leave_on(&turn.case.devices.external);
     let why = "the host is starting, and nothing requires it to be off";
     begin_return(turn, incident, why);
     true

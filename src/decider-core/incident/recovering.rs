@@ -83,9 +83,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// hand, or this incident was restored from a backup. The recorded fence says nothing about the new failure, so it is
 /// forgotten, and the incident starts again in `failed`.
 fn start_over(turn: &mut Turn<'_>, incident: &mut Incident) {
-    incident.fence = None;
-    incident.blocklist = None;
-    incident.levels_off.clear();
+    incident.discard_fence();
     turn.fail_again(
         incident,
         "the host was back in service, and has failed again",
@@ -224,7 +222,7 @@ fn can_start_waiting_guests(
 }
 
 fn begin_releasing(turn: &mut Turn<'_>, incident: &mut Incident, progress: &Progress) {
-    incident.fence = None;
+    incident.revoke_fence();
     incident.is_on_probation = !progress.has_passed_probation;
     let why = if progress.has_passed_probation {
         "the host has booted and its storage is stable"

@@ -13,13 +13,9 @@ pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
     clamp_time(&mut incident.phase_since, now);
     clamp_optional(&mut incident.tried_return_at, now);
     clamp_optional(&mut incident.would_fence_at, now);
-    clamp_optional(&mut incident.found_off_at, now);
     clamp_optional(&mut incident.returned_at, now);
-    clamp_optional(&mut incident.fenced_at, now);
     clamp_optional(&mut incident.kdump_at, now);
-    if let Some(fence) = &mut incident.fence {
-        clamp_time(&mut fence.at, now);
-    }
+    incident.clamp_fence_times(now);
     for instance in incident.instances.values_mut() {
         clamp_time(&mut instance.since, now);
         clamp_optional(&mut instance.requested_at, now);

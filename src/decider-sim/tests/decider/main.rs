@@ -13,3 +13,4 @@ mod model;
 mod scenarios;
 mod simulation;
 mod tool;
+mod transitions;

@@ -141,8 +141,8 @@ fn upgrade_from_messages(incident: &mut Incident) {
         .needs
         .iter()
         .any(|need| need.message.starts_with(REMOVAL_FAILED_PREFIX));
-    if reports_failed_removal && let Some(blocklist) = &mut incident.blocklist {
-        blocklist.has_removal_failed = true;
+    if reports_failed_removal {
+        incident.on_blocklist_removal_failed();
     }
     for instance in incident.instances.values_mut() {
         if instance.hold.is_none() {
