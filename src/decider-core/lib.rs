@@ -68,8 +68,8 @@ use self::data::timer::{
 };
 pub use self::incident::next_command::NextCommand;
 pub use self::judge::case::{Case, CephClients, IncidentView, KdumpWait, NovaView};
-pub use self::judge::census::{Peers, Witness};
 pub use self::judge::identity::is_same_uuid;
+pub use self::judge::peers::{Peers, Witness};
 pub use self::memory::services::{History, Listing, ServiceReport};
 pub use self::memory::state::State;
 pub use self::report::*;

@@ -28,7 +28,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::placement::Room;
-use super::{connections, lost, placement};
+use super::{connections, placement};
 use crate::data::records::RETRIES_MAX;
 use crate::memory::targets::GuestStorage;
 use crate::survey::disks;
@@ -36,7 +36,7 @@ use crate::survey::disks::{Comparison, NovaClusters};
 use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
-    EventKind, Failure, FailureKind, Goal, Hold, Incident, Instance, InstanceState as State,
+    EventKind, Failure, FailureKind, Goal, Guest, Hold, Incident, Instance, InstanceState as State,
     Migration, Phase, Server, between, retry_pause, seconds,
 };
 
@@ -487,7 +487,7 @@ impl Instance {
         };
         if let Some(copy) = copy {
             // Nova never removes the copy, so the remedy matters more than Nova's error.
-            let remedy = lost::describe_leftover_domain(copy);
+            let remedy = describe_leftover_domain(copy);
             return Change::with_detail(State::Failed, format!("{detail}, and {remedy}"));
         }
         Change::with_detail(State::Failed, detail).with_error_of(server)
@@ -654,4 +654,13 @@ fn journal_state(turn: &mut Turn<'_>, id: &str, instance: &Instance, state: Stat
     };
     let message = format!("{} ({id}) {description}", instance.name);
     turn.journal(EventKind::Instance, message);
+}
+
+/// Tells an operator how to remove a domain that a target has created, and that Nova will not remove.
+pub(super) fn describe_leftover_domain(guest: &Guest) -> String {
+    let id = &guest.instance;
+    format!(
+        "{} has a {} domain of it; unless nova-compute there is still working on it, delete its Open vSwitch ports and run `virsh destroy {id}; virsh undefine --nvram {id}` there",
+        guest.host, guest.state
+    )
 }

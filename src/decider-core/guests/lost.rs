@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use ha_model::{UtcTime, is_same_host};
 
-use super::instances::{Change, LOST_AFTER};
+use super::instances::{Change, LOST_AFTER, describe_leftover_domain};
 use super::{connections, instances, placement, starting};
 use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::survey::disks;
@@ -348,15 +348,6 @@ fn obstacle_to_repeat(
 /// Returns an active domain of the instance on any other host.
 fn active_copy<'a>(server: &'a Server, host_instances: HostInstances<'a>) -> Option<&'a Guest> {
     host_instances.copies(&server.id).next()
-}
-
-/// Tells an operator how to remove a domain that a target has created, and that Nova will not remove.
-pub(super) fn describe_leftover_domain(guest: &Guest) -> String {
-    let id = &guest.instance;
-    format!(
-        "{} has a {} domain of it; unless nova-compute there is still working on it, delete its Open vSwitch ports and run `virsh destroy {id}; virsh undefine --nvram {id}` there",
-        guest.host, guest.state
-    )
 }
 
 /// Returns the records of the evacuations that a target has begun, and has not ended. A live migration's record that

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ha_model::{UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
-use super::census::Peers;
+use super::peers::Peers;
 use crate::{
     Approval, Cause, Decider, Devices, FenceImpact, Heartbeat, History, Host, HostCrash,
     HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage, Timer, between,

@@ -10,8 +10,9 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::case::{Case, KdumpWait, NovaView};
-use super::census::{Census, Peers};
+use super::census::Census;
 use super::ceph_witness;
+use super::peers::Peers;
 use crate::memory::host_memory::HostMemory;
 use crate::memory::outages::has_companion;
 use crate::memory::reads::Reads;

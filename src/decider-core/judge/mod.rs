@@ -11,6 +11,7 @@ pub(super) mod crash_proof;
 pub(super) mod gates;
 pub(super) mod grace;
 pub(super) mod identity;
+pub(super) mod peers;
 pub(super) mod verdict;
 pub(super) mod verification;
 mod witnesses;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 use ha_model::storage_probe::backend;
 
-use super::census::{CONFIRMATIONS, Peers, Witness};
+use super::peers::{CONFIRMATIONS, Peers, Witness};
 use crate::memory::storage_loss::Losses;
 use crate::{Gateway, Host, Storage, Timer, seconds};
 

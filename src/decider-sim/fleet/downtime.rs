@@ -17,7 +17,7 @@ use super::{second_writer, truth};
 use crate::world::faults::{HostFault, InstanceFault};
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
-use crate::world::tenant::Intent;
+use crate::world::nova_state::Intent;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World, seconds};
 

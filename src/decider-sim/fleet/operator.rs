@@ -20,7 +20,7 @@ use super::runbook;
 use crate::world::cloud::Cloud;
 use crate::world::faults::HostFault;
 use crate::world::machine::{Machine, Run};
-use crate::world::tenant::Intent;
+use crate::world::nova_state::Intent;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
 
@@ -129,11 +129,6 @@ pub(super) fn fix_unknown_intents(world: &mut World) {
             };
         }
     }
-}
-
-/// Whether the operator has taken a host over from the decider by abandoning its incident.
-pub(super) fn has_abandoned(trace: &Trace, host: &str) -> bool {
-    trace.has(&format!("{host} closed abandoned"))
 }
 
 fn schedule_all(world: &mut World, lines: Vec<DelayedLine>) {

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::CRASH_AGE_MAX;
 
-use super::operator;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::Machine;
-use crate::world::tenant::Intent;
+use crate::world::nova_state::Intent;
 use crate::world::trace::Trace;
 use crate::world::{World, seconds};
 
@@ -200,9 +199,8 @@ impl Oracle {
 
     fn was_on_a_host_taken_over(&self, world: &World, trace: &Trace, id: &str) -> bool {
         let mut hosts = self.past_hosts.get(id).into_iter().flatten();
-        hosts.any(|host| {
-            world.cloud.machines[host].is_being_serviced() || operator::has_abandoned(trace, host)
-        })
+        hosts
+            .any(|host| world.cloud.machines[host].is_being_serviced() || trace.has_abandoned(host))
     }
 }
 

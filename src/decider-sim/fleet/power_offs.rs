@@ -12,7 +12,7 @@ use ha_decider_core::Action;
 
 use super::oracle::Oracle;
 use super::tally::Tally;
-use super::{operator, truth};
+use super::truth;
 use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault};
 use crate::world::machine::Run;
@@ -106,7 +106,7 @@ impl PowerOffs {
             // A host that an operator is responsible for is not part of a mass failure.
             let is_cut_off = is_isolated
                 && !machine.faults.has(HostFault::Maintenance)
-                && !operator::has_abandoned(trace, host);
+                && !trace.has_abandoned(host);
             if !is_cut_off {
                 self.cut_off_since.remove(host);
             } else if !self.cut_off_since.contains_key(host) {

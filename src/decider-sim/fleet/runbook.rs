@@ -8,7 +8,7 @@ use ha_decider_core::{Incident, NeedCode, Phase};
 use super::mix::DelayedLine;
 use crate::world::World;
 use crate::world::cloud::Cloud;
-use crate::world::tenant::Intent;
+use crate::world::nova_state::Intent;
 
 /// Returns the script lines that respond to an alert, with their delays in seconds.
 pub(super) fn steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<DelayedLine> {

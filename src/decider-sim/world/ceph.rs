@@ -12,10 +12,9 @@ use super::cloud::Cloud;
 use super::faults::{CloudFault, HostFault};
 use super::machine::Machine;
 use super::nova::Instance;
-use super::{Seconds, failure};
+use super::{MONITOR, Seconds, failure};
 
 pub(crate) const CLUSTER: &str = "main";
-pub(crate) const MONITOR: &str = "10.0.255.1:6789";
 const OSD: &str = "10.0.255.2";
 /// How long Ceph takes to mark a silent OSD as down.
 pub(crate) const OSD_GRACE: Seconds = 29;

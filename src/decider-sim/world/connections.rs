@@ -13,35 +13,11 @@ use ha_decider_core::{
 use super::failure;
 use super::faults::{CloudFault, Faults, InstanceFault};
 use super::nova::{Instance, Nova, not_found, refused};
+use super::nova_state::Records;
 
 /// The answer to a call that the credential's access rules do not allow.
 const UNAUTHORIZED: &str = "401 Unauthorized";
 const SERVICE_UNAVAILABLE: &str = "503 Service Unavailable";
-
-/// What Neutron, Cinder and Placement hold for one instance.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Records {
-    /// The host to which the ports are bound; None if the binding has failed.
-    pub bound_to: Option<String>,
-    /// The attachment that Nova uses.
-    pub attachment: AttachmentState,
-    /// The number of attachments that are reserved, and that Nova does not use.
-    pub reservations: usize,
-    /// The second host to which a live migration has attached the volumes and bound the ports. No evacuation succeeds
-    /// while there is one.
-    pub second_host: Option<String>,
-    /// The target for which an interrupted live migration has marked the ports. No other host connects them.
-    pub migrating_to: Option<String>,
-    /// A host to which a failed live migration has left an inactive binding, without a mark or an attachment. No other
-    /// host connects the ports of a guest that it launches.
-    pub inactive_binding: Option<String>,
-    /// A host whose agent has skipped the ports because of a second binding. It connects them after their next update.
-    pub skipped_on: Option<String>,
-    /// Whether the API has accepted a detach that the host has not executed.
-    pub is_detaching: bool,
-    /// The hosts on which Placement has an allocation.
-    pub allocations: BTreeSet<String>,
-}
 
 impl Records {
     /// Returns the records of an instance whose ports, volumes and allocation are all on `host`.

@@ -14,6 +14,7 @@ use super::connections::attached_to;
 use super::faults::{HostFault, InstanceFault};
 use super::machine::{Machine, Run};
 use super::nova::{Instance, Nova, not_found, refused};
+use super::nova_state::{Evacuation, Stage};
 use super::{Machines, Seconds, utc};
 
 /// The instance's `task_state` during an evacuation, in the order in which Nova sets them.
@@ -23,21 +24,6 @@ const SPAWNING: &str = "rebuild_spawning";
 
 /// How long a target waits for Neutron to report a guest's ports.
 const VIF_PLUGGING_TIMEOUT: Seconds = 300;
-
-/// One request that Nova is working on.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Evacuation {
-    instance: String,
-    /// The only host that the scheduler may choose.
-    requested_host: Option<String>,
-    /// The index of the request's record in `Nova::migrations`. nova-conductor may switch to the record of an earlier
-    /// request for the same instance (see `run_conductor`).
-    record_index: usize,
-    /// The host that the scheduler has chosen; None in the stage `Accepted`.
-    chosen_host: Option<String>,
-    stage: Stage,
-    waited_for_ports: Seconds,
-}
 
 impl Evacuation {
     /// Returns the host that rebuilds the instance. Panics if the scheduler has not chosen it yet.
@@ -54,26 +40,6 @@ impl Evacuation {
     fn is_being_rebuilt(&self) -> bool {
         (Stage::Claimed..Stage::Launched).contains(&self.stage)
     }
-}
-
-/// What has been done so far.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Stage {
-    /// The request waits for nova-conductor.
-    Accepted,
-    /// Placement has an allocation, and the request waits in the target's queue.
-    Scheduled,
-    /// The target has taken the request, and has changed the migration to `pre-migrating`.
-    Claimed,
-    /// Neutron has bound the ports to the target.
-    PortsBound,
-    /// The old attachments are gone, and the request has advanced the task beyond `rebuilding`. Any competing request
-    /// now fails its check, unless a further request resets the task to `rebuilding`.
-    Attaching,
-    /// Cinder has attached the volumes to the target.
-    Attached,
-    /// The guest runs and the migration is `done`, but the instance still has its old host.
-    Launched,
 }
 
 /// The result of one second.

@@ -10,27 +10,13 @@ use super::connections::attached_to;
 use super::faults::{HostFault, InstanceFault};
 use super::machine::Machine;
 use super::nova::{Nova, not_found, refused};
+use super::nova_state::MigrationJob;
 use super::{Machines, Seconds, utc};
 
 /// How long the memory or the disks take to copy.
 const COPY_TIME: Seconds = 10;
 /// How long libvirt takes to notice that the other host is gone.
 const KEEPALIVE: Seconds = 30;
-
-/// A live or cold migration that Nova is working on.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct MigrationJob {
-    /// The index of its record in `Nova::migrations`.
-    record_index: usize,
-    /// When the migration was requested, from which the copy time is counted.
-    began_at: Seconds,
-    /// The last second in which both hosts took part in the migration.
-    connected_at: Seconds,
-    /// The boot counter of the source when the migration was requested.
-    source_boots: u32,
-    /// Whether the requester confirms a cold migration as soon as it has finished. Otherwise it waits for `confirm`.
-    is_auto_confirmed: bool,
-}
 
 impl MigrationJob {
     /// Whether the source host still works on this migration. One that has rebooted has forgotten it.

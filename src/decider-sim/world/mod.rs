@@ -19,6 +19,7 @@ pub mod invariants;
 pub mod machine;
 mod migration;
 pub mod nova;
+pub(crate) mod nova_state;
 mod queue;
 pub mod script;
 mod storage_probes;
@@ -47,6 +48,8 @@ type Machines = BTreeMap<String, Machine>;
 /// The decider's `step` function, or a test's wrapper around it.
 type Step<'a> = &'a mut dyn FnMut(&Policy, State, &Facts, UtcTime) -> Decision;
 
+/// The address of the Ceph cluster's monitor.
+const MONITOR: &str = "10.0.255.1:6789";
 /// Time 0 is 2030-01-01T00:00:00.
 const EPOCH: Seconds = 1_893_456_000;
 /// How long the healthy cloud runs before a test begins.

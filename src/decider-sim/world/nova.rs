@@ -10,13 +10,9 @@ use ha_decider_core::{
     Failure, FailureKind, Group, GuestDevices, GuestState, Inventory, Migration, Server, Service,
 };
 
-use super::connections::Records;
-use super::evacuation::Evacuation;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
-use super::migration::MigrationJob;
-use super::queue::{QueuedRequest, Requester};
-use super::tenant::Owner;
+use super::nova_state::{Evacuation, MigrationJob, Owner, QueuedRequest, Records, Requester};
 use super::{Machines, Seconds, failure, utc};
 
 /// Nova's `report_interval`.

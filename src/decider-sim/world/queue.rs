@@ -8,6 +8,7 @@ use ha_decider_core::{Departure, Failure, FailureKind, GuestState, LastRequest, 
 use ha_model::UtcTime;
 
 use super::nova::{Instance, Nova, not_found};
+use super::nova_state::{QueuedRequest, Requester};
 use super::{Machines, failure, utc};
 
 /// The requests that launch a guest before they check the instance's state.
@@ -33,26 +34,6 @@ const DAMAGING_ACTIONS: [&str; 5] = [
 /// The requests with which a source hands its instance over to another host. If the instance has left meanwhile, they
 /// put it in error.
 const MOVING_ACTIONS: [&str; 2] = ["resize", "migrate"];
-
-/// Who has made a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Requester {
-    Owner,
-    /// The decider or an administrator.
-    Admin,
-}
-
-/// A request that its host has not taken from its queue.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct QueuedRequest {
-    pub host: String,
-    pub instance: String,
-    /// Nova's name for the request, such as `start`.
-    pub action: String,
-    requester: Requester,
-    /// Whether the broker has dropped the message. Nova's records do not show that.
-    is_purged: bool,
-}
 
 impl QueuedRequest {
     fn launches_guest(&self) -> bool {

@@ -15,14 +15,14 @@ use ha_decider_core::{
 };
 use serde_json::{Value, json};
 
-use super::ceph::{CLUSTER, MONITOR};
-use super::connections::Records;
+use super::MONITOR;
+use super::ceph::CLUSTER;
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{LEVELS, Machine, RestorePolicy, Run};
 use super::nova::{ComputeService, Instance};
-use super::queue::Requester;
-use super::tenant::{Intent, Owner, SYNC_DELAY};
+use super::nova_state::{Intent, Owner, Records, Requester};
+use super::tenant::SYNC_DELAY;
 use super::{Machines, Seconds, World, utc};
 
 /// The lines for which the script line `standard` stands.

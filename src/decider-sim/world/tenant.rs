@@ -8,7 +8,7 @@ use ha_decider_core::GuestState;
 use super::faults::{HostFault, InstanceFault};
 use super::machine::Machine;
 use super::nova::{Instance, Nova};
-use super::queue::Requester;
+use super::nova_state::{Intent, Owner, Requester};
 use super::{Machines, Seconds};
 
 /// How long Nova takes to mark an instance as stopped whose guest is down.
@@ -20,30 +20,6 @@ const UPTIME_MIN: Seconds = 600;
 /// Maximum age of the data on which the decider acts. It cannot know of an owner's request that is more recent, and may
 /// override it: an owner stops a guest, and an evacuation that was decided just before launches it again.
 const RACE_WINDOW: Seconds = 12;
-
-/// What an instance's owner wants. The decider cannot read it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum Intent {
-    #[default]
-    Runs,
-    Off,
-    /// No evidence shows what the owner wants, so the guest may run or not. `decider-limits.md` lists these cases under
-    /// "What it cannot know".
-    Either,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Owner {
-    pub intent: Intent,
-    /// When the owner sent a start or stop that the host has not executed.
-    pending_since: Option<Seconds>,
-    /// When the guest went down, until Nova has noticed that.
-    pub(super) down_since: Option<Seconds>,
-    /// When the guest was last launched, at anyone's request.
-    pub(crate) launched_at: Option<Seconds>,
-    /// When the host last executed the owner's start.
-    started_at: Option<Seconds>,
-}
 
 impl Owner {
     /// Whether the owner has started the guest too recently for a decision to know of it.

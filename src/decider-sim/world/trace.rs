@@ -43,6 +43,11 @@ impl Trace {
             .any(|(_, fact)| starts_with_words(fact, words))
     }
 
+    /// Whether an operator has taken a host over from the decider by abandoning its incident.
+    pub(crate) fn has_abandoned(&self, host: &str) -> bool {
+        self.has(&format!("{host} closed abandoned"))
+    }
+
     /// The log from time 0 on.
     pub fn text(&self) -> String {
         let lines = self.log.iter().filter(|(at, _)| *at >= 0);

@@ -17,11 +17,10 @@ use ha_decider_core::{
 use ha_model::UtcTime;
 
 use self::guests::GuestReports;
-use super::ceph::MONITOR;
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
 use super::storage_probes::{lost_verdict, reachable_verdict};
-use super::{Machines, Seconds, utc};
+use super::{MONITOR, Machines, Seconds, utc};
 
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
 /// without a reply.
