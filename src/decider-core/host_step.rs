@@ -6,11 +6,10 @@
 //!
 //! A host has three kinds of data:
 //!
-//! - Its *record* and its *incident*, if one is open, are stored in the database. An incident follows one failure or
-//!   drain from its start to its end.
+//! - Its *record* and its incident, if one is open, are stored in the database.
 //! - Its *memory* holds recent readings, and exists only in this process.
-//! - Its *case* is rebuilt in each step. It is the evidence from which the *verdict*, such as `healthy`, is derived,
-//!   and includes a working copy of the record.
+//! - Its *case* is rebuilt in each step. It is the evidence from which the verdict, such as `healthy`, is derived, and
+//!   includes a working copy of the record.
 
 use std::sync::Arc;
 use std::time::Duration;

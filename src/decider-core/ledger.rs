@@ -14,8 +14,7 @@
 //! ```
 //!
 //! `running` and `start` both mean that the guest should run; with `start`, it is down and the decider has to start it.
-//! `off` and `stop` both mean that it should not; with `stop`, the decider has to stop it after its evacuation. To
-//! *fence* a host is to power it off, or to cut it off from its storage.
+//! `off` and `stop` both mean that it should not; with `stop`, the decider has to stop it after its evacuation.
 //!
 //! Each incident has a ledger, and each host has one of its own for guests that have crashed. [`poll_survey`] chooses
 //! what the next survey must read, which follows from the ledgers.

@@ -1,8 +1,4 @@
 //! Defines the report of a step: journal entries, changed records and answers to commands.
-//!
-//! A *step* is one run of the decider's pure decision function. A *verdict* says whether a host is healthy or how it
-//! has failed. A *gate* is a condition that must hold before a host is *fenced*, that is, powered off or cut off from
-//! its storage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -8,11 +8,8 @@
 //!
 //! - A *request*. It is either a *read*, or an *effect*, which changes something, such as a power-off.
 //! - A *journal* entry, for the history that operators see.
-//! - A *need*, which asks an operator for help. It lasts only while every step raises it again.
+//! - A *need*, which asks an operator for help.
 //! - A *wait*, which says why the incident makes no progress, and is journalled if it persists.
-//!
-//! A *level* is a fence device. A *survey* is one reading of the host's instances from Nova, and of its guests from the
-//! agents. *Rights* are the decider's permissions in OpenStack, which it tests before it relies on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

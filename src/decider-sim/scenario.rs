@@ -33,7 +33,7 @@ use crate::world::trace::{Trace, starts_with_words};
 use crate::world::{Seconds, World};
 
 /// The latest end of a scenario: a day. A later one is refused, because every second is simulated.
-pub const END_MAX: Seconds = 86_400;
+pub(crate) const END_MAX: Seconds = 86_400;
 
 /// A parsed scenario file.
 #[derive(Debug, Default)]

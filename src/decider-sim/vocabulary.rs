@@ -1,8 +1,7 @@
 //! Checks that an expectation names a fact that a run could record. A misspelt `never` would otherwise always hold.
 //!
-//! A *fact* is a short line of words that a simulation records, such as `n1 power_off bmc`. A scenario's *expectation*,
-//! such as `never n1 power_off`, names its first words. [`Vocabulary::check`] reads them from left to right, and asks
-//! which words can follow those before.
+//! A scenario's *expectation*, such as `never n1 power_off`, names its first words. [`Vocabulary::check`] reads them
+//! from left to right, and asks which words can follow those before.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

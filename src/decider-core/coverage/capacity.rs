@@ -1,7 +1,7 @@
 //! Estimates whether the other hosts have room for a failed host's instances, by CPUs and memory alone.
 //!
-//! The free resources come from Placement, which calls each host a *resource provider*. A *reserved* host is a disabled
-//! spare that the decider may enable for the instances of a failed host that it matches.
+//! The free resources come from Placement, which calls each host a *resource provider*. A reserved host counts for the
+//! failed hosts that it matches.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

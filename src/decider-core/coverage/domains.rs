@@ -1,8 +1,8 @@
 //! Predicts what becomes of the instances if all hosts of a failure domain lose power together with their BMCs.
 //!
-//! A failure domain is a group of hosts that can fail together, such as a rack. The prediction starts from the [`Case`]
-//! of each host, which is the evidence on which the decider would judge that host if it alone had died. It adds what
-//! the other hosts' deaths change, and then plays the failovers through one by one.
+//! The prediction starts from the [`Case`] of each host, which is the evidence on which the decider would judge that
+//! host if it alone had died. It adds what the other hosts' deaths change, and then plays the failovers through one by
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

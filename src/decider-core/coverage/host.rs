@@ -1,9 +1,7 @@
 //! Finds the conditions that would prevent a dead host from being fenced.
 //!
-//! A *gate* is a safety check that must be open before the decider fences a host. This module runs the real gates on
-//! the host's simulated death, and translates the cause of each closed gate into a finding for the report. A *level* is
-//! one way to fence the host, such as its BMC, its PDU outlets or Ceph's blocklist. A level is *verified* once it is
-//! known to belong to this host.
+//! This module runs the real gates on the host's simulated death, and translates the cause of each closed gate into a
+//! finding for the report.
 
 use super::failures::FenceWithoutBmc;
 use super::reasons::{Finding, Reason};

@@ -2,9 +2,6 @@
 //!
 //! It applies the rules of a real failover, which are methods of [`HostInstances`]. That type normally holds all
 //! instances of a host. Here each instance gets one of its own, with only that instance's records.
-//!
-//! An *instance* (or `Server`) is Nova's record, and a *guest* is what an agent reports from libvirt. A *target* is a
-//! host to which the instance could be evacuated.
 
 use std::collections::{BTreeMap, HashMap};
 use std::slice;

@@ -14,8 +14,8 @@
 //! | `settings` | the settings and marks that have no effect |
 //! | `blockers` | the findings that stop a failover |
 //!
-//! A *gate* is a safety check that must be open before a host is fenced. A [`Finding`] is something that would hinder a
-//! recovery or deserves a warning. A row's [`Protection`] is the worst effect among its findings.
+//! A [`Finding`] is something that would hinder a recovery or deserves a warning. A row's [`Protection`] is the worst
+//! effect among its findings.
 
 mod blockers;
 mod capacity;

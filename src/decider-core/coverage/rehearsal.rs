@@ -1,9 +1,8 @@
 //! Builds the [`Case`] that the decider would face if a host died now and stayed powered.
 //!
-//! A case is all the evidence on which the decider judges one host. The coverage report runs the real safety checks
-//! (*gates*) on this made-up case to predict whether the host would be fenced. A dead host that stays powered is
-//! the failure that requires the most evidence. Conditions that end with time, such as the startup period, are assumed
-//! to have ended.
+//! The coverage report runs the real gates on this made-up case to predict whether the host would be fenced. A dead
+//! host that stays powered is the failure that requires the most evidence. Conditions that end with time, such as the
+//! startup period, are assumed to have ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! Defines the actions that the core requests from the executor, and the executor's replies.
 //!
-//! The core decides, but does no I/O. The *executor* is the part of the daemon that talks to OpenStack, Ceph and the
-//! fence devices. A *level* is one configured way to fence a host, such as its BMC. An *agent* is this project's daemon
-//! on each host, and a *guest* is a libvirt domain that it reports.
+//! The core decides, but does no I/O. The executor is the part of the daemon that talks to OpenStack, Ceph and the
+//! fence devices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -293,7 +292,7 @@ codes! {
     }
 }
 
-/// A host's instances as Nova and the agents see them.
+/// One reading of a host's instances and migrations from Nova, and of its guests from the agents.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Survey {
     /// Nova's records; None if Nova was not queried. If the query fails, the whole action fails.

@@ -1,7 +1,4 @@
 //! Defines the causes that close a gate. The cause determines the gate's remedy, its summary and its effect on a drill.
-//!
-//! A *gate* is a safety check that must be open before a failed host is *fenced* (powered off, or blocklisted in Ceph).
-//! A *drill* is a rehearsal of a failover on a healthy host.
 
 use super::codes::codes;
 

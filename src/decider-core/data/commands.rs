@@ -1,7 +1,4 @@
 //! Defines operator commands and the leader's answers. Commands reach the leader through the database.
-//!
-//! The *leader* is the one decider process that acts. An *incident* follows one failure or drain of a host. To *fence*
-//! a host is to power it off, so that its instances can be started elsewhere.
 
 use serde::{Deserialize, Serialize};
 

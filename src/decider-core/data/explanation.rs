@@ -1,7 +1,6 @@
 //! Defines the explanation of why a host is or is not fenced.
 //!
-//! To *fence* a host is to power it off, or to blocklist it in Ceph. That takes three things: a *verdict* that the host
-//! has failed, the end of a *grace period*, and that all *gates* (safety checks) are open.
+//! A fence takes three things: a failure verdict, the end of the grace period, and open gates.
 
 use serde::{Deserialize, Serialize};
 

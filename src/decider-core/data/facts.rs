@@ -1,8 +1,4 @@
 //! Defines the input of a step. All times are by the database's clock.
-//!
-//! A *step* is one round of decisions. The *evidence* is what the hosts' agents have reported, as the collector has
-//! stored it. An *observer* is a host that pings others. A fence *level* is one configured way to fence a host, such as
-//! its BMC or Ceph's blocklist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -252,7 +248,8 @@ pub enum ProbeResult {
     Unknown,
 }
 
-/// A host's fence devices.
+/// A host's fence devices. A level is one way to fence the host: a power level switches it off, and the storage level
+/// puts its addresses on Ceph's blocklist.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Devices {
     /// The IDs of the host's power levels, in the order in which they are tried. An ID is human-readable and contains

@@ -1,7 +1,4 @@
 //! Defines the settings that decisions depend on.
-//!
-//! The *decider* watches the compute hosts. It *fences* a failed one (powers it off, or blocklists it in Ceph), and
-//! then has Nova evacuate its instances. A *drain* migrates the instances off a host that still runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

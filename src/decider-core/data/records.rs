@@ -1,11 +1,5 @@
 //! Defines the state that survives a restart. The database holds these types as JSON, so a new field needs a default.
 //!
-//! - A *fence* makes sure that a failed host cannot write to its guests' disks. A *level* is one configured way to do
-//!   that: a *power level* switches the host off, and the *storage level* puts its addresses on Ceph's blocklist.
-//! - An *incident* follows one failure or drain of one host. A *drill* is a rehearsed failure of a healthy host.
-//! - The *ledger* records for each guest what should become of it, such as that it must be started.
-//! - A *survey* is one reading of a host's instances and migrations from Nova, and of its guests from the agents.
-//!
 //! A step's records are committed before its actions run, and the decider may crash in between. That is why many fields
 //! say that a request "may have been" sent.
 
@@ -578,7 +572,7 @@ impl Incident {
     }
 }
 
-/// Something that only an operator can resolve.
+/// Something that only an operator can resolve: an escalation. It lasts only while every step raises it again.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Need {
     pub code: NeedCode,

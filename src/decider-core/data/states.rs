@@ -1,7 +1,6 @@
 //! Defines the codes in the stored records: verdicts, phases, goals, states and needs.
 //!
-//! An *incident* follows one failure or drain of a host through its [`Phase`]s. To *fence* the host is to power it off,
-//! or to blocklist it in Ceph. `codes!` declares each enum below, with the string under which a variant is stored.
+//! `codes!` declares each enum below, with the string under which a variant is stored.
 
 use super::codes::codes;
 

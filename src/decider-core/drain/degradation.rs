@@ -1,8 +1,7 @@
 //! Finds a host whose storage still works although one of its paths has failed, and opens a drain for it.
 //!
-//! A *path* (`Gateway`) is one storage address or service that the host's agent probes. A *drain* live-migrates the
-//! host's guests away before the remaining paths fail too. The *peers* are the other hosts of the cluster that use the
-//! same path.
+//! A drain live-migrates the host's guests away before the remaining paths fail too. The *peers* are the other hosts of
+//! the cluster that use the same path.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! Applies an operator's commands to start and to end a drain.
 //!
-//! A *drain* migrates the instances off a running host. It is tracked as an `Incident`, of which a host has at most
-//! one. A [`Turn`] is the processing of one host in one step; the reads that it requests arrive in a later step.
+//! A drain is tracked as an `Incident`, of which a host has at most one.
 
 use super::{drain_plan, draining, migrating};
 use crate::turn::Turn;

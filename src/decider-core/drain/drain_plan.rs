@@ -1,8 +1,8 @@
 //! Decides which instances a drain moves, and estimates whether the other hosts have room for them.
 //!
 //! A drain empties a running host by migration. Its plan needs three readings, which [`poll_plan`] requests over
-//! several steps: a *survey* of the host's instances, a test of the decider's *rights* in OpenStack, and the free
-//! *room* on the other hosts according to Placement.
+//! several steps: a survey of the host's instances, a test of the decider's rights in OpenStack, and the free *room* on
+//! the other hosts according to Placement.
 
 use std::cmp::Reverse;
 use std::time::Duration;

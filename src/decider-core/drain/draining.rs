@@ -12,8 +12,8 @@
 //! lost a *path* to its storage. It then only journals the drain in `observe` mode, asks first in `approve` mode, and
 //! starts it in `auto` mode.
 //!
-//! A [`Turn`] is the processing of one host in one step. `note_wait` records why nothing happens yet, and `raise_need`
-//! asks an operator for help. Both last for that step only.
+//! `note_wait` records why nothing happens yet, and `raise_need` asks an operator for help. Both last for that step
+//! only.
 
 use std::time::Duration;
 

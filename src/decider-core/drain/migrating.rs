@@ -1,8 +1,8 @@
 //! Empties a running host by migrating its instances, one at a time.
 //!
-//! [`advance`] is called in every step of such a *drain*. It works from the latest *survey* (`HostInstances`), which
-//! holds Nova's records of the host's instances and migrations, and the guests that its agent sees in libvirt. It
-//! updates the state of each instance, and then requests the next migration:
+//! [`advance`] is called in every step of such a drain. It works from the latest survey (`HostInstances`), which holds
+//! Nova's records of the host's instances and migrations, and the guests that its agent sees in libvirt. It updates the
+//! state of each instance, and then requests the next migration:
 //!
 //! ```text
 //! opted_out, ineligible ↔ planned → requested → moving → migrated

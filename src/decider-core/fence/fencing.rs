@@ -1,16 +1,14 @@
 //! Powers a failed host off, confirms that it is off, and notices if it runs again. Its guests may be started elsewhere
-//! only after this *fence*.
+//! only after this fence.
 //!
-//! A *level* is one fence device, such as a BMC or a PDU. A *round* tries each level once. [`try_power`] is called in
-//! every step, and takes the current level through these stages:
+//! [`try_power`] is called in every step, and takes the current level through these stages:
 //!
 //! 1. It sends `off`, and waits for the fence agent to finish.
 //! 2. It reads the power state until the level has reported off twice, and the host's heartbeats and ping replies have
 //!    stopped. [`confirm`] then records the fence.
 //! 3. If the agent fails, or the host still seems to run after `CONFIRM_TIMEOUT`, the next level is tried.
 //!
-//! Request IDs only grow, so they show whether a reading was requested before or after an event. A *drill* is a
-//! rehearsal on a healthy host.
+//! Request IDs only grow, so they show whether a reading was requested before or after an event.
 
 use std::time::Duration;
 

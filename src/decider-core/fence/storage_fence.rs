@@ -4,10 +4,9 @@
 //! The host may keep running under this fence. Only the blocklist confirms the fence, and evidence that the host is
 //! running does not invalidate it.
 //!
-//! A *level* is one way to fence a host, and a *round* tries each level once. [`try_level`] is called in every step: it
-//! first inspects the cluster, then adds the entries, and then reads them back. Afterwards, [`watch_entries`] keeps
-//! them in place. An instance is *withheld* from evacuation if the blocklist does not cover all its disks. A *drill* is
-//! a rehearsal on a healthy host.
+//! [`try_level`] is called in every step: it first inspects the cluster, then adds the entries, and then reads them
+//! back. Afterwards, [`watch_entries`] keeps them in place. An instance is *withheld* from evacuation if the blocklist
+//! does not cover all its disks.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

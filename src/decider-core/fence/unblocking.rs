@@ -2,8 +2,7 @@
 //!
 //! A storage fence puts a host's addresses on Ceph's blocklist, so that its guests cannot write to their disks while
 //! they are started elsewhere. Removing the entries is safe only once the host has rebooted, and has no libvirt domain
-//! of such a guest left. A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances
-//! (`Server`), and of the guests that the agents see in libvirt (`Guest`).
+//! of such a guest left.
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;

@@ -1,7 +1,7 @@
 //! Decides how many evacuations may be in progress. The number grows with the healthy targets, shrinks while Nova is
 //! slow or refuses requests, and is shared by the failed hosts of a cell.
 //!
-//! A *target* is a host that could receive instances. Each evacuation in progress takes one *slot* of the budget.
+//! Each evacuation in progress takes one *slot* of the budget.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,11 +1,8 @@
 //! Restarts the guests that have crashed on a working host, and journals what becomes of each.
 //!
 //! A crash opens no incident, because a tenant could then keep one open. The guest instead gets an entry in the host's
-//! *ledger*, the stored list of guests that have to be started. It leaves that list only when it runs, or its owner or
-//! an operator has ruled a restart out. Anything else only delays the restart, and is journalled once.
-//!
-//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
-//! that the agents see in libvirt (`Guest`).
+//! ledger. The entry ends only when the guest runs, or its owner or an operator has ruled a restart out. Anything else only
+//! delays the restart, and is journalled once.
 
 use std::time::Duration;
 

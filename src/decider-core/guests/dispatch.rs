@@ -7,10 +7,6 @@
 //!   and journalled.
 //! - A *delay* normally ends by itself, such as a reading that has yet to arrive.
 //! - Each evacuation takes one of a limited number of *slots*.
-//!
-//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
-//! that the agents see in libvirt (`Guest`). The incident's *ledger* has a *goal* for each guest, such as `start` for
-//! one that should run and is down.
 
 use std::time::Duration;
 

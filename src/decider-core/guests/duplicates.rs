@@ -1,14 +1,13 @@
 //! Journals each guest that runs on two hosts, and finds the copies for which their host must be fenced.
 //!
-//! Such a guest is a *duplicate*. Two copies would write to the same disks, so a host is fenced (powered off) if it
-//! runs a copy of an instance that Nova has on another host. That copy is *misplaced*.
+//! Two copies would write to the same disks, so a host is fenced if it runs a copy of an instance that Nova has on
+//! another host. That copy is *misplaced*.
 //!
 //! The danger is a false alarm. Each host's agent lists its guests periodically, and a list stays valid for three
 //! polls. If a guest migrates from `n1` to `n2` and the next list of `n1` is lost, both seem to run it. So a host is
 //! fenced only once both agents have listed the guest again, or if its copy has started after an evacuation.
 //!
-//! A `Sighting` is what the decider remembers about a duplicate between steps. A *survey* (`HostInstances`) is one
-//! reading of Nova's records and the agents' lists.
+//! A `Sighting` is what the decider remembers about a duplicate between steps.
 
 use std::time::Duration;
 

@@ -3,10 +3,7 @@
 //! Both phases run the same loop. The incident is `evacuated` while it waits for no instance to move and for no guest
 //! to run. It returns to `evacuating` if that changes, for example because a guest crashes on its new host.
 //!
-//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
-//! that the agents see in libvirt (`Guest`). The incident's *ledger* has a *goal* for each guest, such as `start` for
-//! one that should run and is down. An instance is *settled* when nothing more has to be done for it. A *level* is a
-//! fence device.
+//! An instance is *settled* when nothing more has to be done for it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -4,9 +4,7 @@
 //! For example, a live migration of `web` from `n1` to `n2` fails, and then `n1` dies. The guest may have reached `n2`,
 //! so the guard objects to its evacuation until `n2` has listed its guests without it.
 //!
-//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
-//! that the agents see in libvirt (`Guest`). To *fence* a host is to power it off or to *blocklist* it in Ceph. A
-//! blocklisted host may keep running.
+//! A blocklisted host may keep running.
 
 use ha_model::{UtcTime, is_same_host};
 

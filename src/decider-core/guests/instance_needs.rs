@@ -1,8 +1,4 @@
 //! Notifies the operator of instances whose evacuation has stalled or is impossible.
-//!
-//! It does so by raising a *need*, which has a code and a message, and lasts only while every step raises it again. A
-//! *hold* is a condition that keeps a planned evacuation from being requested. A request is *lost* if Nova has made no
-//! progress with it, but may still carry it out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -16,9 +16,7 @@
 //! host, and `failures` of an evacuation that had begun. The first few refusals and failures get *quick retries*. After
 //! those, or after any error, the instance is *retried slowly*.
 //!
-//! A request is *lost* if Nova has made no progress with it, but may still carry it out. A *hold* is a condition that
-//! keeps a planned request from being sent. A *survey* (`HostInstances`) is one reading of Nova's records (`Server`,
-//! `Migration`) and of the guests that the agents see in libvirt.
+//! A request is *lost* if Nova has made no progress with it, but may still carry it out.
 //!
 //! The methods here update the counters, but only return the new state as a [`Change`]. The caller passes it to
 //! [`apply_change`].
@@ -240,7 +238,7 @@ impl Instance {
     }
 
     /// Whether `approve` retries the instance's evacuation.
-    pub fn is_retryable(&self, now: UtcTime) -> bool {
+    pub(crate) fn is_retryable(&self, now: UtcTime) -> bool {
         use State::{Failed, NoCapacity, Refused, Unanswered};
         let was_unsuccessful = matches!(self.state, NoCapacity | Refused | Unanswered | Failed);
         let is_lost =

@@ -3,7 +3,7 @@
 //! Normally Nova's scheduler chooses. But it may pick a host that died seconds ago, or one that has lost the instance's
 //! storage, because their services still count as up. In such cases the decider names a target in its request.
 //!
-//! A *target* is a host that Nova has as up and enabled. It is *unfit* if it cannot run the instance in spite of that.
+//! A target is *unfit* if it cannot run the instance, although it is up and enabled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

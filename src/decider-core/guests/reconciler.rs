@@ -4,9 +4,8 @@
 //! An entry ends when its guest has run for 30 s with its ports and volumes, or its owner has stopped or deleted it.
 //! If neither happens in time, the incident raises a need, which asks an operator for help.
 //!
-//! A *ledger* has an `Entry` with a *goal* for each guest: `start` until it has run, and then `done`; or `stop` until
-//! it has stopped, and then `off`. A *survey* (`HostInstances`) is one reading of Nova's records of the host's
-//! instances (`Server`), and of the guests that the agents see in libvirt (`Guest`). "Here" is the incident's host.
+//! A ledger has an `Entry` with a *goal* for each guest: `start` until it has run, and then `done`; or `stop` until it
+//! has stopped, and then `off`. "Here" is the incident's host.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! As with InstanceHA, a host is reserved if its service is disabled with `reserved` in the reason.
 //!
 //! An incident stores a [`Reserve`] for each host that it has asked Nova to enable. It has no `enabled_at` until Nova
-//! lists the host as enabled, and is *released* once the incident has finished with that host.
+//! lists the host as enabled, and `is_released` is set once the incident has finished with that host.
 
 use std::time::Duration;
 

@@ -5,9 +5,7 @@
 //! two minutes.
 //!
 //! [`start`] is called in every step until the guest runs, and returns a [`Progress`] that says what the guest waits
-//! for. An `Entry` is the stored record that the guest should run, and of its starts so far. A *survey*
-//! (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests that the
-//! agents see in libvirt (`Guest`). "Here" is the host being processed; an evacuated instance is no longer here.
+//! for. "Here" is the host being processed; an evacuated instance is no longer here.
 
 use std::time::Duration;
 

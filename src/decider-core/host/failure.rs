@@ -1,7 +1,6 @@
 //! Decides whether a host needs an incident, and provides what a failover and a drain share when it fails.
 //!
-//! An *incident* follows one failure of a host. Normally it opens with a failure *verdict*, and leads to a *fence*,
-//! which powers the host off so that its guests can be started elsewhere. It also opens if a host has long been down
+//! An incident normally opens with a failure verdict, and leads to a fence. It also opens if a host has long been down
 //! without such a verdict, so that an operator is notified. In `observe` mode, the decider only records what it would
 //! do.
 

@@ -1,12 +1,8 @@
 //! Gathers the evidence about a host that is not healthy, and journals changes of its verdict.
 //!
-//! The *verdict*, such as `healthy` or `failed_dead`, is derived elsewhere. This module requests the readings from
-//! which it is derived: Nova's service list, a *survey* of the host's instances, the power state from its first fence
-//! device (*level*), and kdump's notices. The answers arrive in a later step. A [`Pace`] says how often a read is
-//! repeated.
-//!
-//! A host is *late* when it has just missed a heartbeat, and *silent* shortly after. It has an *excuse* if it is in
-//! maintenance, or has announced a reboot or power-off.
+//! The verdict is derived elsewhere. This module requests the readings from which it is derived: Nova's service list, a
+//! survey of the host's instances, the power state from its first fence level, and kdump's notices. The answers arrive
+//! in a later step. A [`Pace`] says how often a read is repeated.
 
 use std::time::Duration;
 

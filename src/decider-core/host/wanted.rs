@@ -14,9 +14,6 @@
 //!
 //! A request takes effect only in a later step. So [`reconcile`] is called in every step, sends what is still missing,
 //! and returns true once nothing is.
-//!
-//! A *level* is a fence device, such as a BMC. The *probation* is the time for which a returning host must reach its
-//! storage before it gets new instances.
 
 use std::time::Duration;
 

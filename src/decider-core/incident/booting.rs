@@ -3,9 +3,9 @@
 //! Nothing is evacuated while a host boots, because a starting nova-compute would take that evacuation for finished. A
 //! host that does not come up must therefore not keep guests that could run elsewhere.
 //!
-//! The host was *fenced*, and has since been powered on by the decider or has started by itself. The functions here
-//! only give the reason for interrupting its boot; the caller powers it off. A function named `poll_` may also request
-//! a reading, which arrives in a later step. A *level* is a fence device, such as a BMC.
+//! The host was fenced, and has since been powered on by the decider or has started by itself. The functions here only
+//! give the reason for interrupting its boot; the caller powers it off. A function named `poll_` may also request a
+//! reading, which arrives in a later step.
 
 use std::time::Duration;
 

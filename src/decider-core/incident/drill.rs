@@ -4,9 +4,8 @@
 //! verifies it if the host goes off. A drill of the storage level evacuates the running host, and powers it off
 //! afterwards.
 //!
-//! A *level* is one way to fence the host: a power device, or Ceph's blocklist (the *storage level*). It is *verified*
-//! once it is known to control this host. A *gate* is a safety check before a fence. The checks need readings that take
-//! several steps, so the command is answered with `Pending`, and sent again, until they have arrived.
+//! The checks need readings that take several steps, so the command is answered with `Pending`, and sent again, until
+//! they have arrived.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

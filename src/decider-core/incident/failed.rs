@@ -1,9 +1,7 @@
 //! The `failed` phase: waits for the grace period and the gates, or for the host to come back.
 //!
-//! This is an incident's first phase. A host with a failure *verdict* gets a *grace period* in which to recover. After
-//! that it is *fenced* (powered off), but only if all *gates* are open; each gate is one safety check, such as that not
-//! too many hosts have failed at once. A *need* is a problem that an operator is asked to solve. A *survey* is one
-//! reading of the host's instances from Nova.
+//! This is an incident's first phase. A host with a failure verdict gets a grace period in which to recover. After that
+//! it is fenced, but only if all gates are open.
 
 use std::time::Duration;
 

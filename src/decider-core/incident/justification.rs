@@ -3,11 +3,10 @@
 //! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
 //! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
 //!
-//! To *fence* a host is to power it off or to blocklist it in Ceph, and a *level* is one configured way to do so.
 //! [`recheck`] reaches a [`Decision`] and applies it. There are two situations:
 //!
-//! - The host was never fenced. Then the usual conditions must still hold: a failure *verdict*, an ended grace period,
-//!   and open *gates* (the safety checks).
+//! - The host was never fenced. Then the usual conditions must still hold: a failure verdict, an ended grace period,
+//!   and open gates.
 //! - It was fenced before, and runs again. Then it is fenced only if it might write to the disks of a guest that has
 //!   been evacuated, or might execute an outdated request from its message queue.
 

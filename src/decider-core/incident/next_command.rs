@@ -1,10 +1,6 @@
 //! Suggests the `compute-ha` commands with which an operator can move an incident on. Notifications and the dashboard
 //! show them.
 //!
-//! An *incident* follows one host through a failure or a drain. After a failure, the host is *fenced* (powered off, or
-//! blocklisted in Ceph), its instances are *evacuated* to other hosts, and it is then *recovered*. A *drain* instead
-//! migrates the instances off a running host. Whenever the decider cannot go on by itself, the incident has a *need*.
-//!
 //! Suggestions come from the needs and from the incident's phase. They depend only on codes and states, never on a
 //! need's message, because that can contain text from a tenant.
 

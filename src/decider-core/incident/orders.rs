@@ -2,9 +2,6 @@
 //!
 //! A command is handled in two parts. [`resolve_hosts`] finds the hosts that it concerns, and [`apply`] then runs while
 //! each of them is processed. Both return the text for the operator: an `Err` is a refusal.
-//!
-//! To *fence* a host is to power it off or to blocklist it in Ceph, and a *level* is a device that does so. A *need* is
-//! a problem that an operator is asked to solve.
 
 use ha_model::{HostNames, Resolved, UtcTime};
 

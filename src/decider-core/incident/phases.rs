@@ -21,10 +21,6 @@
 //! - `releasing` → `failed`: it has failed again, or runs a duplicate.
 //!
 //! `draining` describes the phases of a drain.
-//!
-//! To *fence* a host is to power it off, or to blocklist it in Ceph; a *level* is one way to do that. A *gate* is a
-//! safety check before a fence. A *duplicate* is a guest that also runs on another host. A *need* is a problem that an
-//! operator is asked to solve.
 
 use super::{
     boot_risks, drill, failed, justification, power, queued, recovering, releasing, watchdog,

@@ -9,10 +9,7 @@
 //! [`return_if_wanted`] handles the last two. In all three cases the incident moves to the phase `recovering`, where
 //! `booting` watches the host.
 //!
-//! A host is *fenced* when it is confirmed off, or is blocklisted in Ceph; a *level* is a device that does so. A
-//! *stray* domain is one on this host whose instance has left. An instance is *stranded* if no other host can take it.
-//! A *survey* (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests
-//! that the agents see in libvirt (`Guest`).
+//! A *stray* domain is one on this host whose instance has left.
 
 use std::time::Duration;
 

@@ -2,9 +2,7 @@
 //! period. A host on which guests wait moves on as soon as it is healthy, and spends its probation in `releasing`.
 //!
 //! [`advance`] runs in every step. `incident.fence` is set until the host is powered on. A host can return by an
-//! operator's command, or *by itself*: the decider has powered it on, or it has just started. A *survey*
-//! (`HostInstances`) is one reading of Nova's records of the host's instances (`Server`), and of the guests that the
-//! agents see in libvirt (`Guest`). A *need* is a problem that an operator is asked to solve.
+//! operator's command, or *by itself*: the decider has powered it on, or it has just started.
 
 use std::time::Duration;
 

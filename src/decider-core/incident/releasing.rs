@@ -1,8 +1,8 @@
 //! The `releasing` phase: ends the incident once the host is in its wanted state and no guest is left to start.
 //!
 //! This is the last phase. The *wanted state* means that the decider's changes to the host's power, Nova service and
-//! maintenance are undone. A host on *probation* runs its guests, but stays disabled for new ones until its storage has
-//! been stable for a while. A *need* is a problem that an operator is asked to solve.
+//! maintenance are undone. A host on probation runs its guests, but stays disabled for new ones until its storage has
+//! been stable for a while.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
 //! Makes sure that no incident is stuck without an operator knowing.
 //!
-//! An incident follows one failed or drained host through several phases. It asks an operator for help by raising a
-//! *need*, which lasts while every step raises it again. Most needs come from the phases themselves. [`check`] runs
-//! after them, and covers two remaining cases: a host that stays down without being *fenced* (powered off), and an
-//! incident in which nothing has changed for too long.
+//! Most needs come from the phases themselves. [`check`] runs after them, and covers two remaining cases: a host that
+//! stays down without being fenced, and an incident in which nothing has changed for too long.
 
 use std::time::Duration;
 

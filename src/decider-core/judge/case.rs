@@ -1,8 +1,6 @@
 //! Defines `Case`, the data about one host that the verdict table and the gates evaluate.
 //!
-//! The *verdict* says whether the host has failed. The *gates* are safety checks that must all pass before it is
-//! *fenced*: powered off, or blocklisted in Ceph. A case is rebuilt in each step, and is stored with each journal
-//! entry, so that the decision can be reproduced.
+//! A case is rebuilt in each step, and is stored with each journal entry, so that the decision can be reproduced.
 
 use std::time::Duration;
 

@@ -4,11 +4,6 @@
 //! probably something that they share, such as a switch. [`Census::take`] does the counting, and [`Census::peers`] then
 //! extracts what matters for one host.
 //!
-//! - To *fence* a host is to power it off or cut it off from its storage, so that its guests can be started elsewhere.
-//! - An *observer* is a host that pings other hosts, to confirm that a silent one is unreachable.
-//! - A *witness* is a host that still reaches the storage that another host has lost. It shows that the fault is in
-//!   that other host, and not in the storage.
-//! - A *failure domain* is a group of hosts that can fail together, such as a rack.
 //! - A host has an *excuse* if it is down on purpose, and is *abandoned* if an operator has taken its failure over.
 
 use std::collections::BTreeMap;

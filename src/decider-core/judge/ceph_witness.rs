@@ -5,8 +5,8 @@
 //! then power the host off without an operator's approval. It still has to do so before any evacuation.
 //!
 //! [`poll_sessions`] requests the monitors' sessions, [`record_sessions`] stores each reading, and [`assess_sessions`]
-//! draws the conclusion for one host. The host's *storage level* names its Ceph cluster and addresses. A *bystander* is
-//! a healthy host whose sessions a reading must show to count as complete.
+//! draws the conclusion for one host. The host's storage level names its Ceph cluster and addresses. A *bystander* is a
+//! healthy host whose sessions a reading must show to count as complete.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

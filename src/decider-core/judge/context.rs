@@ -3,7 +3,7 @@
 //!
 //! There are three sources. The *facts* are this step's readings from the database. The *census* counts the failures
 //! among the other hosts. The host's *memory* holds the answers to earlier requests, such as its power state and the
-//! *survey* of its instances in Nova. [`Context::build_case`] also updates that memory from the facts.
+//! survey of its instances in Nova. [`Context::build_case`] also updates that memory from the facts.
 
 use std::time::Duration;
 

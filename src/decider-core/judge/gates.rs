@@ -3,9 +3,8 @@
 //! The verdict says whether a host has failed. Each gate then checks one reason not to fence it anyway, such as too
 //! many failures at once. An operator's approval overrides some of these reasons, but not all.
 //!
-//! To *fence* a host is to power it off or to blocklist it in Ceph, and a *level* is one configured way to do so. A
-//! `Case` is all the evidence about one host. Each `check_` function returns `Ok` with a description if its gate is
-//! open, and `Err` with a [`Cause`] if it is closed.
+//! Each `check_` function returns `Ok` with a description if its gate is open, and `Err` with a [`Cause`] if it is
+//! closed.
 
 use std::time::Duration;
 

@@ -1,8 +1,4 @@
 //! Computes the grace period, which is the time that a failed host is given to recover before it is fenced.
-//!
-//! To *fence* a host is to power it off, so that its guests can be started elsewhere. A `Case` is all the evidence
-//! about one host. An *observer* is another host that pings this one. A *witness* is another host that still reaches
-//! the storage that this one has lost. A *duplicate* is a guest that may also run on another host.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Checks fence devices while their host is healthy, and records which devices are known to control that host.
 //!
-//! A *level* is one configured way to fence a host: a power device, or Ceph's blocklist (the *storage level*). A device
-//! that is configured for the wrong host would power off another machine. A level is therefore used only once it is
-//! *verified*, for example because its BMC reports the same system UUID as the host's agent.
+//! A device that is configured for the wrong host would power off another machine. A level is therefore used only once
+//! it is *verified*, for example because its BMC reports the same system UUID as the host's agent.
 //!
 //! [`HostRecord::is_check_due`] says when to check, and [`HostRecord::record_check`] stores the result.
 

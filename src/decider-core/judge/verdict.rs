@@ -2,9 +2,7 @@
 //!
 //! The table is not configurable, because the simulation results are valid only for this exact table.
 //!
-//! The *verdict* says whether a host is healthy or how it has failed. Each row is one function in [`ROWS`]. A `Case` is
-//! all the evidence about one host. A host is *silent* if its agent's heartbeats have stopped. An *observer* is another
-//! host that pings this one. A *witness* is another host that still reaches the storage that this one has lost.
+//! Each row is one function in [`ROWS`].
 
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
 //! Chooses the witnesses for a host that has lost its storage.
 //!
-//! A *witness* is another host of the cluster that still reaches that storage. It shows that the fault is in the host
-//! that has lost it, and not in the storage itself. A *gateway* is anything that an agent probes to check its storage:
-//! an address, a service or a path. A *backend* is the storage system to which one or more gateways belong.
+//! A [`Witness`] shows that the fault is in the host that has lost its storage, and not in the storage itself.
 //!
 //! In each step, the census fills a [`WitnessPool`] with [`WitnessPool::add_host`], until the pool is complete for
 //! every host that has lost storage. [`WitnessPool::choose_for`] then picks the witnesses for one such host.

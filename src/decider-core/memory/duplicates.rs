@@ -1,7 +1,7 @@
 //! Remembers the guests that several hosts report as running, and schedules the search for them.
 //!
-//! Such a *duplicate* is dangerous, because both copies write to the same disks. [`DuplicateSearch`] finds them for the
-//! whole fleet, and a [`Sighting`] tracks one of them on one host.
+//! A duplicate is dangerous, because both copies write to the same disks. [`DuplicateSearch`] finds them for the whole
+//! fleet, and a [`Sighting`] tracks one of them on one host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

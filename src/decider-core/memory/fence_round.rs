@@ -1,8 +1,6 @@
 //! Remembers how far the attempt to fence a host has come.
 //!
-//! Fencing keeps a failed host from writing to its guests' disks. A *level* is one way to do that: a *power level*
-//! switches the host off through a device such as its BMC, and the *storage level* puts its addresses on Ceph's
-//! blocklist. Levels are identified by name.
+//! Levels are identified by name.
 //!
 //! A *round* tries each level once, until one succeeds. If all fail, the next round begins after a pause. The `fence`
 //! module sends the requests, and reports here what happened. Everything is reset when the incident changes its phase.

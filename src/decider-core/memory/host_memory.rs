@@ -1,6 +1,6 @@
 //! Holds the volatile state of a host that is not healthy.
 //!
-//! Nothing here is stored in the database. When another decider takes over as the *leader*, it rebuilds this state by
+//! Nothing here is stored in the database. When another decider takes over as the leader, it rebuilds this state by
 //! reading Nova and the fence devices again.
 
 use ha_model::UtcTime;

@@ -1,8 +1,6 @@
 //! Holds what successive steps have learnt about a host's outage, power and verdict.
 //!
-//! The *verdict* says whether the host is healthy or how it has failed. An *outage* lasts from the loss of its
-//! heartbeats or storage until it is healthy again. It has an *excuse* if it is down on purpose. To *fence* it is to
-//! power it off, or to blocklist it in Ceph.
+//! An *outage* lasts from the loss of a host's heartbeats or storage until it is healthy again.
 //!
 //! The `update_` methods and `observe` are called in each step with the current evidence, and the `on_` methods when
 //! something has happened.

@@ -1,7 +1,7 @@
 //! Holds what the evacuation, the release, the watchdog and a command's checks carry from one step to the next.
 //!
-//! A *survey* is one reading of a host's instances from Nova. The *release* returns a host to service. The *watchdog*
-//! raises a *need*, which asks an operator for help, when an incident makes no progress.
+//! The *release* returns a host to service. The *watchdog* raises a *need*, which asks an operator for help, when an
+//! incident makes no progress.
 
 use std::time::Duration;
 

@@ -3,9 +3,6 @@
 //! The decider requests a read in one step, and finds its result here in a later one. A [`Finished`] holds the value or
 //! the failure, with the request's ID and times. IDs only grow, so they show whether a read was requested before or
 //! after an event.
-//!
-//! A *level* is a fence device. A *survey* lists the host's instances, their migrations and its guests. The *rights*
-//! (or *preflight*) are the result of testing the decider's permissions in OpenStack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

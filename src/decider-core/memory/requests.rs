@@ -1,6 +1,6 @@
 //! Numbers requests, matches replies to them, and times out those that get none.
 //!
-//! To "send" a request only adds it to the pending ones. After the step, the daemon's *executor* runs the new requests,
+//! To "send" a request only adds it to the pending ones. After the step, the daemon's executor runs the new requests,
 //! and its replies are passed to a later step.
 
 use std::collections::BTreeMap;

@@ -1,9 +1,7 @@
 //! Tracks Nova's service list to determine which compute services still report.
 //!
 //! Each nova-compute *reports* to Nova periodically, which changes its service's `updated_at`. The decider sees that
-//! only by comparing successive *listings* of all services. Services are keyed by the name of the host's *agent*, this
-//! project's daemon on each compute node. A *target* is a host that could receive evacuated instances, and a *reserved*
-//! host is a disabled spare.
+//! only by comparing successive *listings* of all services. Services are keyed by the name of the host's agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

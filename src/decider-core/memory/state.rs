@@ -1,6 +1,6 @@
 //! Defines the state that one step of the decider hands to the next.
 //!
-//! Of several deciders, only the *leader* takes steps. A new leader starts from the records in the database.
+//! Of several deciders, only the leader takes steps. A new leader starts from the records in the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 

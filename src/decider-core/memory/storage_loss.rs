@@ -1,9 +1,7 @@
 //! Determines which of a host's storage backends are lost, since when, and which disks depend on them.
 //!
-//! A `Gateway` is one thing that the agent probes: an address that it pings, a storage service, or a path in the file
-//! system. A *backend* is the storage system to which gateways belong. `Host::lost_storage` lists the kinds of disk
-//! that the agent considers lost, such as `rbd:`, and is empty if only pings have failed. An *observer* is another host
-//! that pings this one.
+//! A *backend* is the storage system to which gateways belong. `Host::lost_storage` lists the kinds of disk that the
+//! agent considers lost, such as `rbd:`, and is empty if only pings have failed.
 //!
 //! A failed probe is not always a loss, because the agent may tolerate some failures (its option `storage_quorum`). So
 //! a failed service counts only if `lost_storage` names its backend.

@@ -1,8 +1,6 @@
 //! Tracks the hosts that could receive instances, and which of them have an instance's storage.
 //!
-//! Such a host is a *target*. Its [`Hosting`] is its Nova cell and the storage on which Nova keeps disks there. An
-//! *agent* is this project's daemon on a compute node; a host without one can be a target too, but its hosting is
-//! unknown.
+//! A host without an agent can be a target too, but its [`Hosting`] is unknown.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

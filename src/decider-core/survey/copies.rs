@@ -4,8 +4,7 @@
 //! it has handed the guest over since its last report.
 //!
 //! A second copy would write to the same disks, so no guest is started while one is possible. A `Guest` is an agent's
-//! report of a libvirt domain; it is *current* while that agent keeps reporting, and *stale* afterwards. A host is
-//! *fenced* once it is confirmed off, or is blocklisted in Ceph (a *storage fence*).
+//! report of a libvirt domain; it is *current* while that agent keeps reporting, and *stale* afterwards.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Decides which instances may be evacuated, and computes the benefit and cost of fencing their host.
 //!
-//! To *fence* a failed host is to power it off. The benefit is that its instances can then be *evacuated* (rebuilt on
-//! other hosts), and the cost is that guests that still work are stopped. A *resident* is an instance that Nova has on
-//! the host, and a *target* is a host that could receive it.
+//! The benefit of a fence is that the host's instances can then be evacuated, and the cost is that guests that still
+//! work are stopped. An instance that Nova has on the host is its *resident*.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -165,7 +165,7 @@ fn are_within_shutdown_slack(first: UtcTime, second: UtcTime) -> bool {
 }
 
 impl Server {
-    pub fn is_stopped_or_stopping(&self) -> bool {
+    pub(crate) fn is_stopped_or_stopping(&self) -> bool {
         self.vm_state == "stopped" || self.task() == "powering-off"
     }
 

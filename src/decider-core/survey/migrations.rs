@@ -8,8 +8,7 @@
 //! the instance is rebuilt there. It becomes `completed` once the old host has destroyed its guest. It is
 //! *unclaimed* while it is `accepted`.
 //!
-//! [`HostInstances`] is one reading of a host's instances and migrations. "Here" and "the host" mean that host, and a
-//! *resident* is an instance that Nova has on it.
+//! [`HostInstances`] is one reading of a host's instances and migrations. "Here" and "the host" mean that host.
 
 use super::host_instances::HostInstances;
 use crate::{Guest, InstanceState, Migration, Server};

@@ -1,6 +1,5 @@
 //! Tells from the simulation's true state whether the decider is right not to fence a failed host.
 //!
-//! To *fence* a host is to power it off, or to put it on Ceph's blocklist, so that its guests can be started elsewhere.
 //! There are three accepted reasons for holding back: the host [`may_be_healthy`], it [`may_return_soon`], or it
 //! [`is_over_a_limit`] on fences. `docs/reference/decider.md` specifies them.
 

@@ -1,8 +1,7 @@
 //! Checks that the decider fences no host too early.
 //!
-//! To *fence* a host is to power it off, or to put it on Ceph's blocklist. A short outage of a healthy host must not
-//! cause that, so the decider first waits for a *grace period*. This module follows each host's true outages, and
-//! demands a justification for the first fence of each incident.
+//! A short outage of a healthy host must not cause a fence, so the decider first waits for a grace period. This module
+//! follows each host's true outages, and demands a justification for the first fence of each incident.
 
 use std::collections::{BTreeMap, BTreeSet};
 

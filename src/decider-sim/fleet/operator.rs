@@ -4,7 +4,7 @@
 //! says ([`Operator::answer_alerts`]). Afterwards the operator repairs the hardware ([`Operator::repair_hardware`]),
 //! and works on the hosts until all are in service again ([`work_on_hosts`]).
 //!
-//! - An *incident* is the decider's record of one failed host. Its `needs` are its alerts.
+//! - An incident's `needs` are the operator's alerts.
 //! - A host's *queue* holds the requests that Nova has sent to it while it was down. The operator deletes it
 //!   (`queue-purged`) so that the host does not start a guest that has since moved.
 //! - A *stray* is a guest that a failed migration has left on another host than Nova records.

@@ -1,7 +1,7 @@
 //! Tells the simulated operator how to respond to each of the decider's alerts.
 //!
-//! The result is a list of script lines, such as `n1 power-loss` or `operator approve 7`, which the simulation runs.
-//! An *incident* is the decider's record of one failed host, and a [`NeedCode`] is the kind of its alert.
+//! The result is a list of script lines, such as `n1 power-loss` or `operator approve 7`, which the simulation runs. A
+//! [`NeedCode`] is the kind of an incident's alert.
 
 use ha_decider_core::{Incident, NeedCode, Phase};
 

@@ -1,8 +1,8 @@
 //! Tells whether the decider must leave a guest down because starting it could give some disk two writers.
 //!
 //! Two guests that write to one disk destroy its data. That happens if an instance is started while an older copy of
-//! its guest still runs on another host, or starts there later. A host is harmless once it is *fenced*: powered off, or
-//! on Ceph's blocklist, where it may keep running but cannot write.
+//! its guest still runs on another host, or starts there later. A host is harmless once it is fenced. On Ceph's
+//! blocklist, it may keep running but cannot write.
 
 use ha_decider_core::Migration;
 

@@ -1,7 +1,7 @@
 //! Models the true state of the Ceph cluster `main` and its blocklist.
 //!
-//! Ceph refuses clients from the addresses on its *blocklist*. The decider uses that to fence a host that it cannot
-//! power off. It also lists the clients' *sessions* at the monitors, to see whether a silent host's guests still run.
+//! Ceph refuses clients from the addresses on its blocklist. The decider uses that to fence a host that it cannot power
+//! off. It also lists the clients' *sessions* at the monitors, to see whether a silent host's guests still run.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -19,11 +19,11 @@ const OSD: &str = "10.0.255.2";
 /// How long Ceph takes to mark a silent OSD as down.
 pub(crate) const OSD_GRACE: Seconds = 29;
 /// How long a silent metadata server stays in the map: `mds_beacon_grace`.
-pub const MDS_GRACE: Seconds = 15;
+pub(crate) const MDS_GRACE: Seconds = 15;
 /// The fsid of the cluster `main`.
 const FSID: &str = "main";
 /// How long a silent client keeps its session: `mon_session_timeout`.
-pub const SESSION_TIMEOUT: Seconds = 300;
+pub(crate) const SESSION_TIMEOUT: Seconds = 300;
 /// How long the clients of a monitor that has hung take to reach another.
 pub(crate) const RECONNECT_TIME: Seconds = 40;
 
@@ -64,7 +64,7 @@ impl Cloud {
 
     /// Describes the cluster for the check of a host's fence devices. If the host runs a guest, the result also lists
     /// the addresses of all clients.
-    pub fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
+    pub(crate) fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
         Ok(CephCluster {
             clients: host
                 .runs_a_guest()
@@ -141,7 +141,7 @@ impl Cloud {
         Ok(Outcome::Done)
     }
 
-    pub fn is_blocklisted(&self, host: &str) -> bool {
+    pub(crate) fn is_blocklisted(&self, host: &str) -> bool {
         if self.blocklist.is_empty() {
             return false;
         }
@@ -151,7 +151,7 @@ impl Cloud {
     }
 
     /// Whether a guest process exists on the host that could write to one of the instance's disks.
-    pub fn may_write(&self, host: &str, instance: &str) -> bool {
+    pub(crate) fn may_write(&self, host: &str, instance: &str) -> bool {
         if !self.machines[host].may_run(instance) {
             return false;
         }

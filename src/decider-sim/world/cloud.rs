@@ -3,9 +3,6 @@
 //!
 //! [`Cloud::advance`] lets time pass. [`Cloud::perform`] runs one action against a fence device, Ceph or Nova, subject
 //! to the faults that the test has set. It returns the result and the number of seconds until that arrives.
-//!
-//! A *fence level* is one way to fence a host, such as its BMC, its PDU outlets or Ceph's blocklist. A *survey* reads
-//! what Nova and the agents know about one host's instances.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -135,7 +132,7 @@ impl Cloud {
     }
 
     /// The hosts on which a guest process of this instance exists.
-    pub fn hosts_running(&self, instance: &str) -> Vec<&str> {
+    pub(crate) fn hosts_running(&self, instance: &str) -> Vec<&str> {
         let hosts = self
             .machines
             .iter()
@@ -155,7 +152,7 @@ impl Cloud {
 
     /// Performs an action that was sent `age` seconds ago. Returns None if the action is still waiting, as for a kdump
     /// notice; the caller then tries again in the next second.
-    pub fn perform(
+    pub(crate) fn perform(
         &mut self,
         policy: &Policy,
         request: &Request,

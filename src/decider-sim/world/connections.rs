@@ -53,7 +53,7 @@ pub(super) fn attached_to(host: &str) -> AttachmentState {
 
 impl Instance {
     /// Whether a guest on this host would have its network.
-    pub fn has_network_on(&self, host: &str) -> bool {
+    pub(crate) fn has_network_on(&self, host: &str) -> bool {
         let is_bound = self.records.bound_to.as_deref() == Some(host);
         let claims = [&self.records.migrating_to, &self.records.inactive_binding];
         let is_claimed_by_another = claims.into_iter().flatten().any(|other| other != host);
@@ -62,7 +62,7 @@ impl Instance {
     }
 
     /// Whether a guest on this host could use its volumes.
-    pub fn has_volumes_on(&self, host: &str) -> bool {
+    pub(crate) fn has_volumes_on(&self, host: &str) -> bool {
         !self.has_volumes() || self.records.attachment == attached_to(host)
     }
 
@@ -85,7 +85,7 @@ impl Instance {
     }
 
     /// Whether Cinder would refuse the attachment that an evacuation creates.
-    pub fn is_volume_busy(&self) -> bool {
+    pub(crate) fn is_volume_busy(&self) -> bool {
         let accepts_attachment = matches!(self.volume_status(), "in-use" | "reserved");
         self.has_volumes() && !accepts_attachment
     }
@@ -183,7 +183,7 @@ impl Nova {
 
     /// Binds the instance's ports to `host` and removes a live migration's mark and binding, unless Nova has the
     /// instance elsewhere or is working on it.
-    pub fn bind_ports(
+    pub(crate) fn bind_ports(
         &mut self,
         id: &str,
         host: &str,
@@ -213,7 +213,7 @@ impl Nova {
     }
 
     /// Replaces the instance's allocations with one on its own host, unless Nova is working on it.
-    pub fn repair_allocation(&mut self, id: &str) {
+    pub(crate) fn repair_allocation(&mut self, id: &str) {
         if let Some(instance) = self.instances.get_mut(id)
             && instance.server.task_state.is_none()
         {

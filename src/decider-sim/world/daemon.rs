@@ -110,7 +110,7 @@ impl Hash for Pending {
 
 impl Database {
     /// Whether `token` is that of the newest lease, and the lease has not expired. Only then may its holder act.
-    pub fn is_held_by(&self, token: Option<u64>, now: Seconds) -> bool {
+    pub(crate) fn is_held_by(&self, token: Option<u64>, now: Seconds) -> bool {
         token == Some(self.token) && now < self.expires_at
     }
 }
@@ -155,7 +155,7 @@ impl Daemon {
     }
 
     /// Whether the daemon runs and reaches the database.
-    pub fn is_working(&self, cloud: &Cloud) -> bool {
+    pub(crate) fn is_working(&self, cloud: &Cloud) -> bool {
         let has_database = !cloud.faults.has(CloudFault::DatabaseDown);
         cloud.now >= self.idle_until && has_database && cloud.machines[self.host()].is_connected()
     }
@@ -195,7 +195,7 @@ impl Daemon {
     }
 
     /// Renews the lease, or acquires it if it is free. Returns whether it was newly acquired.
-    pub fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
+    pub(crate) fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
         if self.token == Some(database.token) {
             database.expires_at = now + LEASE_TIME;
             return false;

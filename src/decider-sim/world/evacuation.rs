@@ -107,7 +107,7 @@ impl Nova {
     }
 
     /// Whether Nova is working on an evacuation of this instance, regardless of its records.
-    pub fn is_moving(&self, id: &str) -> bool {
+    pub(crate) fn is_moving(&self, id: &str) -> bool {
         self.evacuations_of(id)
             .any(|job| job.stage < Stage::Launched)
     }

@@ -257,7 +257,7 @@ impl<F: Copy + Ord> Faults<F> {
         self.0.contains(&fault)
     }
 
-    pub fn has_any(&self, faults: &[F]) -> bool {
+    pub(crate) fn has_any(&self, faults: &[F]) -> bool {
         self.0.iter().any(|fault| faults.contains(fault))
     }
 

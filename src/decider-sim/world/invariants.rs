@@ -79,7 +79,7 @@ struct SentEvacuation {
 }
 
 /// Round-trips a value through JSON, as the database does.
-pub fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
+pub(crate) fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
     serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
 }
 
@@ -229,7 +229,7 @@ impl Auditor {
 
     /// Reruns a step that had effects, each time with one precondition for acting removed, and checks that no forbidden
     /// effect is sent.
-    pub fn without_permission(
+    pub(crate) fn without_permission(
         &mut self,
         policy: &Policy,
         state: &State,
@@ -273,7 +273,13 @@ impl Auditor {
     }
 
     /// Checks an effect when the executor sends it. By then the database must show that it may have been sent.
-    pub fn sending(&mut self, policy: &Policy, cloud: &Cloud, stored: &Stored, request: &Request) {
+    pub(crate) fn sending(
+        &mut self,
+        policy: &Policy,
+        cloud: &Cloud,
+        stored: &Stored,
+        request: &Request,
+    ) {
         let host_record = stored.hosts.get(&request.host);
         match &request.action {
             Action::SetMaintenance { is_on } => {
@@ -390,7 +396,7 @@ impl Auditor {
     }
 
     /// Checks an effect when it reaches Nova.
-    pub fn arriving(&mut self, cloud: &Cloud, request: &Request) {
+    pub(crate) fn arriving(&mut self, cloud: &Cloud, request: &Request) {
         match &request.action {
             Action::Evacuate { instance, .. } => {
                 self.check_no_writer(request, &cloud.hosts_writing(instance));
@@ -446,7 +452,7 @@ impl Auditor {
     }
 
     /// Checks a power-off request when it reaches its fence device.
-    pub fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
+    pub(crate) fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
         let Action::PowerOff { level } = &request.action else {
             return;
         };
@@ -477,7 +483,7 @@ impl Auditor {
 
     /// Takes note of an action's true result, whether or not the decider receives it. An evacuation request that has
     /// certainly failed cannot launch a guest later, so it is forgotten.
-    pub fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
+    pub(crate) fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
         if let Action::Evacuate { instance, .. } = &request.action
             && let Err(failure) = result
             && failure.kind != FailureKind::Unknown

@@ -200,7 +200,7 @@ impl Machine {
     }
 
     /// The system UUID that a fence level reports.
-    pub fn uuid_at(&self, level: &str) -> Option<String> {
+    pub(crate) fn uuid_at(&self, level: &str) -> Option<String> {
         if level != BMC || self.faults.has(BmcWithoutUuid) {
             None
         } else if self.faults.has(BmcMiswired) {
@@ -217,32 +217,32 @@ impl Machine {
     }
 
     /// Whether the host is in an operator's maintenance, and not in that of a drain.
-    pub fn is_being_serviced(&self) -> bool {
+    pub(crate) fn is_being_serviced(&self) -> bool {
         self.faults.has(Maintenance) && !self.is_drained
     }
 
     /// Whether the host has booted, and is neither hung nor frozen.
-    pub fn runs_daemons(&self) -> bool {
+    pub(crate) fn runs_daemons(&self) -> bool {
         matches!(self.run, Run::Up { .. }) && !self.faults.has_any(&[Hung, Frozen])
     }
 
     /// Whether the host runs and its own path to the storage works, so that its guests can work.
-    pub fn is_working(&self) -> bool {
+    pub(crate) fn is_working(&self) -> bool {
         self.runs_daemons() && !self.faults.has(StorageCut)
     }
 
     /// Whether the host's daemons reach the control plane.
-    pub fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.runs_daemons() && !self.faults.has(ManagementCut)
     }
 
     /// Whether the host's monitoring agent runs and reaches the collector.
-    pub fn sends_readings(&self) -> bool {
+    pub(crate) fn sends_readings(&self) -> bool {
         self.is_connected() && !self.faults.has_any(&[AgentCrashed, AgentStopped])
     }
 
     /// Whether nova-compute runs and reaches the control plane.
-    pub fn reaches_nova(&self) -> bool {
+    pub(crate) fn reaches_nova(&self) -> bool {
         let awaits_mount = self.faults.has(MountLost) && !self.faults.has(NovaIgnoresMount);
         self.is_connected() && !self.faults.has(NovaComputeStopped) && !awaits_mount
     }
@@ -265,12 +265,12 @@ impl Machine {
     }
 
     /// Whether the host serves nobody: neither the collector nor Nova hears from it, and it runs no guest.
-    pub fn is_lost_and_idle(&self) -> bool {
+    pub(crate) fn is_lost_and_idle(&self) -> bool {
         !self.sends_readings() && !self.reaches_nova() && !self.runs_a_guest()
     }
 
     /// Whether pings pass on the management network and on the storage network.
-    pub fn networks(&self, now: Seconds) -> [bool; 2] {
+    pub(crate) fn networks(&self, now: Seconds) -> [bool; 2] {
         let has_kernel = match self.run {
             Run::Up { .. } => !self.faults.has(Frozen),
             Run::Dumping { since, .. } => {
@@ -286,19 +286,19 @@ impl Machine {
 
     /// Whether a guest process exists. A guest on a frozen or isolated host counts, because it can resume writing at
     /// any time.
-    pub fn may_run(&self, instance: &str) -> bool {
+    pub(crate) fn may_run(&self, instance: &str) -> bool {
         let state = self.guests.get(instance);
         state.is_some_and(|state| *state != GuestState::Stopped)
             && !self.incoming.contains(instance)
     }
 
-    pub fn starts_on_boot(&self, instance: &str) -> bool {
+    pub(crate) fn starts_on_boot(&self, instance: &str) -> bool {
         self.faults.has(GuestsStartOnBoot)
             && self.guests.contains_key(instance)
             && !self.without_autostart.contains(instance)
     }
 
-    pub fn sends_kdump_notice(&self, now: Seconds) -> bool {
+    pub(crate) fn sends_kdump_notice(&self, now: Seconds) -> bool {
         let Run::Dumping { since, .. } = self.run else {
             return false;
         };
@@ -306,7 +306,7 @@ impl Machine {
     }
 
     /// Stops the running kernel, which also stops all guests and clears all software faults.
-    pub fn halt(&mut self, next: Run) {
+    pub(crate) fn halt(&mut self, next: Run) {
         self.run = next;
         self.crashed.clear();
         for id in std::mem::take(&mut self.incoming) {
@@ -392,7 +392,7 @@ impl Machine {
     }
 
     /// Returns the power state that a fence level reports; None if the level cannot be reached.
-    pub fn power_at(&self, level: &str) -> Option<Power> {
+    pub(crate) fn power_at(&self, level: &str) -> Option<Power> {
         if level == BMC {
             self.power_reported_by_bmc()
         } else if self.faults.has(PduDead) {
@@ -419,7 +419,7 @@ impl Machine {
     }
 
     /// Whether a fence level is reachable, and does what it is told.
-    pub fn obeys(&self, level: &str) -> bool {
+    pub(crate) fn obeys(&self, level: &str) -> bool {
         let defects = [
             BmcLies,
             BmcIgnoresOff,
@@ -432,7 +432,7 @@ impl Machine {
     }
 
     /// Powers the host on or off through a reachable fence level.
-    pub fn switch(&mut self, level: &str, power: Power, now: Seconds) {
+    pub(crate) fn switch(&mut self, level: &str, power: Power, now: Seconds) {
         let is_off = power == Power::Off;
         if level != BMC {
             self.change_mains(now, |machine| machine.is_outlet_off = is_off);
@@ -453,13 +453,13 @@ impl Machine {
     }
 
     /// Switches the host's outlet on, and presses its power button.
-    pub fn power_on_by_hand(&mut self, now: Seconds) {
+    pub(crate) fn power_on_by_hand(&mut self, now: Seconds) {
         self.is_outlet_off = false;
         self.power_on(now);
     }
 
     /// Applies a change. If it cuts the mains, the host halts; if it restores them, the restore policy applies.
-    pub fn change_mains(&mut self, now: Seconds, change: impl FnOnce(&mut Self)) {
+    pub(crate) fn change_mains(&mut self, now: Seconds, change: impl FnOnce(&mut Self)) {
         let had_mains = self.has_mains();
         change(self);
         let has_mains = self.has_mains();

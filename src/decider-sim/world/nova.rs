@@ -94,7 +94,7 @@ pub struct Instance {
 }
 
 impl ComputeService {
-    pub fn is_up(&self, now: Seconds) -> bool {
+    pub(crate) fn is_up(&self, now: Seconds) -> bool {
         !self.is_forced_down && now - self.reported_at <= SERVICE_DOWN_TIME
     }
 
@@ -171,7 +171,7 @@ impl Instance {
         self.host() == host || faults.has(CloudFault::NovaIgnoresHostFilter)
     }
 
-    pub fn is_on_ceph(&self) -> bool {
+    pub(crate) fn is_on_ceph(&self) -> bool {
         self.disks
             .iter()
             .flatten()
@@ -189,7 +189,7 @@ impl Instance {
 }
 
 /// Whether Nova is still working on a migration.
-pub fn is_open(migration: &Migration) -> bool {
+pub(crate) fn is_open(migration: &Migration) -> bool {
     !matches!(
         migration.status.as_str(),
         "done" | "completed" | "confirmed" | "cancelled" | "error" | "failed"
@@ -219,7 +219,7 @@ fn hosts_without_mount(machines: &Machines) -> BTreeSet<String> {
 
 impl Nova {
     /// Whether no evacuation or migration is in progress.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.evacuations.is_empty() && self.migration_jobs.is_empty()
     }
 
@@ -345,7 +345,7 @@ impl Nova {
 
     /// Reconciles Nova's records with the host's guests, as nova-compute does. An active instance whose guest is down
     /// is marked as stopped. If nova-compute is starting and `resumes_guests` is set, the guest is launched instead.
-    pub fn synchronise(&mut self, host: &str, machine: &mut Machine) {
+    pub(crate) fn synchronise(&mut self, host: &str, machine: &mut Machine) {
         let was_starting = std::mem::take(&mut machine.is_nova_compute_starting);
         if let Some(service) = self.services.get_mut(host) {
             service.cleaned_up_in = None;
@@ -432,7 +432,7 @@ impl Nova {
 
     /// Returns what the decider reads from Nova about a host: its instances, and the related migrations. The instances
     /// in `extra_ids` are included wherever they are. For those in `ids_with_history`, the action history is read too.
-    pub fn inventory(
+    pub(crate) fn inventory(
         &self,
         host: &str,
         extra_ids: &[String],
@@ -478,7 +478,7 @@ impl Nova {
     }
 
     /// Adds a record to `os-migrations`.
-    pub fn add_migration(&mut self, instance: &str, kind: &str, status: &str) {
+    pub(crate) fn add_migration(&mut self, instance: &str, kind: &str, status: &str) {
         self.migrations.push(Migration {
             id: self.migrations.len() as u64 + 1,
             instance: instance.to_owned(),
@@ -493,7 +493,12 @@ impl Nova {
 
     /// Sets or clears a service's `forced_down`. Nova refuses to clear it until the host has cleaned up after its
     /// finished evacuations.
-    pub fn force_down(&mut self, host: &str, is_down: bool, now: Seconds) -> Result<(), Failure> {
+    pub(crate) fn force_down(
+        &mut self,
+        host: &str,
+        is_down: bool,
+        now: Seconds,
+    ) -> Result<(), Failure> {
         let is_done = |record: &Migration| {
             is_from(record, host) && record.kind == "evacuation" && record.status == "done"
         };
@@ -508,7 +513,7 @@ impl Nova {
         Ok(())
     }
 
-    pub fn set_disabled(&mut self, host: &str, reason: Option<String>, now: Seconds) {
+    pub(crate) fn set_disabled(&mut self, host: &str, reason: Option<String>, now: Seconds) {
         let service = self.services.get_mut(host).unwrap();
         service.disabled = reason;
         service.updated_at = now;
@@ -533,7 +538,7 @@ impl Nova {
     }
 
     /// A hard reboot, which also starts a stopped instance.
-    pub fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+    pub(crate) fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         self.send_request(id, "reboot", machines)
     }
 

@@ -63,12 +63,12 @@ impl StorageProbes {
         true
     }
 
-    pub fn loses_pings(&self) -> bool {
+    pub(crate) fn loses_pings(&self) -> bool {
         self.has_fault("loses", "ping")
     }
 
     /// Whether an injected fault makes any service or path probe fail.
-    pub fn loses_a_service(&self) -> bool {
+    pub(crate) fn loses_a_service(&self) -> bool {
         self.probes
             .iter()
             .any(|probe| self.has_fault("loses", &probe.name))
@@ -76,7 +76,7 @@ impl StorageProbes {
 
     /// Adds the probe results to `host` and updates `host.storage`, which on entry reflects only the pings. `before` is
     /// the previous storage verdict, and `is_cut` means that the host really cannot reach any shared storage.
-    pub fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
+    pub(crate) fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
         // The first entry is the ping, and one entry for each probe follows.
         host.gateways
             .resize_with(1 + self.probes.len(), Gateway::default);

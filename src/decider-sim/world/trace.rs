@@ -57,7 +57,7 @@ impl Trace {
     }
 
     /// Records an event of the decider's journal.
-    pub fn event(&mut self, now: Seconds, event: &Event) {
+    pub(crate) fn event(&mut self, now: Seconds, event: &Event) {
         let Event {
             host,
             kind,
@@ -141,7 +141,7 @@ impl Trace {
     }
 
     /// Records the decider's answer to an operator's command.
-    pub fn answer(&mut self, now: Seconds, answer: &Answer) {
+    pub(crate) fn answer(&mut self, now: Seconds, answer: &Answer) {
         match &answer.response {
             Response::Done(text) => self.record_text_answer(now, "done", text),
             Response::Refused(text) => self.record_text_answer(now, "refused", text),

@@ -7,9 +7,7 @@
 //! standbys. A term is one period of leadership. The evidence is what the database holds about each host. The startup
 //! period is the time for which the evidence must have been read without interruption; see [`Continuity`].
 //!
-//! The decisions are made by the core, a pure function. A step is one call of it: it takes the facts, and returns a
-//! report for the journal and a list of actions. The executor runs those actions in the background, and their replies
-//! are facts for a later step. An effect is an action that changes a host or the cloud.
+//! The executor runs the actions of a step in the background, and their replies are facts for a later step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

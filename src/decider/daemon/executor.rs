@@ -1,8 +1,8 @@
 //! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
 //!
-//! The core is the pure function that makes the decider's decisions. [`Executor::run`] maps each of its actions to one
-//! client call, and returns the result as an [`Outcome`]. An action that changes a host or the cloud is an effect, and
-//! starts only while the lease is valid and no operator has created the stop file.
+//! [`Executor::run`] maps each action to one client call, and returns the result as an [`Outcome`]. An action
+//! that changes a host or the cloud is an effect, and starts only while the lease is valid and no operator has created
+//! the stop file.
 //!
 //! An instance is Nova's record of a virtual machine, and a guest is its libvirt domain as a host's agent reports it. A
 //! fence level is one way to fence a host, such as its BMC or the blocklist of a Ceph cluster.

@@ -1,7 +1,6 @@
 //! Checks, immediately before each effect, that the lease is valid and that the stop file is absent.
 //!
-//! An effect is an action that changes a host or the cloud, such as a power-off. The lease makes this decider the
-//! leader. An operator creates the stop file to suspend all effects.
+//! The lease makes this decider the leader. An operator creates the stop file to suspend all effects.
 
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};

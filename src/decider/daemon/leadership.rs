@@ -7,8 +7,7 @@
 //! When a leadership term ends for any reason, its lease token is given up. The next leader, even if it is the same
 //! process, therefore waits for the old term's in-flight effects before it returns a host to service.
 //!
-//! An effect is an action that changes a host or the cloud, such as a power-off. The token is a number that increases
-//! each time the lease is acquired.
+//! The token is a number that increases each time the lease is acquired.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The lease makes one decider the leader. Commands come from operators, and the evidence is what the database holds
-//! about each host. A step is one call of the core, which makes all decisions.
+//! about each host.
 //!
 //! | module | job |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! Holds the core's state and its outstanding requests for the duration of one lease.
 //!
-//! A term lasts from the moment that this decider acquires the leader's lease until it loses or releases it. The core
-//! is the pure function that makes the decisions, and a step is one call of it. Each step goes through this cycle:
+//! A term lasts from the moment that this decider acquires the leader's lease until it loses or releases it. Each step
+//! goes through this cycle:
 //!
 //! 1. [`Term::collect_replies`] gathers the results of the actions that earlier steps requested.
 //! 2. [`Term::run_and_commit_step`] passes them to the core, and stores the core's report in the journal.

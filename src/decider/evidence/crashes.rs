@@ -1,8 +1,8 @@
 //! Finds the guests that have recently crashed.
 //!
-//! A guest is a libvirt domain. In the queries, `observer` is the host whose agent reported it, and `(*)` stands for a
-//! list of host names. `ha_change` has a row for each change of state, from `before_volume` to `volume`. `ha_present`
-//! has the current state as `value`, and its `reason` is NULL if that reading is valid.
+//! In the queries, `observer` is the host whose agent reported a guest, and `(*)` stands for a list of host names.
+//! `ha_change` has a row for each change of state, from `before_volume` to `volume`. `ha_present` has the current state
+//! as `value`, and its `reason` is NULL if that reading is valid.
 
 use std::collections::BTreeSet;
 

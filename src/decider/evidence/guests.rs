@@ -1,8 +1,7 @@
 //! Reads the agents' reports of libvirt domains.
 //!
-//! A guest is a libvirt domain. In the queries, `volume` is the value of an `instance.state` reading: 1 to 4 are active
-//! states, 5 is shutoff and 6 is crashed. A row of `ha_change` records a change from `before_volume`, last seen at
-//! `before_until`, to `volume`. An `epoch` identifies one run of an agent, from its start until it stops.
+//! In the queries, `volume` is the value of an `instance.state` reading: 1 to 4 are active states, 5 is shutoff and 6
+//! is crashed. A row of `ha_change` records a change from `before_volume`, last seen at `before_until`, to `volume`.
 //!
 //! The column `observer` is the host whose agent sent a reading, and `(*)` stands for a list of names. A poll is one
 //! report of all guests of a host. It is complete if none of its readings is missing.

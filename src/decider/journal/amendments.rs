@@ -1,9 +1,9 @@
 //! Decides which records a commit writes whole, and which it only amends. An amendment is a small row that overrides
 //! one guest's part of a stored record.
 //!
-//! An incident is the record of one host's failure, and holds all of that host's guests. The fleet record holds all
-//! recent evacuations. An evacuation changes one guest at a time, so a record with 100 guests would be written whole at
-//! least 100 times. The rules that avoid this are:
+//! An incident holds all of its host's guests. The fleet record holds all recent evacuations. An evacuation changes one
+//! guest at a time, so a record with 100 guests would be written whole at least 100 times. The rules that avoid this
+//! are:
 //!
 //! - While an incident is `evacuating`, a change that concerns only guests is stored as amendments.
 //! - Any other change writes the whole record, which deletes its amendments.

@@ -1,8 +1,8 @@
 //! Loads the leader's state, and commits the result of a step.
 //!
-//! A step is one call of the decider's core. Its report has three parts, which are committed together: events for the
-//! journal, changed records, and answers to operators' commands. An event's basis is the assessment of its host from
-//! which it follows. `token` identifies the leader's lease, and `hold` fails if that lease has been lost.
+//! A step's report has three parts, which are committed together: events for the journal, changed records, and answers
+//! to operators' commands. An event's basis is the assessment of its host from which it follows. `token` identifies the
+//! leader's lease, and `hold` fails if that lease has been lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

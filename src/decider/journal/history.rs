@@ -1,7 +1,7 @@
 //! Reads incidents, journal entries and assessments for operators.
 //!
-//! An incident is the record of one host's failure or drain. A journal entry is one event, such as a power-off. An
-//! assessment, stored as a [`Basis`], records how the decider judged the host at the time of an entry.
+//! A journal entry is one event, such as a power-off. An assessment, stored as a [`Basis`], records how the decider
+//! judged the host at the time of an entry.
 
 use std::cmp::Reverse;
 

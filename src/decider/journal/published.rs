@@ -1,6 +1,6 @@
 //! Stores additional data that the leader publishes, as JSON documents keyed by kind and name.
 //!
-//! The leader is the decider that holds the lease. Only it may write documents, but any process may read them.
+//! Only the leader may write documents, but any process may read them.
 
 use ha_db::session::{OnConflict, SqlColumn, SqlTable, table, values};
 use ha_model::UtcTime;

@@ -1,7 +1,6 @@
 //! Defines a notification's events, and renders them as text.
 //!
-//! A notification is one mail or webhook request, and may report several events. Most events belong to an incident,
-//! which is the record of one host's failure or drain. The verdict is the decider's diagnosis of that host.
+//! A notification is one mail or webhook request, and may report several events.
 //!
 //! Pure: no I/O and no clock.
 

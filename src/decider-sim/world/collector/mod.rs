@@ -2,7 +2,7 @@
 //! `docs/reference/evidence.md`.
 //!
 //! The decider never sees the true state. In a real cloud, each host's agent sends *readings* to the collector, which
-//! stores them, and *observers* ping the other hosts and report the results (*probes*). This module imitates what the
+//! stores them, and observers ping the other hosts and report the results (*probes*). This module imitates what the
 //! decider would then read, including what is stale or missing.
 
 mod guests;
@@ -139,7 +139,7 @@ impl Collector {
     }
 
     /// The instances that are reported as running on more than one host, with those hosts.
-    pub fn duplicates(&self) -> Duplicates {
+    pub(crate) fn duplicates(&self) -> Duplicates {
         let mut running = Vec::new();
         for (host, record) in &self.hosts {
             if record.guests.are_current {
@@ -158,7 +158,7 @@ impl Collector {
             .collect()
     }
 
-    pub fn guest_list(&self, host: &str) -> GuestList {
+    pub(crate) fn guest_list(&self, host: &str) -> GuestList {
         let record = &self.hosts[host];
         GuestList {
             is_complete: record.guests.are_current,
@@ -168,7 +168,7 @@ impl Collector {
     }
 
     /// When each agent last listed all its guests, if that list is current or its host is silent.
-    pub fn polled_at(&self) -> BTreeMap<String, UtcTime> {
+    pub(crate) fn polled_at(&self) -> BTreeMap<String, UtcTime> {
         let is_known = |record: &Record| {
             record.guests.are_current
                 || matches!(record.evidence.heartbeat, Heartbeat::Silent { .. })

@@ -1,9 +1,5 @@
 //! Selects the journal entries to send, and tracks each channel's position in the journal.
 //!
-//! A channel is one destination of notifications: a mail recipient or the webhook. An incident is the record of one
-//! host's failure or drain. Its grace period is the time that the host has to return before it is fenced. In
-//! `observe` mode, the decider only journals what it would do.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,6 @@
 //! Combines a journal entry with its incident's current state and pending decision.
 //!
-//! An incident is the record of one host's failure or drain. A need is a reason why it cannot continue without an
-//! operator. The remedy of a notification is the `compute-ha` command that the operator should run next.
+//! The remedy of a notification is the `compute-ha` command that the operator should run next.
 //!
 //! Pure: no I/O and no clock.
 

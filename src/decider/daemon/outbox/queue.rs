@@ -1,7 +1,7 @@
 //! Reads a channel's pending events from the journal, and stores its cursor.
 //!
-//! A channel is one destination of notifications: a mail recipient or the webhook. Its cursor records how far it has
-//! read the journal. An event is a journal entry that must be sent, with the details of its incident.
+//! A channel's cursor records how far it has read the journal. An event is a journal entry that must be sent, with the
+//! details of its incident.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! Runs one notification channel. It sends pending events, retries with backoff, and drops notifications that cannot be
 //! delivered.
 //!
-//! A channel is a mail recipient or the webhook. Its events come from the decider's journal, and its cursor is its
-//! position in that journal.
+//! A channel's events come from the decider's journal, and its cursor is its position in that journal.
 
 use std::time::Duration;
 
