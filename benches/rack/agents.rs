@@ -4,19 +4,19 @@ use std::net::UdpSocket;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ceilometer_ha::standalone::demo::{Cloud, SharedCloud};
 use ha_app::Stop;
 use ha_config::pipeline::Emitter;
 use ha_model::{Metadata, Sample, Secret};
 use ha_support::clock;
 use ha_wire::Signing;
 
-use crate::SharedCloud;
-use crate::cloud::{Cloud, Network};
+use crate::cloud::Network;
 use crate::samples;
 use crate::support::loopback::{Loopback, SECRET};
 
 pub(crate) const OBSERVERS: [&str; 3] = ["control-1", "control-2", "control-3"];
-const FIRST_OBSERVER_NUMBER: u8 = 101;
+const FIRST_OBSERVER_NUMBER: u16 = 101;
 
 /// The intervals of the shipped pipeline.
 const FAST_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,12 +56,18 @@ impl Agents {
         let stop = Stop::default();
         let stopped = stop.clone();
         let cloud = SharedCloud::clone(cloud);
+        let mut places: Vec<String> = cloud
+            .lock()
+            .instances
+            .iter()
+            .map(|guest| guest.host.clone())
+            .collect();
         let thread = thread::spawn(move || {
             let mut due = clock::now();
             let mut tick = 0;
             while !stopped.wait_until(due) {
-                let mut cloud = cloud.lock();
-                report_starts(&nodes, &mut cloud);
+                let cloud = cloud.lock();
+                report_starts(&nodes, &cloud, &mut places);
                 poll_nodes(&nodes, &cloud, tick);
                 poll_observers(&observers, &cloud, tick);
                 due += TICK;
@@ -84,7 +90,7 @@ impl Drop for Agents {
 }
 
 impl Agent {
-    fn new(site: &Loopback, name: &str, number: u8) -> Agent {
+    fn new(site: &Loopback, name: &str, number: u16) -> Agent {
         let path = site.url();
         let socket = UdpSocket::bind((Network::Management.address(number), 0)).unwrap();
         socket.connect(path.trim_start_matches("udp://")).unwrap();
@@ -105,19 +111,24 @@ impl Agent {
     }
 }
 
-fn report_starts(nodes: &[Agent], cloud: &mut Cloud) {
+/// Reports the guests that have moved. `places` has the host on which each guest was last reported.
+fn report_starts(nodes: &[Agent], cloud: &Cloud, places: &mut [String]) {
     let now = clock::utc();
-    for id in cloud.finish_evacuations(now) {
-        let guest = &cloud.guests[&id];
-        let event = samples::started(guest, &cloud.hosts[guest.host], now);
-        nodes[guest.host].send(SLOW_INTERVAL, vec![event]);
+    for (guest, place) in cloud.instances.iter().zip(places) {
+        if guest.host == *place {
+            continue;
+        }
+        place.clone_from(&guest.host);
+        let mut agents = nodes.iter().zip(&cloud.hosts);
+        let (agent, host) = agents.find(|(_, host)| host.name == *place).unwrap();
+        agent.send(SLOW_INTERVAL, vec![samples::started(guest, host, now)]);
     }
 }
 
 fn poll_nodes(nodes: &[Agent], cloud: &Cloud, tick: usize) {
     let now = clock::utc();
     for (index, (agent, host)) in nodes.iter().zip(&cloud.hosts).enumerate() {
-        if host.lost_power_at.is_some() {
+        if host.off_since().is_some() {
             continue;
         }
         if is_due(tick, FAST_INTERVAL, index, nodes.len()) {
@@ -125,7 +136,7 @@ fn poll_nodes(nodes: &[Agent], cloud: &Cloud, tick: usize) {
         }
         if is_due(tick, SLOW_INTERVAL, index, nodes.len()) {
             agent.send(SLOW_INTERVAL, vec![samples::host_details(host, now)]);
-            agent.send(SLOW_INTERVAL, samples::guest_list(cloud, index, now));
+            agent.send(SLOW_INTERVAL, samples::guest_list(cloud, host, now));
         }
     }
 }

@@ -5,9 +5,10 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use ceilometer_ha::standalone::demo::{Cloud, Host};
 use serde_json::{Value, json};
 
-use crate::cloud::{Cloud, Host, Network};
+use crate::cloud::{Network, system_uuid};
 use crate::support::fence_devices::write_script;
 use crate::support::write_private;
 
@@ -67,12 +68,13 @@ impl Devices {
     /// Gives each running guest a session at one of the monitors, and ends all others.
     pub(crate) fn update_sessions(&self, cloud: &Cloud) {
         let mut sessions = MONITORS.map(|_| Vec::new());
-        for (index, guest) in cloud.guests.values().enumerate() {
-            let host = &cloud.hosts[guest.host];
-            if host.lost_power_at.is_none() {
-                let address = Network::Storage.address(host.number);
-                sessions[index % MONITORS.len()].push(session(address, index + 1));
-            }
+        let running = cloud.hosts.iter().filter(|host| host.off_since().is_none());
+        let addresses = running.flat_map(|host| {
+            let address = Network::Storage.address(host.number);
+            cloud.instances_on(host).map(move |_guest| address)
+        });
+        for (index, address) in addresses.enumerate() {
+            sessions[index % MONITORS.len()].push(session(address, index + 1));
         }
         for (name, sessions) in MONITORS.into_iter().zip(sessions) {
             self.write_json(&format!("mon.{name}.json"), &sessions.into());
@@ -116,7 +118,7 @@ impl Devices {
 
 /// The host's system UUID as `ipmitool raw` prints it.
 fn guid_response(host: &Host) -> String {
-    let uuid = uuid::Uuid::parse_str(&host.system_uuid()).unwrap();
+    let uuid = uuid::Uuid::parse_str(&system_uuid(host)).unwrap();
     let bytes = uuid.into_bytes().map(|byte| format!("{byte:02x}"));
     bytes.join(" ")
 }

@@ -20,8 +20,6 @@ mod cloud;
 mod controller;
 mod costs;
 mod devices;
-mod nova;
-mod nova_records;
 mod openstack;
 mod outage;
 mod samples;
@@ -30,14 +28,9 @@ mod support;
 
 use std::env;
 use std::process::ExitCode;
-use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use crate::cloud::{Cloud, HOSTS};
+use crate::cloud::HOSTS;
 use crate::outage::{Outage, Outcome};
-
-type SharedCloud = Arc<Mutex<Cloud>>;
 
 const SMALL: Outage = Outage {
     failed_hosts: 2,

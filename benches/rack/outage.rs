@@ -3,13 +3,12 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use ceilometer_ha::standalone::demo::SharedCloud;
 use ha_decider_core::coverage::HOST_KIND;
 use ha_support::clock;
-use parking_lot::Mutex;
 
-use crate::SharedCloud;
 use crate::agents::Agents;
-use crate::cloud::{Cloud, HOSTS};
+use crate::cloud::{self, HOSTS, guests_down};
 use crate::controller::Controller;
 use crate::costs::{Costs, Counters};
 use crate::devices::Devices;
@@ -66,7 +65,7 @@ impl Outage {
 
         let failed_at = clock::now();
         region.cut_power(self.failed_hosts);
-        let guests = region.cloud.lock().guests_down();
+        let guests = guests_down(&region.cloud.lock());
         let mut sessions_end_at = Some(failed_at + SESSION_TIMEOUT);
         wait_within(STAGE_LIMIT, "the first fence", || {
             if sessions_end_at.take_if(|at| clock::now() >= *at).is_some() {
@@ -79,7 +78,7 @@ impl Outage {
         let at_first_fence = region.counters();
 
         wait_within(STAGE_LIMIT, "all guests to run", || {
-            match region.cloud.lock().guests_down() {
+            match guests_down(&region.cloud.lock()) {
                 0 => Ok(()),
                 count => Err(format!("{count} are down")),
             }
@@ -112,9 +111,9 @@ impl Region {
     /// Starts everything, and waits until the decider has checked all devices and published its coverage report.
     fn start(guests_per_host: usize) -> Region {
         let site = Loopback::new();
-        let cloud = Cloud::new(guests_per_host);
+        let cloud = cloud::build(guests_per_host, clock::utc());
         let devices = Devices::install(&site.path("devices"), &cloud);
-        let cloud = SharedCloud::new(Mutex::new(cloud));
+        let cloud = SharedCloud::new(cloud);
         let openstack = OpenStack::start(&cloud);
         let controller = Controller::start(&site, &devices, &openstack.clouds_yaml());
         let agents = Agents::start(&site, &cloud);
@@ -141,10 +140,11 @@ impl Region {
     }
 
     fn cut_power(&self, hosts: usize) {
-        let now = clock::utc();
-        for host in self.cloud.lock().hosts.iter_mut().take(hosts) {
-            host.lost_power_at = Some(now);
-            self.devices.cut_bmc_power(host);
+        let mut cloud = self.cloud.lock();
+        for index in 0..hosts {
+            let name = cloud.hosts[index].name.clone();
+            cloud.set_power(&name, false);
+            self.devices.cut_bmc_power(&cloud.hosts[index]);
         }
     }
 

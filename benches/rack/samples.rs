@@ -2,9 +2,10 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ceilometer_ha::standalone::demo::{Cloud, Host, Instance, stable_uuid};
 use ha_model::{GatewayStatus, Sample, UtcTime, Value, Volume, metadata, meters};
 
-use crate::cloud::{Cloud, Guest, Host, Network, stable_uuid};
+use crate::cloud::{Network, system_uuid};
 use crate::devices::monitors;
 
 /// How long an observer leaves a host that has stopped answering undecided.
@@ -44,16 +45,15 @@ pub(crate) fn host_details(host: &Host, now: UtcTime) -> Sample {
     let mut sample = Sample::of_host(meters::HOST, 1, &host.name, now);
     sample.metadata.extend(metadata([
         ("boot_id", boot_id(&host.name)),
-        ("system_uuid", host.system_uuid().into()),
+        ("system_uuid", system_uuid(host).into()),
         ("addresses", list(addresses)),
     ]));
     sample
 }
 
 /// A complete poll of a host's guests.
-pub(crate) fn guest_list(cloud: &Cloud, host: usize, now: UtcTime) -> Vec<Sample> {
-    let guests = cloud.guests_on(host);
-    let host = &cloud.hosts[host];
+pub(crate) fn guest_list(cloud: &Cloud, host: &Host, now: UtcTime) -> Vec<Sample> {
+    let guests = cloud.instances_on(host);
     let mut samples: Vec<Sample> = guests.map(|guest| running(guest, host, now)).collect();
     let count = i64::try_from(samples.len()).unwrap();
     let mut round = Sample::of_host(meters::INSTANCE_ROUND, count, &host.name, now);
@@ -66,7 +66,7 @@ pub(crate) fn guest_list(cloud: &Cloud, host: usize, now: UtcTime) -> Vec<Sample
 }
 
 /// The report of libvirt's event that a guest has started.
-pub(crate) fn started(guest: &Guest, host: &Host, now: UtcTime) -> Sample {
+pub(crate) fn started(guest: &Instance, host: &Host, now: UtcTime) -> Sample {
     let mut sample = running(guest, host, now);
     let event = metadata([("event", "started".into()), ("detail", "booted".into())]);
     sample.metadata.extend(event);
@@ -77,7 +77,7 @@ pub(crate) fn started(guest: &Guest, host: &Host, now: UtcTime) -> Sample {
 pub(crate) fn probes(cloud: &Cloud, now: UtcTime) -> Vec<Sample> {
     let mut samples = Vec::new();
     for host in &cloud.hosts {
-        let answers = match host.lost_power_at {
+        let answers = match host.off_since() {
             None => 1,
             Some(at) if now.seconds_since(at) < UNDECIDED_SECONDS => continue,
             Some(_) => 0,
@@ -110,7 +110,7 @@ fn heartbeat(name: &str, now: UtcTime) -> Sample {
     sample
 }
 
-fn running(guest: &Guest, host: &Host, now: UtcTime) -> Sample {
+fn running(guest: &Instance, host: &Host, now: UtcTime) -> Sample {
     let monitors = monitors().map(|monitor| monitor.to_string()).join(",");
     let mut about = metadata([
         ("node", host.name.as_str().into()),
