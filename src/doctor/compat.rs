@@ -177,7 +177,7 @@ pub fn check_fleet(
 ) -> Vec<Finding> {
     // This API has no argument for the failover mode, so a host without a host key only causes a warning.
     let has_auto = false;
-    let diagnoses = super::fleet::diagnose(view, &view.coded_problems(), context, has_auto);
+    let diagnoses = super::fleet::diagnose(view, context, has_auto);
     diagnoses
         .into_iter()
         .map(|diagnosis| diagnosis.finding)

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ha_status::i18n::{Language, code_name};
 use ha_status::identity::CLOCK_OFF_SECONDS;
-use ha_status::{CodedGroup, CodedProblem, FleetView, HostView, ProblemKind, problem_groups_in};
+use ha_status::{FleetView, HostView, ProblemGroup, ProblemKind, problem_groups};
 use ha_support::text::{age, counted};
 
 use super::code::Severity;
@@ -49,18 +49,13 @@ pub struct FleetContext {
 /// Runs the fleet checks and returns all findings, including those that passed.
 ///
 /// `has_auto` is whether `auto` mode is in use. A host without a host key is then a failure instead of a warning.
-pub fn diagnose(
-    view: &FleetView,
-    problems: &[CodedProblem],
-    context: &FleetContext,
-    has_auto: bool,
-) -> Vec<Diagnosis> {
+pub fn diagnose(view: &FleetView, context: &FleetContext, has_auto: bool) -> Vec<Diagnosis> {
     let reporting: Vec<&HostView> = view
         .hosts
         .iter()
         .filter(|host| host.paths.iter().any(|path| path.fresh))
         .collect();
-    let mut findings = check_known_problems(view, problems, reporting.len());
+    let mut findings = check_known_problems(view, reporting.len());
     findings.extend(check_rejected_messages(view));
     findings.extend(check_publishers(&reporting));
     findings.extend(check_gateway_loss(&reporting));
@@ -73,12 +68,8 @@ pub fn diagnose(
 }
 
 /// Reports the problems that `compute-ha status` shows, and a pass for each kind of problem that is absent.
-fn check_known_problems(
-    view: &FleetView,
-    problems: &[CodedProblem],
-    reporting_count: usize,
-) -> Vec<Diagnosis> {
-    let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
+fn check_known_problems(view: &FleetView, reporting_count: usize) -> Vec<Diagnosis> {
+    let groups = problem_groups(Language::English, view, &view.problems);
     let mut findings: Vec<Diagnosis> = groups.iter().filter_map(diagnose_problem_group).collect();
     let has_host_problem = has_finding_of(&findings, Check::Host);
     let has_duplicate_name = has_finding_of(&findings, Check::Identity);
@@ -124,7 +115,7 @@ fn check_rejected_messages(view: &FleetView) -> impl Iterator<Item = Diagnosis> 
 
 /// Converts a problem group, as shown by `compute-ha status`, into a finding with advice. Skips publishers that deliver
 /// no readings, because [`check_publishers`] reports them for the whole fleet.
-fn diagnose_problem_group(group: &CodedGroup) -> Option<Diagnosis> {
+fn diagnose_problem_group(group: &ProblemGroup) -> Option<Diagnosis> {
     let check = match group.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector

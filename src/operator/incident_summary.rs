@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use ha_decider_core::{Ending, Incident, InstanceState, Phase};
 use ha_status::i18n::{Language, tr};
 use ha_status::open_incidents::OpenIncident;
-use ha_status::{CodedProblem, FleetJson};
+use ha_status::{FleetView, Problem};
 use ha_support::text::printable;
 use serde::Serialize;
 
@@ -19,13 +19,13 @@ use serde::Serialize;
 #[derive(Serialize, utoipa::ToSchema)]
 pub(crate) struct FleetWithIncidents<'a> {
     #[serde(flatten)]
-    pub(crate) fleet: FleetJson<'a>,
+    pub(crate) fleet: &'a FleetView,
     pub(crate) incidents: &'a [OpenIncident],
 }
 
 /// Summarizes each open incident, with those of `problems` that it explains.
-pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<OpenIncident> {
-    let mut symptoms: BTreeMap<&str, Vec<&CodedProblem>> = BTreeMap::new();
+pub(crate) fn summarize(open: &[Incident], problems: &[Problem]) -> Vec<OpenIncident> {
+    let mut symptoms: BTreeMap<&str, Vec<&Problem>> = BTreeMap::new();
     for problem in problems {
         if let Some(host) = problem.symptom_of() {
             symptoms.entry(host).or_default().push(problem);
@@ -39,7 +39,7 @@ pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<Ope
 /// Summarizes one incident. `symptoms` has the problems that an incident would explain, by host.
 fn summarize_incident(
     incident: &Incident,
-    symptoms: &BTreeMap<&str, Vec<&CodedProblem>>,
+    symptoms: &BTreeMap<&str, Vec<&Problem>>,
 ) -> OpenIncident {
     let language = Language::English;
     let needs_operator = !incident.needs.is_empty();

@@ -12,39 +12,38 @@
 //! | `events` | events from state changes and Nova's notifications |
 //! | `text` | translations, and output for a terminal |
 //! | `query` | the columns and formats of history queries |
-//! | `compat` | items kept for earlier releases |
 //!
 //! Pure: no I/O and no clock.
 #![forbid(unsafe_code)]
 #![warn(clippy::from_iter_instead_of_collect)]
 
-mod compat;
 mod events;
 mod fleet;
 mod problems;
 pub mod query;
 mod text;
 
-pub use compat::{Incident, Verdict, incidents, problem_groups, render_problems, render_table};
-pub use events::changes::{EventRangeError, events, events_in, render_events, stretch, time_range};
-pub use events::details::{DetailedEvent, with_details};
+pub use events::changes::{EventRangeError, events, render_events, time_range};
+pub use events::details::add_storage_details;
 pub use events::event::{Event, EventKind};
 pub use fleet::assembly::{renewed, view};
-pub use fleet::details::{FleetJson, FleetStatus, HostDetails};
+pub use fleet::details::HostDetails;
 pub use fleet::host_state::HostState;
 pub use fleet::instance_index::InstanceIndex;
 pub use fleet::rows::gateway_status;
 pub use fleet::selection::Selection;
+pub use fleet::snapshot::{FleetView, FleetView as FleetStatus};
 pub use fleet::summary::{Contested, FleetSummary};
 pub use fleet::view::*;
 pub use fleet::{identity, probes};
 pub use ha_model::{Place, UnknownReason};
 pub use ha_support::printer::TableOptions;
-pub use problems::codes::{CodedProblem, ProblemCode};
+pub use problems::codes::ProblemCode;
 pub use problems::detection::problems as problems_in;
-pub use problems::groups::{CodedGroup, ProblemGroup, problem_groups_in};
+pub use problems::groups::{ProblemGroup, problem_groups};
+pub use problems::kinds::ProblemKind;
 pub use problems::open_incidents;
-pub use problems::problem::{Problem, ProblemKind};
+pub use problems::problem::Problem;
 pub use text::{i18n, quarantine, table};
 
 #[cfg(test)]

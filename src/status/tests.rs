@@ -160,7 +160,7 @@ proptest! {
     ) {
         let fleet = view(at, &states, &paths);
         prop_assert!(serde_json::to_string(&fleet).is_ok());
-        let text = render_table(&fleet, &TableOptions { width, colour: false });
+        let text = table::render_status(&fleet, &[], &TableOptions { width, colour: false });
         for line in text.lines() {
             prop_assert!(columns(line) <= width.max(60), "{line:?}");
             prop_assert!(!line.contains(char::is_control), "{line:?}");
@@ -176,29 +176,32 @@ proptest! {
                 row.verdict == RowVerdict::Down && row.meter == meters::STORAGE_CONNECTIVITY.name
             };
             let storage = &host.storage;
-            prop_assert!(storage.verdict != Verdict::Lost || states.iter().any(is_lost));
-            prop_assert_eq!(storage.verdict == Verdict::Unknown, storage.reason.is_some());
+            prop_assert!(storage.verdict != StorageState::Lost || states.iter().any(is_lost));
+            prop_assert_eq!(storage.verdict == StorageState::Unknown, storage.reason.is_some());
         }
         for problem in &fleet.problems {
             let is_named = fleet.hosts.iter().any(|host| {
-                host.storage.verdict == Verdict::Lost && Some(&host.host) == problem.host.as_ref()
+                host.storage.verdict == StorageState::Lost && Some(&host.host) == problem.host.as_ref()
             });
             prop_assert!(problem.kind != ProblemKind::StorageLost || is_named);
         }
-        let text = render_table(&fleet, &TableOptions { width: 80, colour: false });
-        let lost = fleet.hosts.iter().filter(|host| host.storage.verdict == Verdict::Lost).count();
+        let text = table::render_status(&fleet, &[], &TableOptions { width: 80, colour: false });
+        let lost = fleet.hosts.iter().filter(|host| host.storage.verdict == StorageState::Lost).count();
         let shown = text.lines().filter(|line| line.contains("  LOST  ")).count();
         prop_assert_eq!(shown, lost, "{}", text);
     }
 }
 
 fn view(now: UtcTime, states: &[StateRow], paths: &[PathRow]) -> FleetView {
-    super::view(&Fleet {
-        now,
-        states: states.to_vec(),
-        paths: paths.to_vec(),
-        rounds: Vec::new(),
-        observers: Vec::new(),
-        collectors: Vec::new(),
-    })
+    FleetView::new(
+        &Fleet {
+            now,
+            states: states.to_vec(),
+            paths: paths.to_vec(),
+            rounds: Vec::new(),
+            observers: Vec::new(),
+            collectors: Vec::new(),
+        },
+        None,
+    )
 }

@@ -4,12 +4,11 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 
 use ha_db::Database;
 use ha_model::{
-    Fleet, Metadata, Meter, Place, Secret, UnknownReason, Value, believed_for, declared_interval,
-    meters,
+    Liveness, Metadata, Meter, Place, Secret, UnknownReason, Value, believed_for,
+    declared_interval, meters,
 };
-use ha_status::{
-    FleetView, HostView, StorageState, TableOptions, Trouble, render_problems, render_table,
-};
+use ha_status::table::{render_problems, render_status};
+use ha_status::{FleetView, HostView, StorageState, TableOptions, Trouble};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, raw_sql};
 use tokio::runtime::Runtime;
@@ -57,6 +56,8 @@ struct Rows {
     /// The state of the collector that received all readings, as three ages in seconds: the age of its newest
     /// heartbeat, of the start of its listening period, and of the end of that period.
     collector: Option<[f64; 3]>,
+    /// The hosts that count as dead. The SQL view `ha_host` would need the collectors' records of silence for that.
+    dead: &'static [&'static str],
 }
 
 /// A test database with a frozen clock.
@@ -93,7 +94,7 @@ static DATABASE: LazyLock<Mutex<TestDatabase>> = LazyLock::new(|| {
 
 impl TestDatabase {
     /// Replaces the tables' contents with `rows` and reads the fleet back.
-    fn fleet(&mut self, rows: &Rows) -> Fleet {
+    fn view(&mut self, rows: &Rows) -> FleetView {
         let mut texts = vec![
             "BEGIN; DELETE FROM ha_state; DELETE FROM ha_round; DELETE FROM ha_path; DELETE FROM ha_instance_round; \
              DELETE FROM ha_observer; DELETE FROM ha_collector"
@@ -104,7 +105,12 @@ impl TestDatabase {
         let text = raw_sql(AssertSqlSafe(texts.join("; ")));
         self.runtime.block_on(async {
             text.execute(&mut self.tables).await.unwrap();
-            self.database.fleet().await.unwrap()
+            let fleet = self.database.fleet().await.unwrap();
+            let mut liveness = self.database.liveness().await.unwrap().unwrap();
+            for &host in rows.dead {
+                liveness.entry(host.to_owned()).or_default().state = Liveness::Dead;
+            }
+            FleetView::new(&fleet, Some(liveness))
         })
     }
 }
@@ -309,7 +315,7 @@ fn path(host: &str, path: &str, age_seconds: f64) -> PathRow {
 
 fn shown(rows: &Rows) -> FleetView {
     let mut database = DATABASE.lock().unwrap_or_else(PoisonError::into_inner);
-    ha_status::view(&database.fleet(rows))
+    database.view(rows)
 }
 
 fn view(states: &[StateRow], paths: &[PathRow]) -> FleetView {
@@ -415,7 +421,7 @@ fn table(states: &[StateRow], paths: &[PathRow], width: usize) -> String {
         width,
         colour: false,
     };
-    render_table(&view(states, paths), &options)
+    render_status(&view(states, paths), &[], &options)
 }
 
 fn only_host(states: &[StateRow]) -> HostView {
@@ -499,7 +505,7 @@ fn problem_lines(rows: &Rows) -> Vec<String> {
         width: 1000,
         colour: false,
     };
-    let text = render_problems(&shown(rows), &options);
+    let text = render_problems(&shown(rows), &[], &options);
     let lines = text.lines().take_while(|line| !line.is_empty());
     lines.map(str::to_owned).collect()
 }
@@ -617,20 +623,6 @@ fn status_starts_with_problems_and_groups_similar_ones_into_one_line() {
             ],
         ),
         (
-            "a silent host may be dead, or only its agent may be",
-            vec![
-                silent("a", 12.0),
-                silent("b", 12.0),
-                seen("b", is_silent),
-                silent("c", 12.0),
-                seen("c", answers),
-            ],
-            &[
-                "b has been down or isolated for 12 s: no reply to pings from ctl",
-                "a, c have not reported for 12 s: still replies to pings from ctl (1)",
-            ],
-        ),
-        (
             "a pipeline without heartbeat",
             vec![vec![storage("a", 1, 1.0, 91.0).with("interval", "")]],
             &["a has not reported for 91 s"],
@@ -648,6 +640,25 @@ fn status_starts_with_problems_and_groups_similar_ones_into_one_line() {
         });
         assert_eq!(matching, expected, "{case}");
     }
+
+    // A silent host may be dead, or only its agent may be.
+    let states = [
+        silent("a", 12.0),
+        silent("b", 12.0),
+        seen("b", is_silent),
+        silent("c", 12.0),
+        seen("c", answers),
+    ];
+    let lines = problem_lines(&Rows {
+        states: states.concat(),
+        dead: &["b"],
+        ..Rows::default()
+    });
+    let expected = [
+        "b has been down or isolated for 12 s: no reply to pings from ctl",
+        "a, c have not reported for 12 s: still replies to pings from ctl (1)",
+    ];
+    assert_eq!(lines, expected);
 }
 
 #[test]
@@ -733,15 +744,17 @@ fn an_empty_fleet_shows_troubleshooting_advice() {
 fn colour_is_optional_and_does_not_change_the_text() {
     let (states, paths) = mixed_fleet();
     let fleet = view(&states, &paths);
-    let plain = render_table(
+    let plain = render_status(
         &fleet,
+        &[],
         &TableOptions {
             width: 80,
             colour: false,
         },
     );
-    let coloured = render_table(
+    let coloured = render_status(
         &fleet,
+        &[],
         &TableOptions {
             width: 80,
             colour: true,
@@ -770,8 +783,9 @@ fn control_characters_in_received_readings_are_replaced() {
     ];
     let fleet = view(&states, &[path(evil, "udp\u{1}", 0.4)]);
     let json = serde_json::to_string(&fleet).unwrap();
-    let text = render_table(
+    let text = render_status(
         &fleet,
+        &[],
         &TableOptions {
             width: 80,
             colour: false,
@@ -1080,8 +1094,9 @@ fn host_is_silent_only_if_its_collector_was_receiving() {
             .first()
             .and_then(|collector| collector.trouble);
         assert_eq!(reported, trouble);
-        let table = render_table(
+        let table = render_status(
             &fleet,
+            &[],
             &TableOptions {
                 width: 80,
                 colour: false,
@@ -1134,10 +1149,12 @@ fn status_json_format_is_stable() {
         rounds: vec![("node-1".to_owned(), 29, 2, ago(30.5))],
         observers: vec![("node-1".to_owned(), 2.0, None)],
         collector: Some([0.5, 600.0, 0.5]),
+        dead: &[],
     });
-    let expected = serde_json::json!({
+    let mut expected = serde_json::json!({
         "now": "2026-03-01T03:00:00.000000",
         "problems": [{
+            "code": "storage_unknown",
             "kind": "storage_unknown",
             "urgent": false,
             "host": "node-1",
@@ -1149,6 +1166,7 @@ fn status_json_format_is_stable() {
             "evidence": "no permission for ICMP: grant CAP_NET_RAW or widen \
                          net.ipv4.ping_group_range",
         }, {
+            "code": "gateway_lost",
             "kind": "gateway_lost",
             "urgent": false,
             "host": "node-1",
@@ -1158,6 +1176,7 @@ fn status_json_format_is_stable() {
             "words": "node-1 has been unable to reach gateway 10.0.0.9 for 2.5 s: silent",
             "evidence": "silent",
         }, {
+            "code": "instance_trouble",
             "kind": "instance_trouble",
             "urgent": false,
             "host": "node-1",
@@ -1333,6 +1352,29 @@ fn status_json_format_is_stable() {
             "trouble": null,
         }],
     });
+    let details = serde_json::json!({
+        "liveness": "up",
+        "since": null,
+        "unusable": null,
+        "ignores_pings": false,
+        "announced": null,
+        "excused": false,
+        "maintenance": null,
+        "boot_id": null,
+        "system_uuid": null,
+        "addresses": [],
+        "aliases": [],
+        "ambiguous_names": [],
+        "storage_network_paths": [],
+        "mtu_failures": [],
+        "disks": {},
+        "lost_storage": [],
+        "affected_instances": [],
+        "possibly_affected": [],
+    });
+    expected["host_details"] = serde_json::json!({ "controller-1": details, "node-1": details });
+    // The observer sends no heartbeat.
+    expected["host_details"]["controller-1"]["liveness"] = "unknown".into();
     assert_eq!(serde_json::to_value(&fleet).unwrap(), expected);
 }
 
@@ -1423,12 +1465,18 @@ fn fleet_with_instances_and_probes() -> Vec<StateRow> {
 
 #[test]
 fn instances_and_external_probes_render_at_80_columns() {
+    let fleet = shown(&Rows {
+        states: fleet_with_instances_and_probes(),
+        paths: vec![path("ctl-1", "udp://10.1.0.6:4953", 0.6)],
+        dead: &["node-2"],
+        ..Rows::default()
+    });
+    let options = TableOptions {
+        width: 80,
+        colour: false,
+    };
     assert_eq!(
-        table(
-            &fleet_with_instances_and_probes(),
-            &[path("ctl-1", "udp://10.1.0.6:4953", 0.6)],
-            80
-        ),
+        render_status(&fleet, &[], &options),
         "\
 node-2 has been down or isolated for 12 s: no reply to pings from ctl-1
 node-3 has not reported for 50 s: still replies to pings from ctl-1
@@ -1802,7 +1850,11 @@ fn the_most_urgent_host_comes_first() {
         vec![heartbeat("f-lost", 9, 0.4), storage("f-lost", 10, 0.0, 0.4)],
     ]
     .concat();
-    let fleet = view(&states, &[]);
+    let fleet = shown(&Rows {
+        states,
+        dead: &["e-dead"],
+        ..Rows::default()
+    });
     let order: Vec<_> = fleet.hosts.iter().map(|host| host.host.as_str()).collect();
     let expected = [
         "f-lost",
@@ -1887,7 +1939,7 @@ fn readings_of_a_duplicate_host_name_are_unknown() {
         width: 80,
         colour: false,
     };
-    let table = render_table(&fleet, &options);
+    let table = render_status(&fleet, &[], &options);
     let matching = table
         .lines()
         .filter(|line| line.contains("two agents use this name"));
@@ -2012,7 +2064,7 @@ fn clock_skew_is_shown_for_reporting_hosts() {
             width: 80,
             colour: false,
         };
-        let table = render_table(&fleet, &options);
+        let table = render_status(&fleet, &[], &options);
         assert_eq!(table.contains("host clock is"), word.is_some(), "{table}");
         assert!(word.is_none_or(|word| table.contains(word)), "{table}");
     }

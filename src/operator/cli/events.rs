@@ -4,7 +4,7 @@ use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
 use ha_model::{Resolved, TimeRangeError, parse_time_range};
-use ha_status::DetailedEvent;
+use ha_status::Event;
 use ha_status::i18n::Language;
 use ha_support::clock;
 
@@ -52,22 +52,14 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         })
         .await?;
         let text = format::text(args.format, &events, |options| {
-            // Only the JSON output has the details.
-            let without_details: Vec<_> = events
-                .iter()
-                .map(|detailed| detailed.event.clone())
-                .collect();
-            ha_status::render_events(&without_details, options)
+            ha_status::render_events(&events, options)
         })?;
         output::write(&text)
     })
 }
 
 /// Reads the events. Fails if `--host` is unknown or ambiguous.
-async fn read_events(
-    database: &Database,
-    args: &EventsArgs,
-) -> Result<Vec<DetailedEvent>, Failure> {
+async fn read_events(database: &Database, args: &EventsArgs) -> Result<Vec<Event>, Failure> {
     let status = fleet_status::read(database).await?;
     // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
     // database's clock.
@@ -81,8 +73,17 @@ async fn read_events(
     };
     let changes = database.changes(range, host).await?;
     let notifications = database.notifications(range).await?;
-    let events = ha_status::events(&status, range, host, &changes, &notifications);
-    let events = ha_status::with_details(Language::English, &status, events, &changes, until);
+    let language = Language::English;
+    let mut events = ha_status::events(
+        language,
+        &status,
+        &status.problems,
+        range,
+        host,
+        &changes,
+        &notifications,
+    );
+    ha_status::add_storage_details(language, &status, &mut events, &changes, until);
     // A host that is not in the current state may still have events, so its name alone is not an error.
     if let Some(host) = host
         && status.resolve(host) == Resolved::Unknown

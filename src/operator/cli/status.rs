@@ -11,8 +11,8 @@ use ha_db::Database;
 use ha_decider::journal::{Journal, RunningDecider};
 use ha_decider_core::Incident;
 use ha_model::Secret;
-use ha_status::FleetStatus;
-use ha_status::table::{render_problems_with, render_status};
+use ha_status::FleetView;
+use ha_status::table::{render_problems, render_status};
 use ha_support::log::Chain;
 use ha_support::printer::{Printer, TableOptions, Tone};
 use ha_support::text::sanitize;
@@ -82,7 +82,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
 }
 
 /// Reads the fleet's current status from the database.
-pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
+pub async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
     let database = Database::open_read_only(connection);
     let what = "reading host status";
     with_database(what, database, async |database| {
@@ -163,7 +163,7 @@ struct JsonOutput<'a, T> {
 
 /// Formats the status, or only the problems with `--problems`, in the requested format.
 fn render_output(
-    fleet: &FleetStatus,
+    fleet: &FleetView,
     journal_status: &JournalStatus,
     args: &StatusArgs,
 ) -> Result<String, DaemonError> {
@@ -175,7 +175,7 @@ fn render_output(
 }
 
 fn render_only_problems(
-    fleet: &FleetStatus,
+    fleet: &FleetView,
     journal_status: &JournalStatus,
     output_format: Format,
 ) -> Result<String, DaemonError> {
@@ -189,29 +189,20 @@ fn render_only_problems(
         stopped_deciders: journal_status.paused_hosts(),
     };
     let render_table = |options: &TableOptions| {
-        let problems = render_problems_with(
-            fleet,
-            &fleet.problems,
-            &fleet.host_details,
-            incidents,
-            options,
-        );
+        let problems = render_problems(fleet, incidents, options);
         journal_status.pause_warning(options) + &problems
     };
     format::text(output_format, &json_output, render_table)
 }
 
 fn render_full_status(
-    fleet: &FleetStatus,
+    fleet: &FleetView,
     journal_status: &JournalStatus,
     output_format: Format,
 ) -> Result<String, DaemonError> {
     let incidents = &summarize(&journal_status.open_incidents, &fleet.problems);
     let json_output = JsonOutput {
-        status: FleetWithIncidents {
-            fleet: fleet.json(),
-            incidents,
-        },
+        status: FleetWithIncidents { fleet, incidents },
         stopped_deciders: journal_status.paused_hosts(),
     };
     let render_table = |options: &TableOptions| {

@@ -19,9 +19,10 @@ use axum::response::{IntoResponse, Response, Sse, sse};
 use futures_util::Stream;
 use ha_model::{UtcTime, parse_time_range};
 use ha_status::i18n::Language;
-use ha_status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView};
+use ha_status::{Event, FleetView, HostDetails, HostView, PlacedInstanceView, Problem};
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
+use utoipa::openapi::Ref;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
@@ -41,7 +42,7 @@ use crate::incident_summary::{FleetWithIncidents, summarize};
         super::coverage::api::coverage),
     info(title = "compute-ha"),
     security((), ("token" = [])),
-    modifiers(&BearerScheme)
+    modifiers(&BearerScheme, &SchemaAliases)
 )]
 struct Api;
 
@@ -53,6 +54,18 @@ impl Modify for BearerScheme {
         let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
         let components = api.components.get_or_insert_default();
         components.add_security_scheme("token", token);
+    }
+}
+
+/// Adds the second name under which generated clients know problems and events.
+struct SchemaAliases;
+
+impl Modify for SchemaAliases {
+    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
+        let schemas = &mut api.components.get_or_insert_default().schemas;
+        for (alias, name) in [("Problem", Problem::name()), ("Event", Event::name())] {
+            schemas.insert(alias.to_owned(), Ref::from_schema_name(name).into());
+        }
     }
 }
 
@@ -80,12 +93,7 @@ pub(super) async fn fleet(
     let build_response = async {
         let fleet = &cache.fleet(&snapshot).await?;
         let incidents = &summarize(unresolved, &fleet.problems);
-        block_in_place(|| {
-            json(&FleetWithIncidents {
-                fleet: fleet.json(),
-                incidents,
-            })
-        })
+        block_in_place(|| json(&FleetWithIncidents { fleet, incidents }))
     };
     // The response includes the open incidents, so the ETag must change with them too.
     let mut hasher = DefaultHasher::new();
@@ -103,7 +111,7 @@ struct DetailedHost<'a> {
 }
 
 impl<'a> DetailedHost<'a> {
-    fn new(status: &'a FleetStatus, host: &'a HostView) -> Self {
+    fn new(status: &'a FleetView, host: &'a HostView) -> Self {
         let details = status.host_details.get(&host.host);
         DetailedHost { host, details }
     }
@@ -272,7 +280,7 @@ struct DetailedInstance<'a> {
 }
 
 impl<'a> DetailedInstance<'a> {
-    fn new(status: &FleetStatus, instance: &'a PlacedInstanceView) -> Self {
+    fn new(status: &FleetView, instance: &'a PlacedInstanceView) -> Self {
         let details = status.host_details.get(&instance.host);
         let affected = details.is_some_and(|details| details.is_affected(&instance.uuid));
         DetailedInstance { instance, affected }
@@ -326,7 +334,7 @@ pub(super) struct TimeRange {
     path = "/v1/events",
     params(EventQuery),
     responses(
-        (status = 200, body = Vec<DetailedEvent>),
+        (status = 200, body = Vec<Event>),
         (status = 400, description = "Invalid time or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
@@ -464,4 +472,26 @@ async fn with_etag(
     // keep nothing and never send `If-None-Match`.
     let cache_headers = [(ETAG, etag.as_str()), (CACHE_CONTROL, "no-cache")];
     Ok((cache_headers, response).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn schemas_keep_the_names_that_generated_clients_use() {
+        let api: serde_json::Value = serde_json::from_str(&DESCRIPTION).unwrap();
+        let schemas = &api["components"]["schemas"];
+        assert!(schemas["FleetStatus"]["properties"]["host_details"].is_object());
+        assert!(schemas["CodedProblem"]["properties"]["code"].is_object());
+        assert!(schemas["DetailedEvent"]["properties"]["affected_instances"].is_object());
+        assert_eq!(
+            schemas["Problem"]["$ref"],
+            "#/components/schemas/CodedProblem"
+        );
+        assert_eq!(
+            schemas["Event"]["$ref"],
+            "#/components/schemas/DetailedEvent"
+        );
+    }
 }

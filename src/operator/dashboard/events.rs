@@ -3,8 +3,8 @@
 //! Pure: no I/O and no clock.
 
 use ha_model::UtcTime;
+use ha_status::Event;
 use ha_status::i18n::{Language, tr};
-use ha_status::{DetailedEvent, Event};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -29,7 +29,7 @@ pub(super) struct EventQuery {
 }
 
 /// The time range and its events, or the reason why the range is invalid.
-pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<DetailedEvent>), String>;
+pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<Event>), String>;
 
 impl EventQuery {
     /// Parses the time range. The error is a message in `language`.
@@ -88,7 +88,7 @@ fn render_query_form(cx: Context, query: &EventQuery) -> Markup {
     }
 }
 
-fn render_event_table(cx: Context, events: &[DetailedEvent]) -> Markup {
+fn render_event_table(cx: Context, events: &[Event]) -> Markup {
     let columns = ["column-time", "column-event", "column-hosts"];
     let rows = html! {
         @for event in events {

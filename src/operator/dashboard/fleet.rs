@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_status::i18n::{code_name, tr};
 use ha_status::open_incidents::unexplained;
 use ha_status::{
-    CodedGroup, FleetView, HostState, HostView, InstanceIndex, ProblemKind, problem_groups_in,
+    FleetView, HostState, HostView, InstanceIndex, ProblemGroup, ProblemKind, problem_groups,
 };
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -100,13 +100,13 @@ fn groups_without_symptoms<'s>(
     cx: Context,
     snapshot: &'s FleetSnapshot,
     failover: &FailoverResult,
-) -> Cow<'s, [CodedGroup]> {
+) -> Cow<'s, [ProblemGroup]> {
     if open_incidents(failover).is_empty() {
         return Cow::from(snapshot.problem_groups(cx.language));
     }
     let view = &snapshot.view;
     let others = unexplained(snapshot.problems(cx.language), hosts_with_cards(failover));
-    problem_groups_in(cx.language, view, &others, &view.host_details).into()
+    problem_groups(cx.language, view, &others).into()
 }
 
 /// Returns the page heading, which summarizes the fleet's health. `urgent_count` counts the urgent problem groups.
@@ -150,7 +150,7 @@ fn heading_text(
     tr!(cx.language, key, hosts = &hosts)
 }
 
-fn render_problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
+fn render_problem_groups(cx: Context, groups: &[ProblemGroup]) -> Markup {
     html! {
         @if !groups.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
@@ -168,7 +168,7 @@ fn render_problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
 }
 
 /// Renders a problem group's description as a link to the affected host or hosts.
-fn group_link(cx: Context, group: &CodedGroup) -> Markup {
+fn group_link(cx: Context, group: &ProblemGroup) -> Markup {
     let path = match &group.hosts[..] {
         [] => return html! { span { (group.words) } },
         [host] => host_path(host),

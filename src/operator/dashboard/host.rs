@@ -10,9 +10,7 @@ use ha_decider_core::{Incident, InstanceState};
 use ha_model::{Place, StateRow};
 use ha_status::i18n::tr;
 use ha_status::open_incidents::unexplained;
-use ha_status::{
-    CodedProblem, FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView,
-};
+use ha_status::{FleetView, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
 use ha_support::text::printable;
 use maud::{Markup, html};
 
@@ -34,11 +32,11 @@ pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
-    current: &FleetStatus,
+    current: &FleetView,
     host: &HostView,
     history: &History,
 ) -> Markup {
-    let host_problems: Vec<CodedProblem> = snapshot
+    let host_problems: Vec<Problem> = snapshot
         .problems(cx.language)
         .iter()
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
@@ -83,7 +81,7 @@ pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Mark
 }
 
 /// Renders each problem with its remedy.
-fn render_problems(cx: Context, problems: &[CodedProblem]) -> Markup {
+fn render_problems(cx: Context, problems: &[Problem]) -> Markup {
     html! {
         ul .incidents aria-label=(cx.text("page-problems")) {
             @for problem in problems {
@@ -96,7 +94,7 @@ fn render_problems(cx: Context, problems: &[CodedProblem]) -> Markup {
     }
 }
 
-fn render_storage_state(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn render_storage_state(cx: Context, current: &FleetView, host: &HostView) -> Markup {
     let storage = &host.storage;
     // The value of `storage_connectivity` is 0 if the host has lost its storage.
     let words = match (host.why_unknown(cx.language), storage.value) {
@@ -124,7 +122,7 @@ fn render_facts(cx: Context, details: &HostDetails) -> Markup {
     }
 }
 
-fn render_gateway_table(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn render_gateway_table(cx: Context, current: &FleetView, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {
         @for gateway in &host.gateways {
@@ -183,7 +181,7 @@ fn gateway_class(gateway: &GatewayView) -> &'static str {
 
 /// Renders where the information about the host comes from. A *path* is a publisher URL by which the host's own
 /// readings reach a collector. The other rows are external probes, in which an agent on another machine pings the host.
-fn render_source_table(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+fn render_source_table(cx: Context, current: &FleetView, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {
         @for path in &host.paths {
@@ -223,7 +221,7 @@ fn render_source_table(cx: Context, current: &FleetStatus, host: &HostView) -> M
 
 fn render_instance_table(
     cx: Context,
-    current: &FleetStatus,
+    current: &FleetView,
     host: &HostView,
     incident: Option<&Incident>,
 ) -> Markup {
@@ -328,7 +326,7 @@ fn instance_state(
 }
 
 /// Renders the host's raw readings.
-fn render_readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
+fn render_readings(cx: Context, current: &FleetView, states: &[StateRow]) -> Markup {
     let now = current.now;
     let rows = html! {
         @for row in states.iter().take(LISTED_MAX) {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Sse;
-use axum::response::sse::{Event, KeepAlive};
+use axum::response::sse::{self, KeepAlive};
 use futures_util::stream::{self, unfold};
 use futures_util::{Stream, StreamExt as _};
 use ha_model::UtcTime;
-use ha_status::DetailedEvent;
+use ha_status::Event;
 use ha_status::i18n::Language;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError, watch};
 
@@ -29,7 +29,7 @@ static STREAM_PERMITS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
 /// Streams a `change` event whenever the visible state changes. The first event carries the initial state's hash.
 pub(super) async fn changes(
     State(cache): State<Arc<SnapshotCache>>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, StatusCode> {
+) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, StatusCode> {
     let permit = STREAM_PERMITS.try_acquire();
     let permit = permit.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
     let watcher = ChangeWatcher {
@@ -40,7 +40,7 @@ pub(super) async fn changes(
     };
     let changes = unfold(watcher, |mut watcher| async move {
         let fingerprint = watcher.next_fingerprint().await?;
-        let event = Event::default()
+        let event = sse::Event::default()
             .event("change")
             .data(format!("{fingerprint:016x}"));
         Some((Ok(event), watcher))
@@ -95,14 +95,14 @@ const EVENT_DELAY_MAX_SECONDS: f64 = 10.0;
 pub(super) async fn events(
     cache: Arc<SnapshotCache>,
     resume_from: Option<UtcTime>,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, TryAcquireError> {
+) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, TryAcquireError> {
     let permit = STREAM_PERMITS.try_acquire()?;
     let mut cursor = EventCursor {
         read_until: resume_from,
         ..EventCursor::default()
     };
     // Start with a comment, so that the response begins immediately and not with the first event.
-    let mut initial = vec![Event::default().comment("connected")];
+    let mut initial = vec![sse::Event::default().comment("connected")];
     if let Ok(snapshot) = cache.latest().await {
         let missed = cursor.advance(&cache, &snapshot).await;
         initial.extend(missed);
@@ -119,7 +119,7 @@ pub(super) async fn events(
         Some((stream::iter(batch), watcher))
     });
     let events = stream::iter(initial).chain(batches.flatten());
-    Ok(Sse::new(events.map(Ok::<Event, Infallible>)).keep_alive(KeepAlive::default()))
+    Ok(Sse::new(events.map(Ok::<sse::Event, Infallible>)).keep_alive(KeepAlive::default()))
 }
 
 /// Follows the fleet's events on behalf of one API client.
@@ -133,7 +133,7 @@ struct EventWatcher {
 
 impl EventWatcher {
     /// Waits for the next snapshot, and returns its new events, if any. Returns `None` if the server is shutting down.
-    async fn next_batch(&mut self) -> Option<Vec<Event>> {
+    async fn next_batch(&mut self) -> Option<Vec<sse::Event>> {
         self.snapshots.changed().await.ok()?;
         let latest = self.snapshots.borrow_and_update().clone();
         let batch = match latest {
@@ -152,12 +152,16 @@ struct EventCursor {
     /// The time of the last read or, before that, of the client's last event. `None` for a new client.
     read_until: Option<UtcTime>,
     /// The events that the last read returned.
-    events: Vec<DetailedEvent>,
+    events: Vec<Event>,
 }
 
 impl EventCursor {
     /// Moves the cursor to `snapshot`, and returns the events that the client has not received yet.
-    async fn advance(&mut self, cache: &SnapshotCache, snapshot: &FleetSnapshot) -> Vec<Event> {
+    async fn advance(
+        &mut self,
+        cache: &SnapshotCache,
+        snapshot: &FleetSnapshot,
+    ) -> Vec<sse::Event> {
         let now = snapshot.view.now;
         let is_new_client = self.read_until.is_none();
         let has_fleet_changed = snapshot.full_fingerprint != self.fingerprint;
@@ -185,19 +189,19 @@ impl EventCursor {
     }
 
     /// Encodes the events that the last read did not return. Their ID is `now`, from which a client can resume.
-    fn encode_unsent(&self, events: &[DetailedEvent], now: UtcTime) -> Vec<Event> {
+    fn encode_unsent(&self, events: &[Event], now: UtcTime) -> Vec<sse::Event> {
         let id = now.unix_micros().to_string();
         events
             .iter()
             .filter(|event| !self.events.iter().any(|old| is_same_event(old, event)))
             .filter_map(|event| serde_json::to_string(event).ok())
-            .map(|json| Event::default().id(&id).data(json))
+            .map(|json| sse::Event::default().id(&id).data(json))
             .collect()
     }
 }
 
 /// Whether two reads show the same event. An event that has ended in between counts as a different one.
-fn is_same_event(old: &DetailedEvent, new: &DetailedEvent) -> bool {
+fn is_same_event(old: &Event, new: &Event) -> bool {
     let has_same_subject =
         old.kind == new.kind && old.hosts == new.hosts && old.subject == new.subject;
     // Times that are derived from ages vary slightly between reads.

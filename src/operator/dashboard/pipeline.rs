@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use ha_status::i18n::tr;
 use ha_status::identity::CLOCK_OFF_SECONDS;
-use ha_status::{CodedProblem, CollectorView, HostView, ProblemKind};
+use ha_status::{CollectorView, HostView, Problem, ProblemKind};
 use ha_support::text::age;
 use maud::{Markup, html};
 
@@ -36,7 +36,7 @@ pub(super) fn page(
     snapshot: &FleetSnapshot,
     keys: &BTreeMap<u32, Vec<String>>,
 ) -> Markup {
-    let problems: Vec<&CodedProblem> = snapshot
+    let problems: Vec<&Problem> = snapshot
         .problems(cx.language)
         .iter()
         .filter(|problem| PIPELINE_PROBLEMS.contains(&problem.kind))

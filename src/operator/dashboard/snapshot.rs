@@ -17,8 +17,8 @@ use ha_db::{Database, StoreError, key_users};
 use ha_model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
 use ha_status::i18n::Language;
 use ha_status::{
-    CodedGroup, CodedProblem, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails,
-    HostView, InstanceIndex, Selection,
+    Contested, Event, EventKind, FleetView, HostDetails, HostView, InstanceIndex, Problem,
+    ProblemGroup, Selection,
 };
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -55,7 +55,7 @@ const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone)]
 pub(super) struct FleetSnapshot {
     /// The fleet's status, without `instances` and the hosts' `disks`. [`SnapshotCache::hosts`] reads those.
-    pub(super) view: Arc<FleetStatus>,
+    pub(super) view: Arc<FleetView>,
     /// A compact list of each host's instances. It shows which hosts must be read to answer a request about instances.
     pub(super) index: Arc<InstanceIndex>,
     /// The instances that are active on two hosts. A request that reads only a few hosts could not detect them itself.
@@ -63,9 +63,9 @@ pub(super) struct FleetSnapshot {
     /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
     /// The problem groups, described in English.
-    problem_groups: Arc<[CodedGroup]>,
+    problem_groups: Arc<[ProblemGroup]>,
     /// Problems and problem groups in Chinese, formatted on first use.
-    chinese: Arc<OnceLock<(Vec<CodedProblem>, Vec<CodedGroup>)>>,
+    chinese: Arc<OnceLock<(Vec<Problem>, Vec<ProblemGroup>)>>,
     /// A hash of the problems and of the host, gateway and collector states. When it changes, pages that are open in a
     /// browser refresh.
     pub(super) fingerprint: u64,
@@ -204,7 +204,7 @@ impl SnapshotCache {
         let liveness = describe_if_error(database.liveness().await)?;
         let build = move || {
             FleetSnapshot::new(Overview {
-                status: FleetStatus::new(&fleet, liveness),
+                status: FleetView::new(&fleet, liveness),
                 index: InstanceIndex::default(),
                 contested: Contested::default(),
             })
@@ -246,7 +246,7 @@ impl SnapshotCache {
         &self,
         snapshot: &FleetSnapshot,
         names: &BTreeSet<&str>,
-    ) -> Result<FleetStatus, Arc<str>> {
+    ) -> Result<FleetView, Arc<str>> {
         // The database stores rows under the name of the agent that reported them, so look up the hosts' agents.
         let agents = snapshot.index.agents(|host| names.contains(host));
         let build_status =
@@ -255,7 +255,7 @@ impl SnapshotCache {
     }
 
     /// Reads the current status of the whole fleet, with all instances.
-    pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetStatus, Arc<str>> {
+    pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetView, Arc<str>> {
         let agents = snapshot.index.agents(|_| true);
         self.read_agents(snapshot, &agents, Selection::into_fleet)
             .await
@@ -267,8 +267,8 @@ impl SnapshotCache {
         &self,
         snapshot: &FleetSnapshot,
         agents: &[String],
-        build_status: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
-    ) -> Result<FleetStatus, Arc<str>> {
+        build_status: impl FnOnce(Selection, Option<LivenessRows>) -> FleetView,
+    ) -> Result<FleetView, Arc<str>> {
         let _bulk_guard = if agents.len() > CHUNK_HOSTS {
             Some(self.bulk_read.lock().await)
         } else {
@@ -296,7 +296,7 @@ impl SnapshotCache {
         snapshot: &FleetSnapshot,
         range: (UtcTime, UtcTime),
         host: Option<&str>,
-    ) -> Result<Vec<DetailedEvent>, Arc<str>> {
+    ) -> Result<Vec<Event>, Arc<str>> {
         let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
         let changes = self.changes(range, host).await?;
         self.events_from_changes(language, snapshot, range, host, &changes)
@@ -311,16 +311,13 @@ impl SnapshotCache {
         range: (UtcTime, UtcTime),
         host: Option<&str>,
         changes: &[ChangeRow],
-    ) -> Result<Vec<DetailedEvent>, Arc<str>> {
+    ) -> Result<Vec<Event>, Arc<str>> {
         let database = self.request_database().await?;
         let notifications = describe_if_error(database.notifications(range).await)?;
-        let events = ha_status::events_in(
+        let mut events = ha_status::events(
             language,
             &snapshot.view,
-            snapshot
-                .problems(language)
-                .iter()
-                .map(|coded| &coded.problem),
+            snapshot.problems(language),
             range,
             host,
             changes,
@@ -333,15 +330,12 @@ impl SnapshotCache {
             .flat_map(|event| &event.hosts)
             .map(String::as_str)
             .collect();
-        let status_with_instances = if lost_hosts.is_empty() {
-            None
-        } else {
-            Some(self.hosts(snapshot, &lost_hosts).await?)
-        };
-        let hosts = status_with_instances.as_ref().unwrap_or(&snapshot.view);
-        Ok(ha_status::with_details(
-            language, hosts, events, changes, range.1,
-        ))
+        if !lost_hosts.is_empty() {
+            let hosts = self.hosts(snapshot, &lost_hosts).await?;
+            let (_, range_end) = range;
+            ha_status::add_storage_details(language, &hosts, &mut events, changes, range_end);
+        }
+        Ok(events)
     }
 
     /// Reads the state changes in a time range, oldest first.
@@ -443,13 +437,8 @@ impl FleetSnapshot {
         let full_fingerprint = hasher.finish();
         FleetSnapshot {
             is_partial: false,
-            problem_groups: ha_status::problem_groups_in(
-                Language::English,
-                &view,
-                &view.problems,
-                &view.host_details,
-            )
-            .into(),
+            problem_groups: ha_status::problem_groups(Language::English, &view, &view.problems)
+                .into(),
             chinese: Arc::default(),
             fingerprint,
             full_fingerprint,
@@ -468,29 +457,24 @@ impl FleetSnapshot {
         })
     }
 
-    pub(super) fn problems(&self, language: Language) -> &[CodedProblem] {
+    pub(super) fn problems(&self, language: Language) -> &[Problem] {
         let (problems, _) = self.localized(language);
         problems
     }
 
-    pub(super) fn problem_groups(&self, language: Language) -> &[CodedGroup] {
+    pub(super) fn problem_groups(&self, language: Language) -> &[ProblemGroup] {
         let (_, groups) = self.localized(language);
         groups
     }
 
-    fn localized(&self, language: Language) -> (&[CodedProblem], &[CodedGroup]) {
+    fn localized(&self, language: Language) -> (&[Problem], &[ProblemGroup]) {
         let cached = match language {
             Language::English => return (&self.view.problems, &self.problem_groups),
             Language::Chinese => &self.chinese,
         };
         let (problems, problem_groups) = cached.get_or_init(|| {
             let problems = ha_status::problems_in(language, &self.view);
-            let problem_groups = ha_status::problem_groups_in(
-                language,
-                &self.view,
-                &problems,
-                &self.view.host_details,
-            );
+            let problem_groups = ha_status::problem_groups(language, &self.view, &problems);
             (problems, problem_groups)
         });
         (problems, problem_groups)
@@ -515,7 +499,7 @@ impl FleetSnapshot {
 }
 
 /// Hashes the problems and the state of each host, gateway and collector.
-fn hash_status(view: &FleetStatus, hasher: &mut DefaultHasher) {
+fn hash_status(view: &FleetView, hasher: &mut DefaultHasher) {
     for problem in &view.problems {
         let name = (&problem.host, &problem.subject, &problem.evidence);
         (problem.code, problem.urgent, name).hash(hasher);

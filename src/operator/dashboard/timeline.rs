@@ -8,7 +8,7 @@
 
 use ha_model::meters;
 use ha_status::i18n::tr;
-use ha_status::{DetailedEvent, Event, EventKind, HostView, StorageState};
+use ha_status::{Event, EventKind, HostView, StorageState};
 use maud::{Markup, html};
 
 use super::axis::{Period, Span, TimeAxis};
@@ -27,7 +27,7 @@ const NOT_REPORTING: [EventKind; 2] = [EventKind::HostUnheard, EventKind::Collec
 /// A host's history over the selected range.
 pub(super) struct History {
     pub(super) axis: TimeAxis,
-    pub(super) events: Vec<DetailedEvent>,
+    pub(super) events: Vec<Event>,
     pub(super) data: HostData,
 }
 
@@ -75,7 +75,6 @@ impl History {
     fn events_of(&self, kinds: &[EventKind]) -> impl Iterator<Item = &Event> {
         self.events
             .iter()
-            .map(|detailed| &detailed.event)
             .filter(move |event| kinds.contains(&event.kind))
     }
 

@@ -11,7 +11,7 @@ use ha_db::{Database, StoreError};
 use ha_doctor::fleet::diagnose;
 use ha_doctor::runner::Findings;
 use ha_doctor::{Code, Diagnosis, FleetContext, skew};
-use ha_status::FleetStatus;
+use ha_status::FleetView;
 use ha_support::clock;
 use ha_support::log::Chain;
 use ha_support::text::{age, counted};
@@ -166,7 +166,6 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagno
     let key_ring = keys_file.and_then(|path| keys::ring(path).ok());
     let mut findings = diagnose(
         &status,
-        &status.problems,
         &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
@@ -180,7 +179,7 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagno
 }
 
 /// Warns about hosts in maintenance, whose alerts are muted.
-fn judge_maintenance(status: &FleetStatus) -> Option<Diagnosis> {
+fn judge_maintenance(status: &FleetView) -> Option<Diagnosis> {
     let hosts: Vec<String> = status
         .host_details
         .iter()

@@ -16,7 +16,7 @@ use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
 use ha_doctor::{Code, Diagnosis};
 use ha_fence::{DevicesFile, Fencer};
 use ha_model::Resolved;
-use ha_status::FleetStatus;
+use ha_status::FleetView;
 use ha_support::text::counted;
 use tokio::time::Instant;
 
@@ -87,7 +87,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 async fn read_stored_state(
     controller: &Controller,
     deadline: Instant,
-) -> (Option<&FleetStatus>, BTreeMap<String, HostRecord>) {
+) -> (Option<&FleetView>, BTreeMap<String, HostRecord>) {
     let read = async { tokio::join!(controller.fleet(), read_host_records(controller)) };
     match tokio::time::timeout_at(deadline, read).await {
         Ok((fleet, records)) => (fleet, records.unwrap_or_default()),
@@ -119,7 +119,7 @@ async fn ask_levels<'a>(
 /// Returns the hosts for which the leader's last check differs from these answers.
 fn hosts_with_outdated_record(
     answers: &[Answer<'_>],
-    fleet: Option<&FleetStatus>,
+    fleet: Option<&FleetView>,
     records: &BTreeMap<String, HostRecord>,
 ) -> Vec<String> {
     let mut outdated = Vec::new();
@@ -170,7 +170,7 @@ async fn read_host_records(controller: &Controller) -> Option<BTreeMap<String, H
 fn judge_answers(
     mut answers: Vec<Answer<'_>>,
     level_count: usize,
-    fleet: Option<&FleetStatus>,
+    fleet: Option<&FleetView>,
     records: &BTreeMap<String, HostRecord>,
 ) -> Vec<Diagnosis> {
     answers.sort_by_key(|answer| (answer.host, answer.level));
@@ -204,7 +204,7 @@ fn judge_answers(
 /// if the decider would not fence the host anyway.
 fn judge_failed_levels(
     answers: &[Answer<'_>],
-    fleet: Option<&FleetStatus>,
+    fleet: Option<&FleetView>,
     records: &BTreeMap<String, HostRecord>,
 ) -> Vec<Diagnosis> {
     let Some(first) = answers.first() else {
@@ -244,7 +244,7 @@ struct IdentifiedHost<'a> {
 }
 
 /// Looks up a name from the devices file among the monitored hosts.
-fn identify_host<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> IdentifiedHost<'a> {
+fn identify_host<'a>(name: &'a str, fleet: Option<&'a FleetView>) -> IdentifiedHost<'a> {
     let Some(fleet) = fleet else {
         // The hosts could not be read, so assume that this one may need fencing.
         return IdentifiedHost {

@@ -12,7 +12,7 @@ use ha_config::DeciderSettings;
 use ha_doctor::runner::Findings;
 use ha_doctor::{Code, Diagnosis, some_of};
 use ha_fence::{DECIDER, DevicesFile, Fencer, LoadError};
-use ha_status::FleetStatus;
+use ha_status::FleetView;
 use ha_support::text::counted;
 use nix::unistd::User;
 
@@ -153,7 +153,7 @@ async fn check_fence_agents(file: &DevicesFile) -> Vec<Diagnosis> {
 }
 
 /// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
-fn check_host_entries(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
+fn check_host_entries(file: &DevicesFile, fleet: &FleetView) -> Vec<Diagnosis> {
     let compute_nodes: Vec<&str> = fleet
         .hosts
         .iter()

@@ -37,7 +37,7 @@ use ha_decider::journal::Journal;
 use ha_doctor::ntp::check_ntp;
 use ha_doctor::runner::{Group, examine};
 use ha_doctor::{Code, Subject, report};
-use ha_status::FleetStatus;
+use ha_status::FleetView;
 use ha_support::clock;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -77,7 +77,7 @@ struct Controller {
     /// It starts from the configuration, and `decider::check` updates it once it has read the running deciders.
     is_failover_enabled: AtomicBool,
     /// The cached result of [`Controller::fleet`].
-    fleet: OnceCell<Option<FleetStatus>>,
+    fleet: OnceCell<Option<FleetView>>,
 }
 
 impl Controller {
@@ -98,7 +98,7 @@ impl Controller {
     }
 
     /// Returns the fleet's status, which is read once. If it cannot be read, the database check reports why.
-    async fn fleet(&self) -> Option<&FleetStatus> {
+    async fn fleet(&self) -> Option<&FleetView> {
         let read = async || {
             let database = Database::open_read_only(&self.settings.database.connection)
                 .await

@@ -24,12 +24,13 @@ use ha_model::{
 use ha_support::printer::{Printer, TableOptions};
 use ha_support::text::{age, printable};
 
-use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS};
 use super::nova;
 use crate::fleet::rows::{code_of, tally};
-use crate::fleet::view::FleetView;
-use crate::problems::problem::{Problem, ProblemKind};
-use crate::text::i18n::{Language, tr};
+use crate::fleet::snapshot::FleetView;
+use crate::problems::kinds::ProblemKind;
+use crate::problems::problem::Problem;
+use crate::text::i18n::{Language, NAMED_MAX, tr};
 
 /// Minimum number of hosts that must stop reporting together for the gap to count as a collector outage.
 const OUTAGE_HOSTS_MIN: usize = 3;
@@ -56,30 +57,11 @@ struct HostEvent<'a> {
 
 /// Returns the events in a time range, newest first, optionally for one host. `changes` must cover that range and host,
 /// sorted oldest first. `notifications` must cover that range. The current state in `view` is needed too, because a
-/// host that is still silent has no change row yet.
+/// host that is still silent has no change row yet. `problems` must be the fleet's problems in `language`.
 pub fn events(
-    view: &FleetView,
-    range: (UtcTime, UtcTime),
-    host: Option<&str>,
-    changes: &[ChangeRow],
-    notifications: &[NovaNotification],
-) -> Vec<Event> {
-    events_in(
-        Language::English,
-        view,
-        &view.problems,
-        range,
-        host,
-        changes,
-        notifications,
-    )
-}
-
-/// Like [`events`], but in `language`. `problems` must be the fleet's problems in that language.
-pub fn events_in<'a>(
     language: Language,
     view: &FleetView,
-    problems: impl IntoIterator<Item = &'a Problem>,
+    problems: &[Problem],
     range: (UtcTime, UtcTime),
     host: Option<&str>,
     changes: &[ChangeRow],
@@ -89,7 +71,7 @@ pub fn events_in<'a>(
     // A problem that names no host belongs to a shared component, such as a collector. It concerns every host, so it is
     // kept even if the caller asked for one host.
     let problems: Vec<&Problem> = problems
-        .into_iter()
+        .iter()
         .filter(|problem| {
             host.is_none() || problem.host.is_none() || problem.host.as_deref() == host
         })
@@ -386,6 +368,7 @@ fn ongoing_collector_outage(problem: &Problem, since: UtcTime) -> Event {
         hosts: Vec::new(),
         subject: problem.subject.clone(),
         words: problem.words.clone(),
+        affected_instances: Vec::new(),
     }
 }
 
@@ -475,6 +458,7 @@ fn replace_gaps_with_outages(
             ),
             hosts: hosts.into_iter().collect(),
             subject: None,
+            affected_instances: Vec::new(),
         });
     }
     events
@@ -645,6 +629,7 @@ fn merged_event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
         hosts: names.into_keys().collect(),
         subject: (!subject.is_empty()).then(|| subject.clone()),
         words,
+        affected_instances: Vec::new(),
     })
 }
 
@@ -718,15 +703,8 @@ impl<'a> HostEvent<'a> {
     }
 }
 
-/// Parses a time range. Each bound is a time in UTC or an age. An empty `since` means 24 hours ago, and an empty
-/// `until` means now.
-pub fn stretch(since: &str, until: &str, now: UtcTime) -> Result<(UtcTime, UtcTime), String> {
-    time_range(since, until, now).map_err(|error| error.to_string())
-}
-
 /// Why [`time_range`] rejected its input.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", self.message(Language::English))]
+#[derive(Debug)]
 pub enum EventRangeError {
     InvalidTime(String),
     Reversed,
@@ -742,7 +720,8 @@ impl EventRangeError {
     }
 }
 
-/// Like [`stretch`], with an error that can be translated.
+/// Parses a time range. Each bound is a time in UTC or an age. An empty `since` means 24 hours ago, and an empty
+/// `until` means now.
 pub fn time_range(
     since: &str,
     until: &str,
@@ -920,6 +899,7 @@ mod tests {
         assert_eq!(descriptions(&all, 3), [away]);
         // The gap still counts as a collector outage if one host died during it.
         let dead = Problem {
+            code: crate::ProblemCode::HostSilent,
             kind: ProblemKind::HostSilent,
             urgent: true,
             host: Some("d".to_owned()),

@@ -6,80 +6,61 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 
 use ha_model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
 use ha_model::{ChangeRow, UtcTime, meters};
 use ha_support::text::printable;
-use serde::Serialize;
 
-use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS};
 use crate::fleet::affected::{self, DependentInstance, Resident};
-use crate::fleet::details::FleetStatus;
-use crate::text::i18n::{Language, tr};
+use crate::fleet::snapshot::FleetView;
+use crate::text::i18n::{Language, NAMED_MAX, tr};
 
 /// A running instance counts as present during an event if it was last reported at most this many seconds before the
 /// event. The value equals two default polling intervals.
 const LAST_POLL_SECONDS: f64 = 60.0;
 
-/// A past or ongoing event, with the instances that it affected.
-#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
-pub struct DetailedEvent {
-    #[serde(flatten)]
-    pub event: Event,
-    /// For `storage_lost`, the instances that depended on the lost storage, sorted by host and name. Otherwise empty.
-    pub(crate) affected_instances: Vec<DependentInstance>,
-}
-
-impl Deref for DetailedEvent {
-    type Target = Event;
-
-    fn deref(&self) -> &Event {
-        &self.event
-    }
-}
-
-/// Adds details to events that were derived from `changes`, which cover the time up to `range_end`.
-pub fn with_details(
+/// Adds details to the storage losses among `events`. These were derived from `changes`, which cover the time up to
+/// `range_end`. `status` must have the instances of the hosts that lost their storage.
+pub fn add_storage_details(
     language: Language,
-    status: &FleetStatus,
-    events: Vec<Event>,
+    status: &FleetView,
+    events: &mut [Event],
     changes: &[ChangeRow],
     range_end: UtcTime,
-) -> Vec<DetailedEvent> {
-    let mut histories: BTreeMap<&str, HostHistory<'_>> = BTreeMap::new();
+) {
+    let mut losses = events
+        .iter_mut()
+        .filter(|event| event.kind == EventKind::StorageLost)
+        .peekable();
     // Only storage losses need the histories.
-    let has_storage_loss = events
-        .iter()
-        .any(|event| event.kind == EventKind::StorageLost);
-    if has_storage_loss {
-        for row in changes {
-            histories.entry(&row.observer).or_default().add(row);
-        }
+    if losses.peek().is_none() {
+        return;
     }
-    events
-        .into_iter()
-        .map(|event| detail_event(language, status, &histories, event, range_end))
-        .collect()
+    let mut histories: BTreeMap<&str, HostHistory<'_>> = BTreeMap::new();
+    for row in changes {
+        histories.entry(&row.observer).or_default().add(row);
+    }
+    for loss in losses {
+        detail_storage_loss(language, status, &histories, loss, range_end);
+    }
 }
 
-/// Names the failed probes and the affected instances of a storage loss. Other events have no details.
-fn detail_event(
+/// Names the failed probes and the affected instances of a storage loss.
+fn detail_storage_loss(
     language: Language,
-    status: &FleetStatus,
+    status: &FleetView,
     histories: &BTreeMap<&str, HostHistory<'_>>,
-    mut event: Event,
+    event: &mut Event,
     range_end: UtcTime,
-) -> DetailedEvent {
+) {
     let mut failed_probes = BTreeSet::new();
     let mut affected_instances = Vec::new();
-    if event.kind == EventKind::StorageLost {
-        let empty_history = HostHistory::default();
-        for host in &event.hosts {
-            let history = histories.get(host.as_str()).unwrap_or(&empty_history);
-            failed_probes.extend(history.failed_probes(&event));
-            affected_instances.extend(history.affected_instances(status, host, &event, range_end));
-        }
+    let empty_history = HostHistory::default();
+    for host in &event.hosts {
+        let history = histories.get(host.as_str()).unwrap_or(&empty_history);
+        failed_probes.extend(history.failed_probes(event));
+        affected_instances.extend(history.affected_instances(status, host, event, range_end));
     }
 
     if !failed_probes.is_empty() {
@@ -90,10 +71,7 @@ fn detail_event(
     if let Some(clause) = affected::describe_instances(language, affected_instances.iter()) {
         language.append_clause(&mut event.words, &clause);
     }
-    DetailedEvent {
-        event,
-        affected_instances,
-    }
+    event.affected_instances = affected_instances;
 }
 
 /// The changes of one host that concern its storage and instances.
@@ -148,7 +126,7 @@ impl<'a> HostHistory<'a> {
 
     /// Returns the probes that failed during the event. Also includes probes that failed shortly before the event and
     /// had not recovered when it began.
-    fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
+    fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> + use<'a> {
         let shortly_before = event.at.before(MERGE_WINDOW_SECONDS);
         let mut failed = BTreeSet::new();
         for (at, ProbeChange { name, has_failed }) in
@@ -167,7 +145,7 @@ impl<'a> HostHistory<'a> {
     /// Returns the instances on `host` that depended on the storage that was lost in the event.
     fn affected_instances(
         &self,
-        status: &FleetStatus,
+        status: &FleetView,
         host: &str,
         event: &Event,
         range_end: UtcTime,

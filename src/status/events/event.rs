@@ -5,11 +5,10 @@
 use ha_model::UtcTime;
 use serde::Serialize;
 
+use crate::fleet::affected::DependentInstance;
+
 /// Events are merged only if their start times differ by at most this many seconds, and so do their end times.
 pub(crate) const MERGE_WINDOW_SECONDS: f64 = 10.0;
-
-/// Maximum number of hosts or instances named in a sentence.
-pub(crate) const NAMED_MAX: usize = 5;
 
 /// The kind of an event, most severe first. The JSON names are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, utoipa::ToSchema)]
@@ -33,6 +32,7 @@ pub enum EventKind {
 
 /// A past or ongoing event.
 #[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
+#[schema(as = DetailedEvent)]
 pub struct Event {
     /// Start time by the database clock, or Nova's clock for a notification (ISO 8601, UTC, no zone suffix). An event
     /// that started over a week before the requested range is clipped to the start of the range.
@@ -52,4 +52,6 @@ pub struct Event {
     pub subject: Option<String>,
     /// Human-readable description. The wording may change.
     pub words: String,
+    /// For `storage_lost`, the instances that depended on the lost storage, sorted by host and name. Otherwise empty.
+    pub(crate) affected_instances: Vec<DependentInstance>,
 }

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, HashMap};
 use ha_model::{NovaEvent as Kind, NovaNotification};
 use ha_support::text::printable;
 
-use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
-use crate::text::i18n::{Language, tr};
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS};
+use crate::text::i18n::{Language, NAMED_MAX, tr};
 
 /// A live migration that fails within this many seconds of an operator's abort has failed because of the abort.
 const ABORT_SECONDS: f64 = 60.0;
@@ -278,6 +278,7 @@ fn notification_event(first: &NovaNotification, words: String) -> Event {
         hosts: hosts.map(|host| printable(host)).collect(),
         subject: Some(first.event.as_str().to_owned()),
         words,
+        affected_instances: Vec::new(),
     }
 }
 

@@ -14,8 +14,7 @@ use serde::Serialize;
 use super::instances::{is_shut_off, libvirt_fault};
 use super::rows::{HostRows, has_answered, is_valid, metadata_text, metadata_texts};
 use super::view::Trouble;
-use crate::events::event::NAMED_MAX;
-use crate::text::i18n::{Language, tr};
+use crate::text::i18n::{Language, NAMED_MAX, tr};
 
 /// An instance that depends on failed storage.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]

@@ -2,9 +2,10 @@
 //!
 //! Pure: no I/O and no clock.
 
+use super::snapshot::FleetView;
 use super::view::{
-    ConflictView, FailureView, FleetView, HeartbeatView, HostView, InstancesView, ObserverView,
-    OutsideView, PathView, PlacedInstanceView,
+    ConflictView, FailureView, HeartbeatView, HostView, InstancesView, ObserverView, OutsideView,
+    PathView, PlacedInstanceView,
 };
 
 impl FleetView {

@@ -14,16 +14,17 @@ use ha_support::text::printable;
 use super::agent::AgentStatus;
 use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
-use super::details::{Details, FleetStatus, HostDetails, set_liveness};
+use super::details::{Details, HostDetails, set_liveness};
 use super::identity::{AmbiguousHost, match_names};
 use super::rows::{HostRows, group_by_observer};
-use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
+use super::snapshot::FleetView;
+use super::view::{CollectorView, HostView, OutsideView, PlacedInstanceView};
 use crate::problems::detection::problems;
 use crate::text::i18n::Language;
 
-impl FleetStatus {
-    /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`, if the database
-    /// has that view.
+impl FleetView {
+    /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`. It is `None` while
+    /// that view awaits its migration, and no host then counts as dead.
     pub fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
         build_without_problems(fleet, &[]).with_problems(liveness)
     }
@@ -55,26 +56,21 @@ impl FleetStatus {
 
     /// Adds liveness and problems, and sorts the hosts by the urgency of their problems.
     pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
-        set_liveness(&mut self.host_details, &self.view, liveness);
+        set_liveness(&mut self.host_details, liveness.unwrap_or_default());
         self.problems = problems(Language::English, &self);
-        self.view.problems = self
-            .problems
-            .iter()
-            .map(|coded| coded.problem.clone())
-            .collect();
-        sort_by_urgency(&mut self.view);
+        sort_by_urgency(&mut self);
         self
     }
 }
 
 /// Builds the fleet view as of `fleet.now`. That time and the rows' receipt times all come from the database's clock.
 pub fn view(fleet: &Fleet) -> FleetView {
-    FleetStatus::new(fleet, None).view
+    FleetView::new(fleet, None)
 }
 
 /// Builds the status without liveness and problems. `known_duplicates` lists the host and UUID of each instance that is
 /// already known to run on two hosts.
-fn build_without_problems(fleet: &Fleet, known_duplicates: &[(&str, &str)]) -> FleetStatus {
+fn build_without_problems(fleet: &Fleet, known_duplicates: &[(&str, &str)]) -> FleetView {
     let mut hosts = group_by_observer(fleet);
     mark_known_duplicates(&mut hosts, fleet, known_duplicates);
     // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at once.
@@ -114,7 +110,7 @@ pub(super) fn assemble<'a>(
     now: UtcTime,
     agents: impl Iterator<Item = (&'a str, AgentStatus)>,
     collectors: Vec<CollectorView>,
-) -> FleetStatus {
+) -> FleetView {
     let mut view = FleetView {
         now,
         problems: Vec::new(),
@@ -122,8 +118,8 @@ pub(super) fn assemble<'a>(
         observers: Vec::new(),
         instances: Vec::new(),
         collectors,
+        host_details: Details::new(),
     };
-    let mut host_details = Details::new();
     let mut names = StoredNames::default();
     let mut probes = Vec::new();
     for (name, agent) in agents {
@@ -137,16 +133,12 @@ pub(super) fn assemble<'a>(
             view.observers.push(observer);
         }
         view.instances.extend(agent.instances);
-        host_details.insert(printable(name), agent.details);
+        view.host_details.insert(printable(name), agent.details);
         probes.extend(agent.probes);
     }
     sort_by_uuid(&mut view.instances);
-    add_external_probes(&mut view, &mut host_details, &names, probes);
-    FleetStatus {
-        view,
-        problems: Vec::new(),
-        host_details,
-    }
+    add_external_probes(&mut view, &names, probes);
+    view
 }
 
 /// The agents' names as the database stores them. Probes are matched by these, whereas the views hold sanitised names.
@@ -162,7 +154,6 @@ struct StoredNames<'a> {
 /// Adds each probe result to the view of the probed node. `probes` pairs each result with the name of its target.
 fn add_external_probes(
     view: &mut FleetView,
-    host_details: &mut Details,
     names: &StoredNames<'_>,
     probes: Vec<(String, OutsideView)>,
 ) {
@@ -171,7 +162,7 @@ fn add_external_probes(
     for (target, result) in targets.iter().zip(results) {
         by_target.entry(target).or_default().push(result);
     }
-    match_names(&names.agents, &mut by_target, host_details);
+    match_names(&names.agents, &mut by_target, &mut view.host_details);
 
     // An observer that is also a compute host gets its results in the next loop.
     for (&name, observer) in names.observers.iter().zip(&mut view.observers) {
@@ -237,17 +228,13 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     fleet
         .instances
         .retain(|instance| !updated_hosts.contains(&instance.host));
-    fleet.instances.extend(updated.view.instances);
+    fleet.instances.extend(updated.instances);
     sort_by_uuid(&mut fleet.instances);
 
-    replace_hosts(&mut fleet, updated.view.hosts, &updated_hosts);
+    replace_hosts(&mut fleet, updated.hosts, &updated_hosts);
 
-    let status = FleetStatus {
-        view: fleet,
-        problems: Vec::new(),
-        host_details: renewed_details(before, updated.host_details),
-    };
-    status.with_problems(None).view
+    fleet.host_details = renewed_details(before, updated.host_details);
+    fleet.with_problems(None)
 }
 
 fn update_collector_ages(fleet: &mut FleetView, updates: &Fleet) {
@@ -282,7 +269,7 @@ fn replace_hosts(fleet: &mut FleetView, views: Vec<HostView>, names: &BTreeSet<S
     fleet.hosts.extend(new_views.into_values());
 }
 
-/// Returns the details for [`renewed`]. A view holds no details, so agents that were not updated get the defaults.
+/// Returns the details for [`renewed`]. Agents that were not updated get the defaults.
 fn renewed_details(before: &FleetView, updated: Details) -> Details {
     let hosts = before.hosts.iter().map(|view| &view.host);
     let observers = before.observers.iter().map(|view| &view.observer);

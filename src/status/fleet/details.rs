@@ -4,7 +4,6 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use ha_model::{
@@ -14,73 +13,8 @@ use ha_support::text::printable;
 use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
-use super::legacy_liveness::derived_liveness;
 use super::rows::{HostRows, is_valid, metadata_text, metadata_texts};
-use super::view::{CollectorView, FleetView, HostView, ObserverView, PlacedInstanceView};
-use crate::problems::codes::CodedProblem;
 use crate::text::i18n::{Language, tr};
-
-/// A snapshot of all monitored hosts.
-#[derive(Debug, Clone, PartialEq)]
-pub struct FleetStatus {
-    pub view: FleetView,
-    /// The problems of `view`, with their exact codes.
-    pub problems: Vec<CodedProblem>,
-    /// Liveness, maintenance and identity of each host that runs an agent, by name.
-    pub host_details: BTreeMap<String, HostDetails>,
-}
-
-/// A snapshot of all monitored hosts.
-#[derive(Serialize, utoipa::ToSchema)]
-#[schema(as = FleetStatus)]
-pub struct FleetJson<'a> {
-    /// Snapshot time by the database clock (ISO 8601, UTC, no zone suffix).
-    now: String,
-    /// Current problems, most urgent first, then newest first.
-    problems: &'a [CodedProblem],
-    /// All hosts that have reported or are probed externally, sorted by severity, then by name.
-    hosts: &'a [HostView],
-    /// Nodes that run external probes, sorted like `hosts`. An observer that also monitors itself appears in `hosts`
-    /// too.
-    observers: &'a [ObserverView],
-    /// All known instances, sorted by UUID and host. A migrated instance has an entry for each host.
-    instances: &'a [PlacedInstanceView],
-    /// Collectors, sorted by name.
-    collectors: &'a [CollectorView],
-    /// Liveness, maintenance and identity of each host that runs an agent, by name.
-    host_details: &'a BTreeMap<String, HostDetails>,
-}
-
-impl FleetStatus {
-    /// Returns the JSON form, in which the problems with codes replace those of the released view.
-    pub fn json(&self) -> FleetJson<'_> {
-        let FleetView {
-            now,
-            problems: _,
-            hosts,
-            observers,
-            instances,
-            collectors,
-        } = &self.view;
-        FleetJson {
-            now: now.to_string(),
-            problems: &self.problems,
-            hosts,
-            observers,
-            instances,
-            collectors,
-            host_details: &self.host_details,
-        }
-    }
-}
-
-impl Deref for FleetStatus {
-    type Target = FleetView;
-
-    fn deref(&self) -> &FleetView {
-        &self.view
-    }
-}
 
 /// The details of each host that runs an agent, by name.
 pub(crate) type Details = BTreeMap<String, HostDetails>;
@@ -297,10 +231,8 @@ fn working_storage_network_paths(rows: &HostRows<'_>) -> Vec<String> {
     publishers
 }
 
-/// Sets every host's liveness from the SQL view `ha_host`. If the database lacks that view, liveness is derived from
-/// the readings.
-pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Option<LivenessRows>) {
-    let rows = rows.unwrap_or_else(|| derived_liveness(fleet));
+/// Sets every host's liveness from the rows of the SQL view `ha_host`. A host without a row is up.
+pub(super) fn set_liveness(details: &mut Details, rows: LivenessRows) {
     // The keys of `details` are sanitised names, so the rows must be looked up by those too.
     let mut rows: LivenessRows = rows
         .into_iter()

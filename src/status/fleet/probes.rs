@@ -10,9 +10,8 @@ use ha_model::GatewayStatus;
 use ha_model::storage_probe::{self, ProbeKind};
 
 use super::view::{CodeView, GatewayView, HostView, StorageState};
-use crate::events::event::NAMED_MAX;
 use crate::problems::codes::ProblemCode;
-use crate::text::i18n::{Language, tr};
+use crate::text::i18n::{Language, NAMED_MAX, tr};
 
 /// Describes the status of the probe with this name. Services and paths share the status codes of pings, but have their
 /// own texts.

@@ -12,8 +12,9 @@ use ha_model::{CollectorRow, Fleet, LivenessRows, UtcTime};
 use super::agent::AgentStatus;
 use super::assembly::assemble;
 use super::collectors::{Contact, collector_views};
-use super::details::{FleetStatus, set_liveness};
+use super::details::set_liveness;
 use super::rows::group_by_observer;
+use super::snapshot::FleetView;
 use super::summary::Contested;
 use super::view::HostView;
 
@@ -69,7 +70,7 @@ impl Selection {
     }
 
     /// Returns the fleet's status. All agents must have been added.
-    pub fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
+    pub fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetView {
         self.assemble_agents().with_problems(liveness)
     }
 
@@ -79,25 +80,25 @@ impl Selection {
     pub fn into_hosts(
         mut self,
         names: &BTreeSet<&str>,
-        fleet: &FleetStatus,
+        fleet: &FleetView,
         liveness: Option<LivenessRows>,
-    ) -> FleetStatus {
+    ) -> FleetView {
         // Drop the probes that these agents made. Otherwise, each of their targets would be added as a host.
         for agent in self.agents.values_mut() {
             agent.value.probes.clear();
         }
         let mut status = self.assemble_agents();
-        let fresh_hosts = std::mem::take(&mut status.view.hosts);
-        status.view.hosts = merge_hosts(names, fleet, fresh_hosts, status.view.now);
+        let fresh_hosts = std::mem::take(&mut status.hosts);
+        status.hosts = merge_hosts(names, fleet, fresh_hosts, status.now);
         copy_aliases_and_ambiguous_names(fleet, &mut status);
-        status.view.observers.clear();
-        status.view.collectors.clone_from(&fleet.collectors);
-        set_liveness(&mut status.host_details, &status.view, liveness);
+        status.observers.clear();
+        status.collectors.clone_from(&fleet.collectors);
+        set_liveness(&mut status.host_details, liveness.unwrap_or_default());
         status
     }
 
     /// Combines the added agents into a status without liveness and problems.
-    fn assemble_agents(mut self) -> FleetStatus {
+    fn assemble_agents(mut self) -> FleetView {
         let now = self.now;
         // The chunks were read at different times, so bring all ages to the time of the last one.
         for contact in &mut self.contacts {
@@ -126,7 +127,7 @@ impl Selection {
 /// external probes (`outside`). A host without a fresh view keeps its earlier one.
 fn merge_hosts(
     names: &BTreeSet<&str>,
-    earlier: &FleetStatus,
+    earlier: &FleetView,
     fresh: Vec<HostView>,
     now: UtcTime,
 ) -> Vec<HostView> {
@@ -153,7 +154,7 @@ fn merge_hosts(
 }
 
 /// Copies each host's aliases and ambiguous names, which only a comparison of all hosts' names can find.
-fn copy_aliases_and_ambiguous_names(earlier: &FleetStatus, status: &mut FleetStatus) {
+fn copy_aliases_and_ambiguous_names(earlier: &FleetView, status: &mut FleetView) {
     for (name, details) in &mut status.host_details {
         if let Some(earlier_details) = earlier.host_details.get(name) {
             details.aliases.clone_from(&earlier_details.aliases);

@@ -18,9 +18,9 @@ use super::agent::AgentStatus;
 use super::assembly::assemble;
 use super::claims::{Claim, Duplicates, InstanceKeys};
 use super::collectors::{Contact, collector_views};
-use super::details::FleetStatus;
 use super::instance_index::{AgentIndex, InstanceIndex};
 use super::rows::group_by_observer;
+use super::snapshot::FleetView;
 use super::view::HostView;
 
 /// The latest summary of every agent, by its name in the database.
@@ -144,7 +144,7 @@ impl FleetSummary {
         now: UtcTime,
         collectors: &[CollectorRow],
         liveness: Option<LivenessRows>,
-    ) -> FleetStatus {
+    ) -> FleetView {
         for summary in self.agents.values_mut() {
             summary.advance_to(now);
         }

@@ -7,30 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use ha_model::{Place, UnknownReason, UtcTime};
+use ha_model::{Place, UnknownReason};
 use serde::Serialize;
-
-use crate::problems::problem::Problem;
-
-/// A snapshot of all monitored hosts.
-#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
-pub struct FleetView {
-    /// Snapshot time by the database clock (ISO 8601, UTC, no zone suffix).
-    #[serde(serialize_with = "ha_model::as_text")]
-    #[schema(value_type = String)]
-    pub now: UtcTime,
-    /// Current problems, most urgent first, then newest first.
-    pub problems: Vec<Problem>,
-    /// All hosts that have reported or are probed externally, sorted by severity, then by name.
-    pub hosts: Vec<HostView>,
-    /// Nodes that run external probes, sorted like `hosts`. An observer that also monitors itself appears in `hosts`
-    /// too.
-    pub observers: Vec<ObserverView>,
-    /// All known instances, sorted by UUID and host. A migrated instance has an entry for each host.
-    pub instances: Vec<PlacedInstanceView>,
-    /// Collectors, sorted by name.
-    pub collectors: Vec<CollectorView>,
-}
 
 /// A collector.
 #[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]

@@ -1,15 +1,13 @@
 //! The catalogue of problems: each code with its kind, its meaning and its remedy.
 //!
-//! A [`ProblemKind`] is a broad category, and part of the released API. A [`ProblemCode`] is more exact. By default, a
-//! code is described with the sentence and the advice of its kind. The texts are in the Fluent files in `locales/`.
+//! A [`ProblemKind`] is a broad category, and a [`ProblemCode`] is more exact. By default, a code is described with the
+//! sentence and the advice of its kind. The texts are in the Fluent files in `locales/`.
 //!
 //! Pure: no I/O and no clock.
 
-use std::ops::Deref;
-
 use serde::Serialize;
 
-use super::problem::{Problem, ProblemKind};
+use super::kinds::ProblemKind;
 use crate::text::i18n::{Language, code_name};
 
 /// Generates the enum `ProblemCode`. Each entry has its meaning as a one-line doc comment, and then its code and its
@@ -32,7 +30,7 @@ macro_rules! catalogue {
             /// All codes with their meanings.
             pub const ALL: &[(ProblemCode, &str)] = &[$((ProblemCode::$code, $meaning)),+];
 
-            /// Returns the released kind under which the problem is also reported.
+            /// Returns the kind under which the problem is also reported.
             pub fn kind(self) -> ProblemKind {
                 match self { $(ProblemCode::$code => ProblemKind::$kind),+ }
             }
@@ -148,21 +146,5 @@ impl ProblemCode {
             // The English advice is defined with the kind, and its translations have the key `advice-KIND`.
             None => language.code("advice", &code_name(kind), kind.advice()),
         }
-    }
-}
-
-/// A current problem with its exact code.
-#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
-pub struct CodedProblem {
-    pub code: ProblemCode,
-    #[serde(flatten)]
-    pub problem: Problem,
-}
-
-impl Deref for CodedProblem {
-    type Target = Problem;
-
-    fn deref(&self) -> &Problem {
-        &self.problem
     }
 }

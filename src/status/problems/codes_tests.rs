@@ -1,9 +1,9 @@
-//! Tests that problems of one released kind keep their own codes and remedies.
+//! Tests that problems of one kind keep their own codes and remedies.
 
 use ha_model::{Fleet, ReadingStatus, StateRow, UtcTime, Value, meters};
 
 use crate::text::i18n::Language;
-use crate::{FleetStatus, problem_groups_in};
+use crate::{FleetView, problem_groups};
 
 fn row(meter: &str, part: &str, volume: f64, verdict: ReadingStatus) -> StateRow {
     let now = UtcTime::from_unix_micros(0);
@@ -67,14 +67,9 @@ fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overla
         observers: Vec::new(),
         collectors: Vec::new(),
     };
-    let status = FleetStatus::new(&fleet, None);
-    let json = serde_json::to_value(status.json()).unwrap();
-    let groups = problem_groups_in(
-        Language::English,
-        &status,
-        &status.problems,
-        &status.host_details,
-    );
+    let status = FleetView::new(&fleet, None);
+    let json = serde_json::to_value(&status).unwrap();
+    let groups = problem_groups(Language::English, &status, &status.problems);
     let expected = [
         ("10.0.0.1 ", "gateway_lost", "switches"),
         ("nfs://10.0.0.10", "service_lost", "the service"),
@@ -98,12 +93,4 @@ fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overla
             .unwrap();
         assert_eq!([&problem["code"], &problem["kind"]], [code, "gateway_lost"]);
     }
-
-    // Apart from the codes and the details, the JSON is that of the released view.
-    let mut released = json;
-    released.as_object_mut().unwrap().remove("host_details");
-    for problem in released["problems"].as_array_mut().unwrap() {
-        problem.as_object_mut().unwrap().remove("code");
-    }
-    assert_eq!(released, serde_json::to_value(&status.view).unwrap());
 }

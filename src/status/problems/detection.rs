@@ -15,12 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{Liveness, UnknownReason, UtcTime, meters};
 
-use super::codes::{CodedProblem, ProblemCode};
+use super::codes::ProblemCode;
 use super::groups::describe_problem;
-use super::problem::{Problem, ProblemKind};
+use super::kinds::ProblemKind;
+use super::problem::Problem;
 use crate::fleet::collectors::is_long_overdue;
-use crate::fleet::details::{FleetStatus, HostDetails, append_affected};
+use crate::fleet::details::{HostDetails, append_affected};
 use crate::fleet::rows::tally;
+use crate::fleet::snapshot::FleetView;
 use crate::fleet::view::{
     CollectorView, FailureView, GatewayView, HostView, InstanceView, ObserverView, OutsideView,
     PathView, StorageState, Trouble,
@@ -100,11 +102,11 @@ struct ProblemListBuilder<'a> {
     /// Whether any collector is silent or receives no readings. Hosts whose state is unknown for that reason get no
     /// problem of their own, because the collector's problem covers them.
     has_collector_problem: bool,
-    problems: Vec<CodedProblem>,
+    problems: Vec<Problem>,
 }
 
 /// Returns all current problems, the most urgent first and, within a kind, the newest first.
-pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
+pub fn problems(language: Language, fleet: &FleetView) -> Vec<Problem> {
     let no_details = HostDetails::default();
     let mut builder = ProblemListBuilder {
         language,
@@ -145,8 +147,7 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
 
     let mut problems = builder.problems;
     for problem in &mut problems {
-        let words = describe_with_instances(language, problem, fleet);
-        problem.problem.words = words;
+        problem.words = describe_with_instances(language, problem, fleet);
     }
     problems.sort_by(|a, b| {
         let newest = b.since.cmp(&a.since);
@@ -159,11 +160,7 @@ pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
 }
 
 /// Describes a problem in a sentence. That of a storage loss also names the affected instances.
-fn describe_with_instances(
-    language: Language,
-    problem: &CodedProblem,
-    fleet: &FleetStatus,
-) -> String {
+fn describe_with_instances(language: Language, problem: &Problem, fleet: &FleetView) -> String {
     let mut words = describe_problem(language, problem, fleet.now);
     if problem.kind == ProblemKind::StorageLost {
         append_affected(
@@ -204,7 +201,8 @@ impl<'a> ProblemListBuilder<'a> {
         } else {
             Some(clauses.join(&self.language.text("list-clauses")))
         };
-        let problem = Problem {
+        self.problems.push(Problem {
+            code,
             kind: code.kind(),
             urgent: is_urgent && !is_excused_by_maintenance,
             host: self.host.map(str::to_owned),
@@ -214,8 +212,7 @@ impl<'a> ProblemListBuilder<'a> {
             // The function `problems` fills in this sentence once all problems have been collected.
             words: String::new(),
             evidence,
-        };
-        self.problems.push(CodedProblem { code, problem });
+        });
     }
 
     /// The start of a condition that has lasted this many seconds, if that number is known.
@@ -223,7 +220,7 @@ impl<'a> ProblemListBuilder<'a> {
         seconds.into().map(|seconds| self.now.before(seconds))
     }
 
-    fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
+    fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetView) {
         let Some((mut code, held_seconds)) = collector_problem(collector, fleet) else {
             return;
         };
@@ -640,7 +637,7 @@ fn find_dead_gateways(hosts: &[HostView]) -> GatewaysByAddress<'_> {
 /// Returns a collector's problem, if it has one, and for how many seconds it has lasted, if that is known.
 fn collector_problem(
     collector: &CollectorView,
-    fleet: &FleetStatus,
+    fleet: &FleetView,
 ) -> Option<(ProblemCode, Option<f64>)> {
     let heartbeat_age = Some(collector.age_seconds);
     match collector.trouble {
@@ -670,7 +667,7 @@ fn collector_problem(
 /// Whether a collector that gets no readings is in fact rejecting them, for example because the secrets differ. Its
 /// rejection counts add up since its start, so they may be old. They are taken as the cause only if no host is known at
 /// all, or if some host's messages are unusable right now.
-fn is_rejecting(collector: &CollectorView, fleet: &FleetStatus) -> bool {
+fn is_rejecting(collector: &CollectorView, fleet: &FleetView) -> bool {
     let is_any_host_unusable = fleet
         .host_details
         .values()
@@ -809,7 +806,7 @@ mod tests {
             observers: Vec::new(),
             collectors: collectors.iter().map(collector).collect(),
         };
-        let problems = FleetStatus::new(&fleet, None).problems.into_iter();
+        let problems = FleetView::new(&fleet, None).problems.into_iter();
         problems
             .map(|problem| (problem.code, problem.urgent))
             .collect()

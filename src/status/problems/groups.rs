@@ -9,17 +9,17 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 
 use ha_model::UtcTime;
 use ha_support::text::age;
 
-use super::codes::{CodedProblem, ProblemCode};
-use super::problem::ProblemKind;
-use crate::fleet::details::{Details, append_affected};
+use super::codes::ProblemCode;
+use super::kinds::ProblemKind;
+use super::problem::Problem;
+use crate::fleet::details::append_affected;
 use crate::fleet::rows::tally;
-use crate::fleet::view::FleetView;
-use crate::text::i18n::{Language, tr};
+use crate::fleet::snapshot::FleetView;
+use crate::text::i18n::{Language, NAMED_MAX, tr};
 
 /// Maximum time, in seconds, between the starts of consecutive problems in one group. The window is this wide because
 /// hosts that poll every 30 s detect the same loss at different times.
@@ -29,48 +29,30 @@ const MERGE_WINDOW_SECONDS: f64 = 30.0;
 /// last group. The JSON output lists every problem.
 const GROUPS_MAX: usize = 3;
 
-/// Maximum number of hosts or clusters named in a sentence. The rest are counted.
-const NAMED_MAX: usize = 5;
-
 /// Maximum number of distinct pieces of evidence in a sentence. The most common ones are kept.
 const EVIDENCE_MAX: usize = 2;
 
-/// Problems of one kind that began together.
+/// Problems with one code that began together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProblemGroup {
-    /// The kind of the grouped problems.
+    pub code: ProblemCode,
+    /// The kind to which the code belongs.
     pub kind: ProblemKind,
+    /// Whether any of the problems is urgent.
+    pub is_urgent: bool,
     /// A one-sentence description.
     pub words: String,
     /// The affected hosts, sorted by name. Empty for a problem of a shared component.
     pub hosts: Vec<String>,
 }
 
-/// Problems with one code that began together.
-#[derive(Debug, Clone, PartialEq)]
-pub struct CodedGroup {
-    pub code: ProblemCode,
-    /// Whether any of the problems is urgent.
-    pub is_urgent: bool,
-    pub(crate) group: ProblemGroup,
-}
-
-impl Deref for CodedGroup {
-    type Target = ProblemGroup;
-
-    fn deref(&self) -> &ProblemGroup {
-        &self.group
-    }
-}
-
-/// Groups the problems, the most urgent first and, within a kind, the newest first. `problems` must be the fleet's
-/// problems in `language`. `details` supplies the affected instances.
-pub fn problem_groups_in(
+/// Groups the problems, the most urgent first and, within a kind, the newest first. `problems` must be some or
+/// all of the fleet's problems in `language`.
+pub fn problem_groups(
     language: Language,
     fleet: &FleetView,
-    problems: &[CodedProblem],
-    details: &Details,
-) -> Vec<CodedGroup> {
+    problems: &[Problem],
+) -> Vec<ProblemGroup> {
     let cluster_sizes = tally(
         fleet
             .hosts
@@ -78,29 +60,34 @@ pub fn problem_groups_in(
             .filter_map(|host| host.cluster.as_deref()),
     );
     // `problems` is sorted by kind, so each chunk holds all problems of one kind.
-    let mut groups: Vec<CodedGroup> = problems
+    let mut groups: Vec<ProblemGroup> = problems
         .chunk_by(|a, b| a.kind == b.kind)
         .flat_map(groups_of_one_kind)
         .filter_map(|group| describe_group(language, &group, &cluster_sizes, fleet.now))
         .collect();
-    for CodedGroup { group, .. } in &mut groups {
+    for group in &mut groups {
         if group.kind == ProblemKind::StorageLost {
-            append_affected(language, &mut group.words, &group.hosts, details);
+            append_affected(
+                language,
+                &mut group.words,
+                &group.hosts,
+                &fleet.host_details,
+            );
         }
     }
     groups
 }
 
 /// Describes one problem in a sentence.
-pub(crate) fn describe_problem(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
+pub(crate) fn describe_problem(language: Language, problem: &Problem, now: UtcTime) -> String {
     // One host is never named as a whole cluster, so the sizes of the clusters are not needed.
     let no_cluster_sizes = BTreeMap::new();
     let group_of_one = describe_group(language, &[problem], &no_cluster_sizes, now);
-    group_of_one.map_or_else(String::new, |coded| coded.group.words)
+    group_of_one.map_or_else(String::new, |group| group.words)
 }
 
 /// Groups problems of one kind by code, so that one remedy fits each group. Urgent groups come first, then the newest.
-fn groups_of_one_kind(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
+fn groups_of_one_kind(same_kind: &[Problem]) -> Vec<Vec<&Problem>> {
     let codes: BTreeSet<ProblemCode> = same_kind.iter().map(|problem| problem.code).collect();
     let mut groups = Vec::new();
     for code in codes {
@@ -113,16 +100,14 @@ fn groups_of_one_kind(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
 }
 
 /// Sorts urgent groups first, then the newest.
-fn sort_urgent_and_newest_first(groups: &mut [Vec<&CodedProblem>]) {
+fn sort_urgent_and_newest_first(groups: &mut [Vec<&Problem>]) {
     groups
         .sort_by_key(|group| Reverse(group.first().map(|problem| (problem.urgent, problem.since))));
 }
 
 /// Groups problems with one code by urgency, subject and start time.
-fn groups_of_one_code<'p>(
-    same_code: impl Iterator<Item = &'p CodedProblem>,
-) -> Vec<Vec<&'p CodedProblem>> {
-    let mut by_urgency_and_subject: BTreeMap<(bool, Option<&String>), Vec<&CodedProblem>> =
+fn groups_of_one_code<'p>(same_code: impl Iterator<Item = &'p Problem>) -> Vec<Vec<&'p Problem>> {
+    let mut by_urgency_and_subject: BTreeMap<(bool, Option<&String>), Vec<&Problem>> =
         BTreeMap::new();
     for problem in same_code {
         by_urgency_and_subject
@@ -159,10 +144,10 @@ fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
 /// cluster. Returns `None` for an empty group.
 fn describe_group(
     language: Language,
-    problems: &[&CodedProblem],
+    problems: &[&Problem],
     cluster_sizes: &BTreeMap<&str, usize>,
     now: UtcTime,
-) -> Option<CodedGroup> {
+) -> Option<ProblemGroup> {
     let code = problems.first()?.code;
     // The affected hosts, each with its cluster.
     let hosts: BTreeMap<&str, Option<&str>> = problems
@@ -172,8 +157,10 @@ fn describe_group(
     let host_list = format_host_list(language, &hosts, cluster_sizes);
     let summary = format_sentence(language, code, problems, &host_list, hosts.len(), now);
     let evidence = summarize_evidence(language, problems);
-    let group = ProblemGroup {
+    Some(ProblemGroup {
+        code,
         kind: code.kind(),
+        is_urgent: problems.iter().any(|problem| problem.urgent),
         words: if evidence.is_empty() {
             summary
         } else {
@@ -185,12 +172,6 @@ fn describe_group(
             )
         },
         hosts: hosts.into_keys().map(str::to_owned).collect(),
-    };
-    let is_urgent = problems.iter().any(|problem| problem.urgent);
-    Some(CodedGroup {
-        code,
-        is_urgent,
-        group,
     })
 }
 
@@ -198,7 +179,7 @@ fn describe_group(
 fn format_sentence(
     language: Language,
     code: ProblemCode,
-    problems: &[&CodedProblem],
+    problems: &[&Problem],
     host_list: &str,
     host_count: usize,
     now: UtcTime,
@@ -222,7 +203,7 @@ fn format_sentence(
 
 /// If the oldest and the newest problem have the same age after rounding, gives that age. Otherwise, gives the age of
 /// the oldest as an upper limit. Returns an empty string if no start is known.
-fn describe_duration(language: Language, problems: &[&CodedProblem], now: UtcTime) -> String {
+fn describe_duration(language: Language, problems: &[&Problem], now: UtcTime) -> String {
     let starts = problems.iter().filter_map(|problem| problem.since);
     let Some(oldest) = starts.clone().min() else {
         return String::new();
@@ -265,7 +246,7 @@ fn format_host_list(
 
 /// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it
 /// applies to.
-fn summarize_evidence(language: Language, problems: &[&CodedProblem]) -> String {
+fn summarize_evidence(language: Language, problems: &[&Problem]) -> String {
     let pieces = tally(
         problems
             .iter()
@@ -294,13 +275,13 @@ fn summarize_evidence(language: Language, problems: &[&CodedProblem]) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::problems::problem::Problem;
 
     #[test]
     fn every_problem_code_has_a_sentence_and_a_remedy_in_both_languages() {
         let now = UtcTime::from_unix_micros(0);
         for &(code, _) in ProblemCode::ALL {
             let problems = ["n7", "n8"].map(|host| Problem {
+                code,
                 kind: code.kind(),
                 urgent: true,
                 host: Some(host.to_owned()),
@@ -310,13 +291,11 @@ mod tests {
                 words: String::new(),
                 evidence: None,
             });
-            let problems = problems.map(|problem| CodedProblem { code, problem });
             let problems = problems.each_ref();
             for group in [&problems[..1], &problems] {
                 for language in Language::ALL {
                     let text = describe_group(language, group, &BTreeMap::new(), now)
                         .unwrap()
-                        .group
                         .words;
                     assert!(text.contains("n7") || text.contains("10.0.0.1"), "{text}");
                     assert_eq!(text.is_ascii(), language == Language::English, "{text}");

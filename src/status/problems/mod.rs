@@ -3,6 +3,7 @@
 pub(crate) mod codes;
 pub(crate) mod detection;
 pub(crate) mod groups;
+pub(crate) mod kinds;
 pub mod open_incidents;
 pub(crate) mod problem;
 

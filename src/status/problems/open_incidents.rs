@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use super::codes::CodedProblem;
-use super::problem::{Problem, ProblemKind};
+use super::kinds::ProblemKind;
+use super::problem::Problem;
 
 /// An open incident.
 #[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
@@ -23,7 +23,7 @@ pub struct OpenIncident {
     /// Human-readable description. The wording may change.
     pub words: String,
     /// The host's problems that the incident explains. They are also in `problems`.
-    pub symptoms: Vec<CodedProblem>,
+    pub symptoms: Vec<Problem>,
     /// Whether the host was powered off and has not returned. If so, the symptoms are merely effects of the power-off.
     pub powered_off: bool,
 }
@@ -40,10 +40,7 @@ impl Problem {
 }
 
 /// Returns the problems that are not symptoms of an incident. `hosts` are the hosts that have an incident.
-pub fn unexplained<'a>(
-    problems: &[CodedProblem],
-    hosts: impl Iterator<Item = &'a str>,
-) -> Vec<CodedProblem> {
+pub fn unexplained<'a>(problems: &[Problem], hosts: impl Iterator<Item = &'a str>) -> Vec<Problem> {
     let hosts: BTreeSet<&str> = hosts.collect();
     problems
         .iter()

@@ -1,4 +1,4 @@
-//! Columns and output formats for the results of history queries, compatible with the `ceilometer` client.
+//! Columns and output formats for the results of history queries, as the `ceilometer` client has them.
 //!
 //! Pure: no I/O and no clock.
 

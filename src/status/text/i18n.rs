@@ -12,6 +12,9 @@ use serde::Serialize;
 
 use crate::fleet::view::CodeView;
 
+/// Maximum number of hosts, instances or other items named in a sentence. The rest are counted.
+pub(crate) const NAMED_MAX: usize = 5;
+
 /// Formats a message with arguments: `tr!(language, "fleet-hosts", count = 3)`.
 #[macro_export]
 macro_rules! tr {

@@ -14,14 +14,14 @@ use ha_support::text::{age, columns, counted, pad_right, wrap};
 
 use super::i18n::Language::English;
 use crate::fleet::affected::{DependentInstance, Impact};
-use crate::fleet::details::{Details, FleetStatus};
+use crate::fleet::details::Details;
 use crate::fleet::identity::{clock_words, conflict_words};
+use crate::fleet::snapshot::FleetView;
 use crate::fleet::view::{
-    FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
+    FailureView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
     OutsideNetworkView, OutsideView, PathView, StorageState, Trouble,
 };
-use crate::problems::codes::CodedProblem;
-use crate::problems::groups::problem_groups_in;
+use crate::problems::groups::problem_groups;
 use crate::problems::open_incidents::{OpenIncident, unexplained};
 
 /// Width of the columns from STORAGE up to CLUSTER, including the two-space gaps. Their widest values are `reachable`,
@@ -53,46 +53,20 @@ const OPEN_INCIDENTS_MAX: usize = 5;
 
 /// Renders the open incidents and the problems, followed by the host table. Every line ends in a newline and is at most
 /// `options.width` columns wide.
-pub fn render_status(
-    status: &FleetStatus,
-    open: &[OpenIncident],
-    options: &TableOptions,
-) -> String {
-    render_with_details(
-        status,
-        &status.problems,
-        &status.host_details,
-        open,
-        options,
-    )
-}
-
-pub(crate) fn render_with_details(
-    view: &FleetView,
-    problems: &[CodedProblem],
-    details: &Details,
-    open: &[OpenIncident],
-    options: &TableOptions,
-) -> String {
+pub fn render_status(view: &FleetView, open: &[OpenIncident], options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, problems, details, open);
+    print_problems(&mut printer, view, open);
     if !is_empty(view) {
         printer.line("");
-        Table::new(&mut printer, view, details).print(view);
+        Table::new(&mut printer, view).print(view);
     }
     printer.text
 }
 
 /// Renders only the open incidents and the problems, without the host table.
-pub fn render_problems_with(
-    view: &FleetView,
-    problems: &[CodedProblem],
-    details: &Details,
-    open: &[OpenIncident],
-    options: &TableOptions,
-) -> String {
+pub fn render_problems(view: &FleetView, open: &[OpenIncident], options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, problems, details, open);
+    print_problems(&mut printer, view, open);
     printer.text
 }
 
@@ -101,13 +75,7 @@ fn is_empty(view: &FleetView) -> bool {
 }
 
 /// Prints one sentence per open incident and per problem group, followed by the fleet's caption.
-fn print_problems(
-    printer: &mut Printer,
-    view: &FleetView,
-    problems: &[CodedProblem],
-    details: &Details,
-    open: &[OpenIncident],
-) {
+fn print_problems(printer: &mut Printer, view: &FleetView, open: &[OpenIncident]) {
     let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
     for incident in shown {
         print_incident(printer, incident);
@@ -121,10 +89,10 @@ fn print_problems(
     }
     // Leave out the problems that the incidents above already explain.
     let problems = unexplained(
-        problems,
+        &view.problems,
         shown.iter().map(|incident| incident.host.as_str()),
     );
-    let groups = problem_groups_in(English, view, &problems, details);
+    let groups = problem_groups(English, view, &problems);
     for group in &groups {
         print_headline(printer, &group.words, group.is_urgent);
     }
@@ -171,7 +139,7 @@ struct Table<'p> {
 
 impl<'p> Table<'p> {
     /// Sizes each name column to its longest entry, limited by the space that the other columns need.
-    fn new(printer: &'p mut Printer, view: &FleetView, details: &'p Details) -> Self {
+    fn new(printer: &'p mut Printer, view: &'p FleetView) -> Self {
         let hosts = view.hosts.iter().map(|host| columns(&host.host));
         let gateways = view.hosts.iter().flat_map(|host| &host.gateways);
         let addresses = gateways.map(|gateway| columns(&gateway.address));
@@ -181,7 +149,7 @@ impl<'p> Table<'p> {
             host_width: hosts.max().unwrap_or(0).clamp("HOST".len(), host_room),
             address_width: addresses.max().unwrap_or(0).min(address_room),
             printer,
-            details,
+            details: &view.host_details,
         }
     }
 

@@ -36,7 +36,7 @@ fn reason_codes_and_advice_match_the_code() {
     let problems = ProblemKind::ALL.iter().map(|kind| {
         let name = serde_json::to_value(kind).unwrap();
         // The meaning is the variant's one-line doc comment.
-        let source = include_str!("../../../src/status/problems/problem.rs");
+        let source = include_str!("../../../src/status/problems/kinds.rs");
         let (before, _) = source.split_once(&format!("\n    {kind:?} =>")).unwrap();
         let (_, meaning) = before.rsplit_once("/// ").unwrap();
         [code(name.as_str().unwrap()), meaning.to_owned()]

@@ -12,7 +12,7 @@ use ha_decider_core::coverage::Reason;
 use ha_decider_core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
 use ha_model::UtcTime;
 use ha_status::i18n::tr;
-use ha_status::{CodedProblem, HostView};
+use ha_status::{HostView, Problem};
 use ha_support::text::{age, printable, sanitize};
 use maud::{Markup, html};
 
@@ -29,7 +29,7 @@ const CARDS_MAX: usize = 5;
 pub(in crate::dashboard) fn overview(
     cx: Context,
     failover: &FailoverResult,
-    problems: &[CodedProblem],
+    problems: &[Problem],
     host: Option<&str>,
 ) -> Markup {
     let failover = match failover {
@@ -183,7 +183,7 @@ fn render_card(
     cx: Context,
     failover: &Failover,
     incident: &Incident,
-    problems: &[CodedProblem],
+    problems: &[Problem],
 ) -> Markup {
     let symptoms: Vec<_> = problems
         .iter()

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use ha_db::{ChangeFeed, Database, HEARTBEAT_AGE_MICROS_MAX, Roster, StoreError};
 use ha_model::CollectorRow;
-use ha_status::{Contested, FleetStatus, FleetSummary, InstanceIndex};
+use ha_status::{Contested, FleetSummary, FleetView, InstanceIndex};
 use ha_support::clock;
 
 use self::schedule::{Priority, REFRESH_PERIOD_MAX, Schedule};
@@ -54,7 +54,7 @@ const OVERLOAD_DIVISOR: u32 = 20;
 /// demand.
 #[derive(Debug)]
 pub(super) struct Overview {
-    pub(super) status: FleetStatus,
+    pub(super) status: FleetView,
     pub(super) index: InstanceIndex,
     pub(super) contested: Contested,
 }

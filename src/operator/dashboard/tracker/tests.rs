@@ -16,7 +16,7 @@ struct Fixture {
     database: Database,
     sql: SqliteConnection,
     tracker: Tracker,
-    status: Option<FleetStatus>,
+    status: Option<FleetView>,
     second: i64,
     seqs: BTreeMap<String, u64>,
     _directory: tempfile::TempDir,
@@ -114,12 +114,12 @@ impl Fixture {
             self.status = Some(overview.status);
         }
         let mut expected = fleet_status::read(&self.database).await.unwrap();
-        expected.view.instances.clear();
+        expected.instances.clear();
         for details in expected.host_details.values_mut() {
             details.residents = [].into();
         }
         assert_eq!(self.status.as_ref(), Some(&expected));
-        let problems = expected.view.problems.into_iter();
+        let problems = expected.problems.into_iter();
         problems
             .map(|problem| (problem.kind, problem.host.unwrap()))
             .collect()
