@@ -1,6 +1,6 @@
 //! Checks login and publishing on each RabbitMQ node, and the state of the sample queues.
 //!
-//! Each check returns a [`Diagnosis`], one line of the report. It is built from a [`Code`], which supplies the severity
+//! Each check returns a [`Finding`], one line of the report. It is built from a [`Code`], which supplies the severity
 //! and the remedy: `found` adds the observation, and `about` names the item that was examined.
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use ha_support::text::counted;
 use ha_transport::broker::{Broker, BrokerError, Link, Queue, QueueState};
 use tokio::task::JoinSet;
 
-use super::{Code, Diagnosis};
+use super::{Code, Finding};
 
 /// Queue length above which history counts as delayed. The collector needs more than a few seconds to consume this many
 /// messages.
@@ -43,17 +43,14 @@ impl From<BrokerError> for Fault {
 /// Checks all cluster members in parallel. `name` is the connection name shown in RabbitMQ. Returns one finding per
 /// member and, if any member works, one open connection. The caller must close that connection, or RabbitMQ logs a
 /// warning.
-pub async fn check_members(
-    settings: &BrokerSettings,
-    name: &str,
-) -> (Vec<Diagnosis>, Option<Link>) {
+pub async fn check_members(settings: &BrokerSettings, name: &str) -> (Vec<Finding>, Option<Link>) {
     let logins = log_in_to_all(settings, name).await;
     // An unavailable member causes only a warning as long as at least one member works.
     let is_any_available = logins.iter().any(Result::is_ok);
     let mut findings = Vec::new();
     let mut link_for_caller: Option<Link> = None;
     for (login, member) in logins.into_iter().zip(&settings.members) {
-        let diagnosis = match login {
+        let finding = match login {
             Ok(Login { link, took_ms }) => {
                 // The caller needs only one connection.
                 if let Some(previous) = link_for_caller {
@@ -70,7 +67,7 @@ pub async fn check_members(
                 .found(fault.description)
                 .tolerated_if(is_any_available),
         };
-        findings.push(diagnosis.about(&member.to_string()));
+        findings.push(finding.about(&member.to_string()));
     }
     (findings, link_for_caller)
 }
@@ -119,11 +116,11 @@ fn code_for_error(error: &BrokerError) -> Code {
 }
 
 /// Checks that a topic's queue exists, has a consumer and has no backlog.
-pub async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
+pub async fn check_queue(link: &Link, topic: &str) -> Finding {
     check_state(link, &Queue::of_topic(topic).name, judge_topic_queue).await
 }
 
-fn judge_topic_queue(queue: Option<QueueState>) -> Diagnosis {
+fn judge_topic_queue(queue: Option<QueueState>) -> Finding {
     let Some(queue) = queue else {
         return Code::queue_missing
             .found("the queue does not exist, so published messages are discarded");
@@ -149,13 +146,13 @@ fn judge_topic_queue(queue: Option<QueueState>) -> Diagnosis {
 pub async fn check_state(
     link: &Link,
     name: &str,
-    judge: impl FnOnce(Option<QueueState>) -> Diagnosis,
-) -> Diagnosis {
-    let diagnosis = match link.queue_state(name).await {
+    judge: impl FnOnce(Option<QueueState>) -> Finding,
+) -> Finding {
+    let finding = match link.queue_state(name).await {
         Ok(queue) => judge(queue),
         Err(error) => Code::queue_unchecked
             .found(Chain(&error).to_string())
             .advising(code_for_error(&error).remedy),
     };
-    diagnosis.about(name)
+    finding.about(name)
 }

@@ -17,7 +17,7 @@ use ha_status::{FleetView, HostView, ProblemGroup, ProblemKind, problem_groups};
 use ha_support::text::{age, counted};
 
 use super::code::Severity;
-use super::{Check, Code, Diagnosis, some_of};
+use super::{Check, Code, Finding, some_of};
 
 /// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
 const HOSTS_IN_TEXT_MAX: usize = 5;
@@ -44,12 +44,12 @@ pub struct FleetContext {
     pub has_keys: bool,
     /// Whether readings without a host key MAC are rejected.
     pub require_proof: bool,
+    /// Whether `auto` mode is in use. A host without a host key is then a failure instead of a warning.
+    pub has_auto: bool,
 }
 
 /// Runs the fleet checks and returns all findings, including those that passed.
-///
-/// `has_auto` is whether `auto` mode is in use. A host without a host key is then a failure instead of a warning.
-pub fn diagnose(view: &FleetView, context: &FleetContext, has_auto: bool) -> Vec<Diagnosis> {
+pub fn diagnose(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
     let reporting: Vec<&HostView> = view
         .hosts
         .iter()
@@ -62,15 +62,15 @@ pub fn diagnose(view: &FleetView, context: &FleetContext, has_auto: bool) -> Vec
     findings.extend(check_clocks(&reporting, context));
     if let Some(finding) = check_host_keys(&reporting, context) {
         // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
-        findings.push(finding.tolerated_if(!has_auto));
+        findings.push(finding.tolerated_if(!context.has_auto));
     }
     findings
 }
 
 /// Reports the problems that `compute-ha status` shows, and a pass for each kind of problem that is absent.
-fn check_known_problems(view: &FleetView, reporting_count: usize) -> Vec<Diagnosis> {
+fn check_known_problems(view: &FleetView, reporting_count: usize) -> Vec<Finding> {
     let groups = problem_groups(Language::English, view, &view.problems);
-    let mut findings: Vec<Diagnosis> = groups.iter().filter_map(diagnose_problem_group).collect();
+    let mut findings: Vec<Finding> = groups.iter().filter_map(diagnose_problem_group).collect();
     let has_host_problem = has_finding_of(&findings, Check::Host);
     let has_duplicate_name = has_finding_of(&findings, Check::Identity);
 
@@ -87,10 +87,8 @@ fn check_known_problems(view: &FleetView, reporting_count: usize) -> Vec<Diagnos
     findings
 }
 
-fn has_finding_of(findings: &[Diagnosis], check: Check) -> bool {
-    findings
-        .iter()
-        .any(|diagnosis| diagnosis.finding.check == check)
+fn has_finding_of(findings: &[Finding], check: Check) -> bool {
+    findings.iter().any(|finding| finding.check == check)
 }
 
 /// How the host's latest reading was authenticated: `host_key`, `shared_secret` or `legacy`.
@@ -99,7 +97,7 @@ fn authentication(host: &HostView) -> Option<&str> {
 }
 
 /// Warns about rejected messages, which may come from hosts that are not known yet.
-fn check_rejected_messages(view: &FleetView) -> impl Iterator<Item = Diagnosis> {
+fn check_rejected_messages(view: &FleetView) -> impl Iterator<Item = Finding> {
     let refusing = view
         .collectors
         .iter()
@@ -115,7 +113,7 @@ fn check_rejected_messages(view: &FleetView) -> impl Iterator<Item = Diagnosis> 
 
 /// Converts a problem group, as shown by `compute-ha status`, into a finding with advice. Skips publishers that deliver
 /// no readings, because [`check_publishers`] reports them for the whole fleet.
-fn diagnose_problem_group(group: &ProblemGroup) -> Option<Diagnosis> {
+fn diagnose_problem_group(group: &ProblemGroup) -> Option<Finding> {
     let check = match group.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector
@@ -131,8 +129,8 @@ fn diagnose_problem_group(group: &ProblemGroup) -> Option<Diagnosis> {
     };
     let code = code_name(group.code);
     let remedy = group.code.remedy(Language::English);
-    let diagnosis = Diagnosis::foreign(&code, check, severity, &group.words, &remedy);
-    Some(diagnosis.of_hosts(&group.hosts))
+    let finding = Finding::foreign(&code, check, severity, &group.words, &remedy);
+    Some(finding.of_hosts(&group.hosts))
 }
 
 /// Counts the hosts that use one publisher or gateway.
@@ -144,7 +142,7 @@ struct HostTally {
 }
 
 /// Returns one finding per publisher, the most widely used first.
-fn check_publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
+fn check_publishers(reporting: &[&HostView]) -> Vec<Finding> {
     let mut by_publisher: BTreeMap<&str, HostTally> = BTreeMap::new();
     for host in reporting {
         for path in &host.paths {
@@ -164,7 +162,7 @@ fn check_publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
         .collect()
 }
 
-fn delivery_finding(tally: &HostTally) -> Diagnosis {
+fn delivery_finding(tally: &HostTally) -> Finding {
     let all = counted(tally.total, "host");
     let undelivered = &tally.affected;
     if undelivered.is_empty() {
@@ -184,7 +182,7 @@ fn delivery_finding(tally: &HostTally) -> Diagnosis {
 /// Finds gateways to which many hosts see partial packet loss at the same time. This indicates ICMP rate limiting or a
 /// bad link near the gateway. A dead gateway would answer no host at all, and a host's bad cable would affect only that
 /// host.
-fn check_gateway_loss(reporting: &[&HostView]) -> Vec<Diagnosis> {
+fn check_gateway_loss(reporting: &[&HostView]) -> Vec<Finding> {
     let mut by_address: BTreeMap<&str, HostTally> = BTreeMap::new();
     for host in reporting {
         for gateway in host.gateways.iter().filter(|gateway| !gateway.stale) {
@@ -266,7 +264,7 @@ fn skewed_hosts(reporting: &[&HostView], context: &FleetContext) -> Vec<HostSkew
 
 /// Reports the hosts whose clocks are off. If all hosts are off by about the same amount, it reports the database's
 /// clock instead.
-fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
+fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
     let skewed = skewed_hosts(reporting, context);
     if skewed.is_empty() {
         // Without a reporting host, no clock has been checked.
@@ -297,7 +295,7 @@ fn check_clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosi
     findings
 }
 
-fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
+fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Finding {
     let mut hosts = Vec::new();
     let mut descriptions = Vec::new();
     for skew in skewed {
@@ -312,7 +310,7 @@ fn skew_finding(code: Code, extent: &str, skewed: &[HostSkew]) -> Diagnosis {
 
 /// Reports the database's clock as wrong if the clocks of several hosts agree with each other and none agrees with the
 /// database.
-fn check_database_clock(reporting: &[&HostView], skewed: &[HostSkew]) -> Option<Diagnosis> {
+fn check_database_clock(reporting: &[&HostView], skewed: &[HostSkew]) -> Option<Finding> {
     // With a single host, either of the two clocks could be the wrong one.
     if skewed.len() < 2 {
         return None;
@@ -348,7 +346,7 @@ fn check_database_clock(reporting: &[&HostView], skewed: &[HostSkew]) -> Option<
 }
 
 /// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured or no host is reporting.
-fn check_host_keys(reporting: &[&HostView], context: &FleetContext) -> Option<Diagnosis> {
+fn check_host_keys(reporting: &[&HostView], context: &FleetContext) -> Option<Finding> {
     if !context.has_keys || reporting.is_empty() {
         return None;
     }
@@ -385,7 +383,7 @@ mod tests {
         UtcTime, meters,
     };
 
-    use super::super::{CheckResult, check_fleet};
+    use super::super::CheckResult;
     use super::*;
 
     /// Builds a fleet with one heartbeat per second. Each tuple holds the host name, the seconds since the host was
@@ -459,7 +457,7 @@ mod tests {
     }
 
     fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(CheckResult, String)> {
-        let findings = check_fleet(&ha_status::view(rows), context).into_iter();
+        let findings = diagnose(&FleetView::new(rows, None), context).into_iter();
         let matching = findings.filter(|finding| finding.check == check);
         matching
             .map(|finding| (finding.verdict, finding.found))
@@ -619,8 +617,8 @@ mod tests {
             .iter()
             .map(|name| (name.as_str(), 1, 900, 9))
             .collect();
-        let findings = check_fleet(
-            &ha_status::view(&fleet_of(&hosts)),
+        let findings = diagnose(
+            &FleetView::new(&fleet_of(&hosts), None),
             &FleetContext::default(),
         );
         assert!(findings.len() < 8, "{findings:?}");

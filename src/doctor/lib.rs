@@ -3,7 +3,7 @@
 //! It may not change what it examines, or use the database. The checks of each program are in its own `doctor` module.
 //!
 //! Each finding has a code from the catalogue, which gives its verdict and its remedy. A check that cannot run reports
-//! why, and never passes. The released [`Finding`] is the form in which a finding is printed.
+//! why, and never passes.
 #![forbid(unsafe_code)]
 #![warn(clippy::from_iter_instead_of_collect)]
 
@@ -11,8 +11,6 @@ pub mod broker;
 mod check;
 pub mod code;
 mod codes;
-mod compat;
-mod diagnosis;
 mod finding;
 pub mod fleet;
 #[cfg(test)]
@@ -27,7 +25,5 @@ mod table;
 
 pub use check::{Check, Subject};
 pub use code::Code;
-pub use compat::{About, Report, check_fleet};
-pub use diagnosis::Diagnosis;
 pub use finding::{CheckResult, Finding, HOSTS_NAMED_MAX, Hosts, some_of};
 pub use fleet::FleetContext;

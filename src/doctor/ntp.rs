@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use ha_app::workers::within;
 
-use super::{Code, Diagnosis};
+use super::{Code, Finding};
 
 /// Timeout for `timedatectl`, which has to activate a service over D-Bus.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks whether the clock is synchronized by NTP.
-pub fn check_ntp() -> Diagnosis {
+pub fn check_ntp() -> Finding {
     let result = within("clock", RESPONSE_TIMEOUT, || {
         let mut command = Command::new("timedatectl");
         command

@@ -8,8 +8,8 @@ use ha_app::format::{Format, print_result};
 use ha_support::clock;
 use serde::Serialize;
 
-use super::table::{self, Line};
-use super::{CheckResult, Diagnosis, Subject};
+use super::table;
+use super::{CheckResult, Finding, Subject};
 
 /// The output of `--format json`. The field names are a stable interface. The number of findings depends on the
 /// gateways, publishers and brokers, and on failing fence devices, but not otherwise on the fleet's size.
@@ -23,7 +23,7 @@ struct Output<'a> {
     /// The worst verdict of all findings.
     verdict: CheckResult,
     /// All findings, sorted by check.
-    findings: Vec<&'a Diagnosis>,
+    findings: Vec<&'a Finding>,
     /// The steps that remain before automatic failover can be enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     before_auto: Option<&'a [String]>,
@@ -36,27 +36,24 @@ struct Output<'a> {
 pub fn print(
     subject: Subject,
     host: &str,
-    diagnoses: &[Diagnosis],
+    findings: &[Finding],
     before_auto: Option<&[String]>,
     started: Instant,
     format: Format,
 ) -> Result<(), DaemonError> {
-    let mut findings: Vec<&Diagnosis> = diagnoses.iter().collect();
-    findings.sort_by_key(|diagnosis| diagnosis.finding.check);
-    let worst = diagnoses
-        .iter()
-        .map(|diagnosis| diagnosis.finding.verdict)
-        .max();
+    let mut by_check: Vec<&Finding> = findings.iter().collect();
+    by_check.sort_by_key(|finding| finding.check);
+    let worst = findings.iter().map(|finding| finding.verdict).max();
     let output = Output {
         host,
         subject,
         version: env!("CARGO_PKG_VERSION"),
         seconds: (clock::now() - started).as_secs_f64(),
         verdict: worst.unwrap_or(CheckResult::Pass),
-        findings,
+        findings: by_check,
         before_auto,
     };
-    let lines = worst_first(diagnoses);
+    let lines = worst_first(findings);
     print_result(format, &output, |options| {
         let mut text = table::render(&lines, host, output.seconds, options);
         if let Some(steps) = before_auto {
@@ -74,24 +71,15 @@ pub fn print(
 /// Orders the findings for the table: failures first, then warnings, then passes. Within a verdict, checks that could
 /// not run come last, because a fault above them is often the cause. Findings with the same code are kept together, at
 /// the place where that code first appears.
-fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
-    let mut sorted: Vec<&Diagnosis> = diagnoses.iter().collect();
-    sorted.sort_by_cached_key(|diagnosis| {
-        let worst_verdict_first = Reverse(diagnosis.finding.verdict);
-        let unchecked_last = diagnosis.is_unchecked();
-        let first_index_of_code = diagnoses
-            .iter()
-            .position(|other| other.code == diagnosis.code);
+fn worst_first(findings: &[Finding]) -> Vec<&Finding> {
+    let mut sorted: Vec<&Finding> = findings.iter().collect();
+    sorted.sort_by_cached_key(|finding| {
+        let worst_verdict_first = Reverse(finding.verdict);
+        let unchecked_last = finding.is_unchecked();
+        let first_index_of_code = findings.iter().position(|other| other.code == finding.code);
         (worst_verdict_first, unchecked_last, first_index_of_code)
     });
     sorted
-        .into_iter()
-        .map(|diagnosis| Line {
-            finding: &diagnosis.finding,
-            code: Some(&diagnosis.code),
-            area: diagnosis.area,
-        })
-        .collect()
 }
 
 #[cfg(test)]
@@ -109,10 +97,10 @@ mod tests {
             Code::broker_hung,
             Code::queue_missing,
         ];
-        let diagnoses = codes.map(|code| code.found(""));
-        let names: Vec<&str> = worst_first(&diagnoses)
+        let findings = codes.map(|code| code.found(""));
+        let names: Vec<&str> = worst_first(&findings)
             .into_iter()
-            .filter_map(|line| line.code)
+            .map(|finding| &*finding.code)
             .collect();
         let expected =
             "queue_missing queue_missing broker_hung queue_backlog ntp_unchecked broker_ok";
@@ -120,13 +108,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_keeps_the_released_columns_and_ends_with_the_code() {
-        let diagnoses = [Code::ntp_unchecked.found("why")];
+    fn a_line_has_the_verdict_and_the_area_first_and_the_code_last() {
+        let findings = [Code::ntp_unchecked.found("why")];
         let options = ha_support::printer::TableOptions {
             width: 200,
             colour: false,
         };
-        let table = table::render(&worst_first(&diagnoses), "n1", 0.0, &options);
+        let table = table::render(&worst_first(&findings), "n1", 0.0, &options);
         let lines: Vec<&str> = table.lines().collect();
         assert_eq!(
             lines[0],
@@ -137,15 +125,15 @@ mod tests {
 
     #[test]
     fn a_finding_keeps_its_area_when_it_names_an_item() {
-        let diagnoses = [Code::device_checks_ok.found("why").about("node-1")];
+        let findings = [Code::device_checks_ok.found("why").about("node-1")];
         assert_eq!(
-            table::list_areas(&worst_first(&diagnoses), diagnoses[0].finding.verdict),
+            table::list_areas(&worst_first(&findings), findings[0].verdict),
             "fencing"
         );
     }
 
     #[test]
-    fn json_has_the_code_beside_the_released_fields() {
+    fn the_json_format_of_a_finding_is_stable() {
         let json = serde_json::to_value(Code::ntp_unchecked.found("why")).unwrap();
         let expected = serde_json::json!({
             "code": "ntp_unchecked", "check": "clock", "subject": "this machine", "verdict": "warn",

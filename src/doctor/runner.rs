@@ -10,7 +10,7 @@ use ha_app::workers;
 use ha_app::{DaemonError, output};
 use ha_support::clock;
 
-use super::{Code, Diagnosis};
+use super::{Code, Finding};
 
 /// Overall timeout; a group that has not finished by then is reported as timed out. Each check has a shorter timeout of
 /// its own, except for disk and resolver calls, which can hang indefinitely.
@@ -23,17 +23,17 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub type Group<C> = (Code, fn(&C, &Findings));
 
 /// Receives a group's findings as they are made, so that a later check that hangs cannot hide them.
-pub struct Findings(Sender<Diagnosis>);
+pub struct Findings(Sender<Finding>);
 
 impl Findings {
-    pub fn add(&self, diagnosis: Diagnosis) {
+    pub fn add(&self, finding: Finding) {
         // The send fails once the report has been made without this finding.
-        drop(self.0.send(diagnosis));
+        drop(self.0.send(finding));
     }
 
-    pub fn extend(&self, diagnoses: impl IntoIterator<Item = Diagnosis>) {
-        for diagnosis in diagnoses {
-            self.add(diagnosis);
+    pub fn extend(&self, findings: impl IntoIterator<Item = Finding>) {
+        for finding in findings {
+            self.add(finding);
         }
     }
 }
@@ -43,18 +43,18 @@ pub fn examine<C: Send + Sync + 'static>(
     groups: &[Group<C>],
     context: &Arc<C>,
     started: Instant,
-) -> Result<Vec<Diagnosis>, DaemonError> {
+) -> Result<Vec<Finding>, DaemonError> {
     let mut running = Vec::new();
     for group in groups {
         running.push(RunningGroup::start(*group, Arc::clone(context))?);
     }
-    let mut diagnoses = Vec::new();
+    let mut findings = Vec::new();
     for group in running {
-        diagnoses.extend(group.wait_until(started + OVERALL_TIMEOUT));
+        findings.extend(group.wait_until(started + OVERALL_TIMEOUT));
     }
     // An empty message clears the progress line.
     output::progress("");
-    Ok(diagnoses)
+    Ok(findings)
 }
 
 /// A group of checks whose thread has been started.
@@ -63,7 +63,7 @@ struct RunningGroup {
     timeout_code: Code,
     /// Receives a message when the thread has run all its checks.
     finished: Receiver<()>,
-    findings: Receiver<Diagnosis>,
+    findings: Receiver<Finding>,
 }
 
 impl RunningGroup {
@@ -88,17 +88,17 @@ impl RunningGroup {
 
     /// Waits for the group, and returns its findings. If it misses the deadline, returns those that it has made so far,
     /// and one about the timeout.
-    fn wait_until(self, deadline: Instant) -> Vec<Diagnosis> {
+    fn wait_until(self, deadline: Instant) -> Vec<Finding> {
         let check = self.timeout_code.check;
         output::progress(&format!("waiting for the {check} check"));
         let time_left = deadline.saturating_duration_since(clock::now());
         let is_late = self.finished.recv_timeout(time_left).is_err();
-        let mut diagnoses: Vec<Diagnosis> = self.findings.try_iter().collect();
+        let mut findings: Vec<Finding> = self.findings.try_iter().collect();
         if is_late {
             let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
-            diagnoses.push(self.timeout_code.found(why));
+            findings.push(self.timeout_code.found(why));
         }
-        diagnoses
+        findings
     }
 }
 
@@ -134,9 +134,9 @@ mod tests {
         ];
         let hang = Arc::new(Barrier::new(2));
         let started = clock::now() + Duration::from_secs(2) - OVERALL_TIMEOUT;
-        let diagnoses = examine(&groups, &hang, started).unwrap();
+        let findings = examine(&groups, &hang, started).unwrap();
         hang.wait();
-        let codes: Vec<_> = diagnoses.iter().map(|diagnosis| &diagnosis.code).collect();
+        let codes: Vec<_> = findings.iter().map(|finding| &finding.code).collect();
         assert_eq!(codes, ["broker_ok", "queue_unchecked", "ntp_ok"]);
     }
 }

@@ -9,7 +9,7 @@ use ha_config::spec::{Form, OptionSpec};
 use ha_config::weak_secret::{Weakness, weakness};
 use ha_config::{DatabaseSettings, Origin, PublisherSettings, SetOption};
 
-use super::{Code, Diagnosis};
+use super::{Code, Finding};
 
 /// The bits of a file's mode that hold its permissions, without its type.
 const PERMISSION_BITS: u32 = 0o7777;
@@ -17,7 +17,7 @@ const PERMISSION_BITS: u32 = 0o7777;
 const READ_BY_OTHERS: u32 = 0o004;
 
 /// Returns a finding for each file that holds a secret, plus one more if the signing secret is publicly known.
-pub fn check_files(options: &[SetOption]) -> Vec<Diagnosis> {
+pub fn check_files(options: &[SetOption]) -> Vec<Finding> {
     let mut secrets_by_file: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for option in options.iter().filter(|option| is_secret(option)) {
         if let Origin::File(path, _) | Origin::SecretFile(path) = &option.origin {
@@ -34,7 +34,7 @@ pub fn check_files(options: &[SetOption]) -> Vec<Diagnosis> {
 }
 
 /// Returns a finding if the signing secret is weak. An unset or empty secret is not reported here.
-fn check_signing_secret(options: &[SetOption]) -> Option<Diagnosis> {
+fn check_signing_secret(options: &[SetOption]) -> Option<Finding> {
     let secret_option = &PublisherSettings::telemetry_secret;
     let secret = value_of(options, secret_option)?;
     let description = match weakness(secret) {
@@ -72,10 +72,10 @@ fn is_secret(option: &SetOption) -> bool {
 }
 
 /// Checks that a file is not world-readable. `options` names the secret options that the file contains.
-fn check_file_mode(path: &Path, options: &str) -> Diagnosis {
+fn check_file_mode(path: &Path, options: &str) -> Finding {
     let name = path.display().to_string();
     let mode = fs::metadata(path).map(|metadata| metadata.permissions().mode() & PERMISSION_BITS);
-    let diagnosis = match mode {
+    let finding = match mode {
         Ok(mode) if mode & READ_BY_OTHERS == 0 => Code::secret_file_private.found(format!(
             "contains {options} and is not world-readable (mode {mode:o})"
         )),
@@ -85,5 +85,5 @@ fn check_file_mode(path: &Path, options: &str) -> Diagnosis {
         Err(error) => Code::secrets_unchecked.found(error.to_string()),
     };
     // The advice for an exposed file has the placeholder `FILE`, as in `chmod o-r FILE`.
-    diagnosis.about(&name).filling("FILE", &name)
+    finding.about(&name).filling("FILE", &name)
 }

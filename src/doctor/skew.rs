@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_status::identity::CLOCK_OFF_SECONDS;
 use ha_support::text::age;
 
-use super::{Code, Diagnosis};
+use super::{Code, Finding};
 
 /// Judges a clock that is `behind_seconds` behind `reference` (ahead if negative), as measured by `method`. The check
 /// fails if the offset exceeds `tolerance`, because readings with such an offset do not update the current state.
@@ -16,7 +16,7 @@ pub fn offset(
     reference: &str,
     method: &str,
     tolerance: Option<Duration>,
-) -> Diagnosis {
+) -> Finding {
     let skew = behind_seconds.abs();
     let amount = if skew < 1.0 {
         format!("{:.0} ms", skew * 1000.0)
@@ -42,7 +42,7 @@ pub fn offset(
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Check, CheckResult};
+    use super::super::CheckResult;
     use super::*;
 
     #[test]
@@ -66,7 +66,7 @@ mod tests {
             ),
             (9000.0, None, CheckResult::Warn, "2 h behind c"),
         ] {
-            let finding = Check::Clock.itself().clock(behind, "c", "x", tolerance);
+            let finding = offset(behind, "c", "x", tolerance);
             assert_eq!(finding.verdict, verdict, "{behind}");
             assert!(
                 finding.found.contains(expected),

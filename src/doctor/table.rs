@@ -22,56 +22,47 @@ use super::finding::{CheckResult, Finding};
 /// lines. The rest are counted, and the JSON output has all.
 const LINES_MAX: usize = 20;
 
-/// A finding as the table shows it.
-pub(super) struct Line<'a> {
-    pub(super) finding: &'a Finding,
-    /// `None` for a finding from the released Rust API, which has no codes.
-    pub(super) code: Option<&'a str>,
-    /// The label in the second column. If it is empty, the check's name is shown instead.
-    pub(super) area: &'static str,
-}
-
 /// The single word under which a finding is shown.
-fn area_label(line: &Line<'_>) -> String {
-    if line.area.is_empty() {
-        line.finding.check.to_string()
+fn area_label(finding: &Finding) -> String {
+    if finding.area.is_empty() {
+        finding.check.to_string()
     } else {
-        line.area.to_owned()
+        finding.area.to_owned()
     }
 }
 
 /// Renders the findings and a summary as newline-terminated lines, wrapped to the width in `options`. Lines with the
 /// same check, code and verdict must be adjacent. Scripts rely on the area in the second column, so the code comes last.
 pub(super) fn render(
-    lines: &[Line<'_>],
+    findings: &[&Finding],
     host: &str,
     seconds: f64,
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    let label_widths = lines.iter().map(|line| area_label(line).len());
+    let label_widths = findings.iter().map(|finding| area_label(finding).len());
     let area_width = label_widths.max().unwrap_or(0);
-    for group in lines.chunk_by(have_same_outcome) {
+    for group in findings.chunk_by(|a, b| have_same_outcome(a, b)) {
         render_group(&mut printer, group, area_width);
     }
-    let summary = format!("{host}: {}, in {seconds:.1} s", summarize_verdicts(lines));
+    let summary = format!(
+        "{host}: {}, in {seconds:.1} s",
+        summarize_verdicts(findings)
+    );
     printer.paragraph("", &summary, None);
     printer.text
 }
 
-fn have_same_outcome(a: &Line<'_>, b: &Line<'_>) -> bool {
-    a.code == b.code && a.finding.check == b.finding.check && a.finding.verdict == b.finding.verdict
+fn have_same_outcome(a: &Finding, b: &Finding) -> bool {
+    a.code == b.code && a.check == b.check && a.verdict == b.verdict
 }
 
 /// Renders lines that have the same check, code and verdict. `area_width` is the width of the areas' column.
-fn render_group(printer: &mut Printer, group: &[Line<'_>], area_width: usize) {
+fn render_group(printer: &mut Printer, group: &[&Finding], area_width: usize) {
     let Some(first) = group.first() else { return };
     let area = area_label(first);
-    let code_suffix = match first.code {
-        Some(code) => format!(" [{code}]"),
-        None => String::new(),
-    };
-    let (verdict, tone) = match first.finding.verdict {
+    let code_suffix = format!(" [{}]", first.code);
+    let (verdict, tone) = match first.verdict {
         CheckResult::Pass => ("pass", Tone::Good),
         CheckResult::Warn => ("warn", Tone::Doubtful),
         CheckResult::Fail => ("fail", Tone::Bad),
@@ -82,7 +73,7 @@ fn render_group(printer: &mut Printer, group: &[Line<'_>], area_width: usize) {
     let indent = " ".repeat(verdict.len() + 2 + area_width + 2);
     let advice_prefix = format!("{indent}-> ");
 
-    for Line { finding, .. } in group.iter().take(LINES_MAX) {
+    for finding in group.iter().take(LINES_MAX) {
         let text = observation_with_subject(finding, &area) + &code_suffix;
         printer.paragraph(&prefix, &text, None);
         if let Some(advice) = &finding.advice {
@@ -109,11 +100,11 @@ fn observation_with_subject(finding: &Finding, area: &str) -> String {
 }
 
 /// Lists the distinct areas of the lines with this verdict, such as `clock, fencing`.
-pub(super) fn list_areas(lines: &[Line<'_>], verdict: CheckResult) -> String {
-    let sorted_by_check: BTreeSet<(Check, String)> = lines
+pub(super) fn list_areas(findings: &[&Finding], verdict: CheckResult) -> String {
+    let sorted_by_check: BTreeSet<(Check, String)> = findings
         .iter()
-        .filter(|line| line.finding.verdict == verdict)
-        .map(|line| (line.finding.check, area_label(line)))
+        .filter(|finding| finding.verdict == verdict)
+        .map(|finding| (finding.check, area_label(finding)))
         .collect();
     // Several checks can share an area, which is listed only once.
     let mut areas = Vec::new();
@@ -126,7 +117,7 @@ pub(super) fn list_areas(lines: &[Line<'_>], verdict: CheckResult) -> String {
 }
 
 /// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
-fn summarize_verdicts(lines: &[Line<'_>]) -> String {
+fn summarize_verdicts(findings: &[&Finding]) -> String {
     let labels = [
         (CheckResult::Fail, "failed"),
         (CheckResult::Warn, "warned"),
@@ -134,9 +125,9 @@ fn summarize_verdicts(lines: &[Line<'_>]) -> String {
     ];
     let mut parts = Vec::new();
     for (verdict, label) in labels {
-        let count = lines
+        let count = findings
             .iter()
-            .filter(|line| line.finding.verdict == verdict)
+            .filter(|finding| finding.verdict == verdict)
             .count();
         if count == 0 {
             continue;
@@ -144,7 +135,10 @@ fn summarize_verdicts(lines: &[Line<'_>]) -> String {
         if verdict == CheckResult::Pass {
             parts.push(format!("{count} {label}"));
         } else {
-            parts.push(format!("{count} {label} ({})", list_areas(lines, verdict)));
+            parts.push(format!(
+                "{count} {label} ({})",
+                list_areas(findings, verdict)
+            ));
         }
     }
     parts.join(", ")
@@ -167,36 +161,41 @@ pub(super) fn render_steps_before_auto(steps: &[String], options: &TableOptions)
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Check, Report, Subject};
+    use super::super::code::Severity::{Fail, Pass, Warn};
     use super::*;
 
-    fn table(findings: Vec<Finding>, width: usize) -> String {
+    fn table(findings: &[Finding], width: usize) -> String {
         let options = TableOptions {
             width,
             colour: false,
         };
-        Report::new("node-1", Subject::Node, 0.94, findings).table(&options)
+        let findings: Vec<&Finding> = findings.iter().collect();
+        render(&findings, "node-1", 0.94, &options)
     }
 
     #[test]
     fn each_finding_has_a_line_with_its_advice_below() {
         let text = table(
-            vec![
-                Check::Icmp.about("IPv4").pass("by CAP_NET_RAW"),
-                Check::Gateway.about("192.0.2.7").fail(
+            &[
+                Finding::foreign("a", Check::Icmp, Pass, "by CAP_NET_RAW", "").about("IPv4"),
+                Finding::foreign(
+                    "b",
+                    Check::Gateway,
+                    Fail,
                     "silent: 0 of 4 probes answered",
                     "ping it as the agent does, and look at its cable",
-                ),
-                Check::Ways.itself().warn("all leave by mg0", "add another"),
+                )
+                .about("192.0.2.7"),
+                Finding::foreign("c", Check::Ways, Warn, "all leave by mg0", "add another"),
             ],
             60,
         );
         let expected = "\
-pass  icmp     IPv4: by CAP_NET_RAW
-fail  gateway  192.0.2.7: silent: 0 of 4 probes answered
+pass  icmp     IPv4: by CAP_NET_RAW [a]
+fail  gateway  192.0.2.7: silent: 0 of 4 probes answered [b]
                -> ping it as the agent does, and look at its
                   cable
-warn  ways     all leave by mg0
+warn  ways     all leave by mg0 [c]
                -> add another
 node-1: 1 failed (gateway), 1 warned (ways), 1 passed, in
 0.9 s
@@ -207,7 +206,7 @@ node-1: 1 failed (gateway), 1 warned (ways), 1 passed, in
     #[test]
     fn a_command_in_the_advice_is_not_wrapped() {
         let advice = "add the hosts, or run `compute-ha confirm-off ID --reason TEXT`";
-        let text = table(vec![Check::Host.itself().warn("x", advice)], 60);
+        let text = table(&[Finding::foreign("a", Check::Host, Warn, "x", advice)], 60);
         assert!(
             text.contains("`compute-ha confirm-off ID --reason TEXT`"),
             "{text}"
@@ -217,16 +216,16 @@ node-1: 1 failed (gateway), 1 warned (ways), 1 passed, in
     #[test]
     fn repeated_findings_are_truncated_and_counted() {
         let gateway = |number: usize| {
-            let name = format!("g{number}");
-            let about = Check::Gateway.about(&name);
-            match number {
-                500 => about.fail("silent", "look"),
-                _ => about.pass("answers"),
-            }
+            let finding = match number {
+                999 => Finding::foreign("a", Check::Gateway, Fail, "silent", "look"),
+                _ => Finding::foreign("b", Check::Gateway, Pass, "answers", ""),
+            };
+            finding.about(&format!("g{number}"))
         };
-        let text = table((0..1000).map(gateway).collect(), 80);
+        let findings: Vec<Finding> = (0..1000).map(gateway).collect();
+        let text = table(&findings, 80);
         assert_eq!(text.lines().count(), LINES_MAX + 1 + 2 + 1, "{text}");
         assert!(text.contains("pass  gateway  979 more; "), "{text}");
-        assert!(text.contains("fail  gateway  g500: silent"), "{text}");
+        assert!(text.contains("fail  gateway  g999: silent"), "{text}");
     }
 }

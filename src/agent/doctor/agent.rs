@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use ha_doctor::runner::Findings;
-use ha_doctor::{Check, Code, Diagnosis, ready};
+use ha_doctor::{Check, Code, Finding, ready};
 use ha_model::FailReason;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 
@@ -41,7 +41,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
 /// Returns one finding per problem in the agent's `/readyz`. If there are no such problems, returns a single finding
 /// that reports whether the agent is running.
-fn check_readiness(node: &Node) -> Vec<Diagnosis> {
+fn check_readiness(node: &Node) -> Vec<Finding> {
     let Some(address) = node.settings().agent.http_listen else {
         return vec![match running_agent(node) {
             Ok(agent) => {
@@ -66,7 +66,7 @@ fn check_readiness(node: &Node) -> Vec<Diagnosis> {
 }
 
 /// Returns the finding for an agent that is ready at `address`. It may belong to another configuration.
-fn diagnose_ready_agent(node: &Node, address: SocketAddr) -> Diagnosis {
+fn diagnose_ready_agent(node: &Node, address: SocketAddr) -> Finding {
     match node.user(Check::Agent) {
         Ok(user) if user.is_agent_running() => Code::agent_ready.found(format!("{user} is ready")),
         Ok(_) => Code::agent_elsewhere.found(format!(
@@ -77,7 +77,7 @@ fn diagnose_ready_agent(node: &Node, address: SocketAddr) -> Diagnosis {
 }
 
 /// Returns the agent that holds the lock file. Otherwise returns the finding that none does, or that this is unknown.
-fn running_agent(node: &Node) -> Result<&AgentUser, Box<Diagnosis>> {
+fn running_agent(node: &Node) -> Result<&AgentUser, Box<Finding>> {
     let user = node.user(Check::Agent)?;
     if !user.is_agent_running() {
         let found = "no agent is running with this state_path";
@@ -87,18 +87,18 @@ fn running_agent(node: &Node) -> Result<&AgentUser, Box<Diagnosis>> {
 }
 
 /// Reports a line of `/readyz`. A line of the form `SUBJECT: REASON_CODE …` gets the advice for that reason code.
-fn diagnose_readyz_line(line: &str) -> Diagnosis {
-    let diagnosis = Code::agent_unready.found(line);
+fn diagnose_readyz_line(line: &str) -> Finding {
+    let finding = Code::agent_unready.found(line);
     let Some((_subject, details)) = line.split_once(": ") else {
-        return diagnosis;
+        return finding;
     };
     let first_word = details.split(' ').next().unwrap_or_default();
     match FailReason::ALL
         .iter()
         .find(|reason| reason.as_str() == first_word)
     {
-        Some(reason) => diagnosis.advising(reason.advice()),
-        None => diagnosis,
+        Some(reason) => finding.advising(reason.advice()),
+        None => finding,
     }
 }
 
@@ -121,18 +121,18 @@ fn pinged_addresses(node: &Node) -> Vec<IpAddr> {
 }
 
 /// Checks that the agent's user may open an ICMP socket for this address family.
-fn check_icmp_permission(node: &Node, family: Family) -> Diagnosis {
-    let diagnosis = match node.user(Check::Icmp) {
+fn check_icmp_permission(node: &Node, family: Family) -> Finding {
+    let finding = match node.user(Check::Icmp) {
         Ok(user) => diagnose_icmp_permission(user),
         Err(unchecked) => *unchecked,
     };
-    diagnosis.about(match family {
+    finding.about(match family {
         Family::V4 => "IPv4",
         Family::V6 => "IPv6",
     })
 }
 
-fn diagnose_icmp_permission(user: &AgentUser) -> Diagnosis {
+fn diagnose_icmp_permission(user: &AgentUser) -> Finding {
     match permitted_socket_kind(user) {
         Some(SocketKind::Datagram) => Code::icmp_permitted.found(format!(
             "net.ipv4.ping_group_range allows unprivileged ICMP for {user}"
@@ -166,7 +166,7 @@ fn permitted_socket_kind(user: &AgentUser) -> Option<SocketKind> {
 
 /// Checks that the receive buffer can hold all replies of one poll, even if the agent reads none of them during the
 /// poll.
-fn check_receive_buffer(node: &Node, address_count: usize) -> Option<Diagnosis> {
+fn check_receive_buffer(node: &Node, address_count: usize) -> Option<Finding> {
     let replies = address_count * usize::from(node.settings().compute.ping_count);
     if replies == 0 {
         return None;
@@ -189,7 +189,7 @@ fn check_receive_buffer(node: &Node, address_count: usize) -> Option<Diagnosis> 
     })
 }
 
-fn diagnose_buffer_size(user: &AgentUser, bytes: usize, replies: usize) -> Diagnosis {
+fn diagnose_buffer_size(user: &AgentUser, bytes: usize, replies: usize) -> Finding {
     let capacity = bytes / REPLY_BYTES;
     let message = format!(
         "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"

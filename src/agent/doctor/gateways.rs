@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use ha_config::Quorum;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_model::{FailReason, GatewayStatus};
 
 use super::{Node, pings, probes};
@@ -79,7 +79,7 @@ fn poll_until_on_time(pollster: &mut StoragePollster) -> Result<Vec<GatewayVerdi
 }
 
 /// Returns the finding for a node on which discovery has nothing to probe, such as one without instances.
-fn nothing_discovered_finding(misses: &[String]) -> Diagnosis {
+fn nothing_discovered_finding(misses: &[String]) -> Finding {
     let found = "discovery found no shared storage that responds in the instances' disks, Nova's instance \
                  directory or Ceph's configuration";
     let mut parts = vec![found.to_owned()];
@@ -88,7 +88,7 @@ fn nothing_discovered_finding(misses: &[String]) -> Diagnosis {
 }
 
 /// Returns the finding for one gateway's ping result.
-fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Diagnosis {
+fn gateway_finding(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Finding {
     let result = match gateway_verdict.verdict {
         Ok(result) => result,
         Err(reason) => return inconclusive_gateway_finding(name, reason),
@@ -136,7 +136,7 @@ fn advice_for_down_gateway(
 }
 
 /// Returns the finding for a gateway whose pings gave no result.
-fn inconclusive_gateway_finding(name: &str, reason: FailReason) -> Diagnosis {
+fn inconclusive_gateway_finding(name: &str, reason: FailReason) -> Finding {
     let code = match reason {
         FailReason::NameUnresolved
         | FailReason::PathNeverSeen
@@ -162,7 +162,7 @@ fn quorum_rule(gateways: &[GatewayVerdict], quorum: Quorum) -> String {
 }
 
 /// Returns the finding for the overall storage verdict. `rule` describes how the verdict was reached.
-fn storage_finding(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnosis {
+fn storage_finding(verdict: &Result<Storage, FailReason>, rule: &str) -> Finding {
     match verdict {
         Ok(Storage::Reachable) => Code::storage_reachable.found(format!("reachable: {rule}")),
         Ok(Storage::Lost(_)) => Code::storage_unreachable.found(format!("lost: {rule}")),
@@ -176,7 +176,7 @@ fn storage_finding(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnos
 }
 
 /// Compares the route to a gateway with the best route seen so far.
-fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
+fn route_finding(node: &Node, gateway: IpAddr) -> Finding {
     let lookup = storage::check_route(gateway, &node.settings().compute, &node.memory);
     let (path, best) = match lookup {
         Ok(path_and_best) => path_and_best,
@@ -207,8 +207,8 @@ fn route_finding(node: &Node, gateway: IpAddr) -> Diagnosis {
         _ => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
     };
     let history = describe_history(best, answered_before_upgrade);
-    let diagnosis = code.found(format!("{current_route}; {history}"));
-    diagnosis.advising(advice).filling("GATEWAY", gateway)
+    let finding = code.found(format!("{current_route}; {history}"));
+    finding.advising(advice).filling("GATEWAY", gateway)
 }
 
 /// Describes the current route to a gateway, or why there is no working one.

@@ -3,7 +3,7 @@
 //! The check also inspects the instances' disks to find shared storage that has no probe, and the node's safeguards.
 
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_model::FailReason;
 use ha_support::text::counted;
 
@@ -47,14 +47,14 @@ fn check_connection(node: &Node, user: &str, findings: &Findings) {
         }
         Err(reason) => {
             let error = link.last_words();
-            let diagnosis = diagnose_failure(settings.uri(), reason, error);
-            findings.add(diagnosis.about(settings.uri()));
+            let finding = diagnose_failure(settings.uri(), reason, error);
+            findings.add(finding.about(settings.uri()));
         }
     }
 }
 
 /// Returns the finding for a failed request to `uri`. `error` is libvirt's error message.
-fn diagnose_failure(uri: &str, reason: FailReason, error: &str) -> Diagnosis {
+fn diagnose_failure(uri: &str, reason: FailReason, error: &str) -> Finding {
     match AccessProblem::diagnose(uri, error) {
         Some(problem) => Code::libvirt_inaccessible
             .found(error)
@@ -66,7 +66,7 @@ fn diagnose_failure(uri: &str, reason: FailReason, error: &str) -> Diagnosis {
 }
 
 /// Reads the instances' disks, and reports any shared storage that they use and that has no probe.
-fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
+fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Finding> {
     if node.source_of(&[STORAGE_POLLSTER]).is_none() {
         return Vec::new();
     }

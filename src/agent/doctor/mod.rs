@@ -24,7 +24,7 @@ use ha_app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
 use ha_config::Settings;
 use ha_config::pipeline::{Publisher, Source};
 use ha_doctor::runner::{Group, examine};
-use ha_doctor::{Check, Code, Diagnosis, Subject, report};
+use ha_doctor::{Check, Code, Finding, Subject, report};
 use tokio::runtime::Handle;
 
 use self::user::AgentUser;
@@ -79,13 +79,13 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         stop: Stop::default(),
         runtime: runtime.handle().clone(),
     };
-    let diagnoses = examine(GROUPS, &Arc::new(node), started);
+    let findings = examine(GROUPS, &Arc::new(node), started);
     // Do not wait for the tasks of a check that has timed out.
     runtime.shutdown_background();
     report::print(
         Subject::Node,
         &settings.host,
-        &diagnoses?,
+        &findings?,
         None,
         started,
         format,
@@ -98,7 +98,7 @@ impl Node {
     }
 
     /// Returns the agent's user, or the finding that `check` could not run without it.
-    fn user(&self, check: Check) -> Result<&AgentUser, Box<Diagnosis>> {
+    fn user(&self, check: Check) -> Result<&AgentUser, Box<Finding>> {
         match &self.user {
             Ok(user) => Ok(user),
             Err(why) => {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use ha_config::pipeline::Publisher;
 use ha_doctor::runner::{Findings, resolve};
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 
 use super::{Node, gateways, pings, publishers};
 use crate::pollsters::ping::mtu::{AT_ONCE as BATCH_SIZE, PACKET_BYTES_MAX, answers};
@@ -93,7 +93,7 @@ fn largest_sizes(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
 }
 
 /// Returns the finding for one target. `largest` is the largest packet size that the target answered, if any.
-fn diagnose_mtu(target: &Target, largest: Option<u32>) -> Diagnosis {
+fn diagnose_mtu(target: &Target, largest: Option<u32>) -> Finding {
     let Target { address, mtu, .. } = *target;
     let interface = &target.interface_name;
     let Some(largest) = largest else {

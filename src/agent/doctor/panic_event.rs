@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 
 use super::Node;
 
@@ -16,7 +16,7 @@ pub(super) fn check(_: &Node, findings: &Findings) {
 
 /// Checks the kernel's panic settings in the sysfs tree at `sys`. Returns `None` for a machine without an IPMI
 /// interface.
-fn examine(sys: &Path) -> Option<Diagnosis> {
+fn examine(sys: &Path) -> Option<Finding> {
     // `ipmi_bmc.0` appears when the driver has found a BMC. DMI entry 38 is the firmware's record of a BMC.
     let has_driver = sys.join("bus/platform/devices/ipmi_bmc.0").exists();
     let has_bmc = has_driver || sys.join("firmware/dmi/entries/38-0").exists();
@@ -26,7 +26,7 @@ fn examine(sys: &Path) -> Option<Diagnosis> {
 
     let consequence =
         "the BMC will not learn of a kernel panic, so a failover waits for the grace period";
-    let diagnosis = if !has_driver {
+    let finding = if !has_driver {
         Code::ipmi_driver_missing.found(consequence)
     } else if !is_panic_event_enabled(sys) {
         Code::panic_event_off.found(consequence)
@@ -38,7 +38,7 @@ fn examine(sys: &Path) -> Option<Diagnosis> {
                      OpenBMC builds discard it";
         Code::panic_event_on.found(found)
     };
-    Some(diagnosis)
+    Some(finding)
 }
 
 fn is_panic_event_enabled(sys: &Path) -> bool {
@@ -77,7 +77,7 @@ mod tests {
         fs::create_dir_all(sys.path().join("bus/platform/devices/ipmi_bmc.0")).unwrap();
         let with = |operation| {
             fs::write(parameters.join("panic_op"), operation).unwrap();
-            examine(sys.path()).unwrap().finding
+            examine(sys.path()).unwrap()
         };
         assert_eq!(with("none\n").verdict, CheckResult::Warn);
         let finding = with("event\n");

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_model::storage_probe::ProbeKind;
 use ha_model::{FailReason, GatewayStatus};
 
@@ -44,12 +44,12 @@ pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
 }
 
 /// The finding for one service or path.
-pub(super) fn finding(probe: &ProbeReport) -> Diagnosis {
+pub(super) fn finding(probe: &ProbeReport) -> Finding {
     diagnose_probe(probe).about(&probe.name)
 }
 
 /// Chooses the code, message and advice for a probe's result.
-fn diagnose_probe(probe: &ProbeReport) -> Diagnosis {
+fn diagnose_probe(probe: &ProbeReport) -> Finding {
     match probe.result.verdict {
         Ok(result) if result.is_up() => diagnose_success(probe, result.rtt.unwrap_or_default()),
         _ if probe.is_unused => diagnose_unused_service(probe),
@@ -58,7 +58,7 @@ fn diagnose_probe(probe: &ProbeReport) -> Diagnosis {
     }
 }
 
-fn diagnose_success(probe: &ProbeReport, response_time: Duration) -> Diagnosis {
+fn diagnose_success(probe: &ProbeReport, response_time: Duration) -> Finding {
     let millis = response_time.as_secs_f64() * 1000.0;
     let found = format!("responded in {millis:.2} ms");
     // A local disk keeps working in a storage outage, so a probe of it cannot detect one.
@@ -70,7 +70,7 @@ fn diagnose_success(probe: &ProbeReport, response_time: Duration) -> Diagnosis {
 }
 
 /// Returns the finding for a failed probe of a service that only the instances of other hosts use.
-fn diagnose_unused_service(probe: &ProbeReport) -> Diagnosis {
+fn diagnose_unused_service(probe: &ProbeReport) -> Finding {
     let error = match (probe.error.as_deref(), probe.result.verdict) {
         (Some(error), _) => error,
         (None, Err(reason)) => reason.words(),
@@ -81,19 +81,19 @@ fn diagnose_unused_service(probe: &ProbeReport) -> Diagnosis {
 }
 
 /// Returns the finding for a service or path that is down.
-fn diagnose_outage(probe: &ProbeReport, status: GatewayStatus) -> Diagnosis {
+fn diagnose_outage(probe: &ProbeReport, status: GatewayStatus) -> Finding {
     let error = probe.error.as_deref().unwrap_or_default();
-    let diagnosis = outage_code(probe).found(error);
+    let finding = outage_code(probe).found(error);
     // `CameAround` means that the traffic bypasses the storage network, so the advice must be about the route.
     if status == GatewayStatus::CameAround {
-        diagnosis.advising(status.advice())
+        finding.advising(status.advice())
     } else {
-        diagnosis
+        finding
     }
 }
 
 /// Returns the finding for a probe that shows neither that its target is up, nor that it is down.
-fn diagnose_inconclusive(probe: &ProbeReport, reason: FailReason) -> Diagnosis {
+fn diagnose_inconclusive(probe: &ProbeReport, reason: FailReason) -> Finding {
     let error = probe.error.as_deref().unwrap_or_default();
     let outage_remedy = outage_code(probe).remedy;
     match reason {

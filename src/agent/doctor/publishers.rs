@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use ha_config::pipeline::{NotifierTarget, Publisher, UdpTarget};
 use ha_doctor::runner::{Findings, resolve};
-use ha_doctor::{Code, Diagnosis, broker};
+use ha_doctor::{Code, Finding, broker};
 use ha_model::FailReason;
 use ha_support::clock;
 use ha_transport::broker::Link as BrokerLink;
@@ -60,8 +60,8 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 fn check_broker_members(node: &Node, findings: &Findings) -> Option<BrokerLink> {
     let client_name = format!("{} --check", node.settings().host);
     let check = broker::check_members(&node.settings().broker, &client_name);
-    let (diagnoses, working_link) = node.runtime.block_on(check);
-    findings.extend(diagnoses);
+    let (members, working_link) = node.runtime.block_on(check);
+    findings.extend(members);
     working_link
 }
 
@@ -85,7 +85,7 @@ fn check_destinations(
             let Ok(result) = thread.join() else {
                 continue;
             };
-            findings.extend(result.diagnoses);
+            findings.extend(result.findings);
             routes.push(PublisherRoute {
                 path: publisher.path().to_owned(),
                 interfaces: result.interfaces,
@@ -99,7 +99,7 @@ fn check_destinations(
 struct DestinationResult {
     /// The outgoing interfaces. Empty if there is no route.
     interfaces: BTreeSet<String>,
-    diagnoses: Vec<Diagnosis>,
+    findings: Vec<Finding>,
 }
 
 /// The result of pinging a destination's host.
@@ -115,11 +115,11 @@ fn check_udp(target: &UdpTarget) -> DestinationResult {
     let name = target.path.as_str();
     match find_udp_route(target) {
         Ok(route) => DestinationResult {
-            diagnoses: vec![test_udp_route(&route).about(name)],
+            findings: vec![test_udp_route(&route).about(name)],
             interfaces: BTreeSet::from([route.interface]),
         },
-        Err(diagnosis) => DestinationResult {
-            diagnoses: vec![(*diagnosis).about(name)],
+        Err(finding) => DestinationResult {
+            findings: vec![(*finding).about(name)],
             interfaces: BTreeSet::new(),
         },
     }
@@ -134,7 +134,7 @@ struct UdpRoute {
 }
 
 /// Resolves a destination and looks up its route. The error is the finding for the step that failed.
-fn find_udp_route(target: &UdpTarget) -> Result<UdpRoute, Box<Diagnosis>> {
+fn find_udp_route(target: &UdpTarget) -> Result<UdpRoute, Box<Finding>> {
     let addresses = resolve(&target.host, target.port).map_err(|error| {
         let found = format!("failed to resolve the host name: {error}");
         Box::new(Code::publisher_unresolved.found(found))
@@ -152,12 +152,12 @@ fn find_udp_route(target: &UdpTarget) -> Result<UdpRoute, Box<Diagnosis>> {
             interface,
         });
     }
-    let diagnosis = Code::publisher_no_route.found("no route to the destination");
-    Err(Box::new(diagnosis.filling("ADDRESS", destination.ip())))
+    let finding = Code::publisher_no_route.found("no route to the destination");
+    Err(Box::new(finding.filling("ADDRESS", destination.ip())))
 }
 
 /// Sends a test datagram and a ping over the route, and returns the finding.
-fn test_udp_route(route: &UdpRoute) -> Diagnosis {
+fn test_udp_route(route: &UdpRoute) -> Finding {
     let interface = &route.interface;
     let sent = format!("a test datagram sent via {interface} was not rejected");
     match send_datagram_and_ping(route.destination, route.path) {
@@ -175,7 +175,7 @@ fn test_udp_route(route: &UdpRoute) -> Diagnosis {
 }
 
 /// Returns the finding for a test datagram that could not be sent, or that caused an ICMP error.
-fn diagnose_send_error(destination: SocketAddr, interface: &str, error: &io::Error) -> Diagnosis {
+fn diagnose_send_error(destination: SocketAddr, interface: &str, error: &io::Error) -> Finding {
     match error.kind() {
         ErrorKind::PermissionDenied => Code::publisher_blocked
             .found("the local firewall blocks this destination")
@@ -241,7 +241,7 @@ fn check_notifier(
         let finding = Code::publisher_no_broker.found(words).about(&target.path);
         return DestinationResult {
             interfaces,
-            diagnoses: vec![finding],
+            findings: vec![finding],
         };
     };
     let names = interfaces.iter().cloned().collect::<Vec<_>>().join(", ");
@@ -253,7 +253,7 @@ fn check_notifier(
     let route = Code::publisher_ok.found(route_text).about(&target.path);
     DestinationResult {
         interfaces,
-        diagnoses: vec![route, queue],
+        findings: vec![route, queue],
     }
 }
 

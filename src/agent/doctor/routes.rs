@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_doctor::{Code, Diagnosis, some_of};
+use ha_doctor::{Code, Finding, some_of};
 
 /// The loopback interface, whose traffic never leaves this machine.
 const LOOPBACK: &str = "lo";
@@ -27,7 +27,7 @@ pub(super) fn check_redundancy(
     routes: &[PublisherRoute],
     storage: &BTreeSet<String>,
     physical_devices: &BTreeMap<String, BTreeSet<String>>,
-) -> Option<Diagnosis> {
+) -> Option<Finding> {
     let routed_publishers: Vec<String> = routes
         .iter()
         .filter(|route| !route.interfaces.is_empty())
@@ -121,8 +121,7 @@ mod tests {
         let physical_devices = physical_devices
             .iter()
             .map(|(name, below)| ((*name).to_owned(), set(below)));
-        let finding =
-            check_redundancy(&routes, &set(&["st0"]), &physical_devices.collect())?.finding;
+        let finding = check_redundancy(&routes, &set(&["st0"]), &physical_devices.collect())?;
         Some((finding.verdict, finding.found))
     }
 

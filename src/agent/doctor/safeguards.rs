@@ -2,48 +2,48 @@
 
 use std::path::Path;
 
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 
 use super::Node;
 use crate::pollsters::libvirt::disks::{self, NovaConfig};
 use crate::pollsters::libvirt::link::LibvirtLink;
 use crate::pollsters::libvirt::safeguards::{Autostart, is_mount_required};
 
-pub(super) fn check(node: &Node, link: &mut LibvirtLink) -> Vec<Diagnosis> {
+pub(super) fn check(node: &Node, link: &mut LibvirtLink) -> Vec<Finding> {
     let root = Path::new("/");
     let nova = NovaConfig::read();
-    let mut diagnoses = judge_autostart(Autostart::read(root, nova.as_ref()));
+    let mut findings = judge_autostart(Autostart::read(root, nova.as_ref()));
 
     let container = &node.configuration.settings.compute.container_mounts;
     match disks::shared_mount_points(link, container, nova.as_ref()) {
         Ok(mount_points) => {
-            diagnoses.extend(mount_points.iter().map(|point| judge_mount(root, point)));
+            findings.extend(mount_points.iter().map(|point| judge_mount(root, point)));
         }
-        Err(reason) => diagnoses.push(Code::mount_unchecked.found(reason.words())),
+        Err(reason) => findings.push(Code::mount_unchecked.found(reason.words())),
     }
-    diagnoses
+    findings
 }
 
-fn judge_autostart(autostart: Autostart) -> Vec<Diagnosis> {
+fn judge_autostart(autostart: Autostart) -> Vec<Finding> {
     if autostart.is_prevented() {
         return vec![Code::autostart_prevented.found("nothing starts Nova's guests at boot")];
     }
-    let mut diagnoses = Vec::new();
+    let mut findings = Vec::new();
     if !autostart.are_flags_removed {
         let found = "no rule removes the autostart flags of Nova's guests at boot";
-        diagnoses.push(Code::autostart_rule_missing.found(found));
+        findings.push(Code::autostart_rule_missing.found(found));
     }
     if autostart.libvirt_guests_starts {
         let found = "libvirt-guests is enabled, and not set to ignore the guests at boot";
-        diagnoses.push(Code::libvirt_guests_starts.found(found));
+        findings.push(Code::libvirt_guests_starts.found(found));
     }
     if autostart.nova_resumes {
-        diagnoses.push(Code::nova_resumes_guests.found("Nova starts guests at boot"));
+        findings.push(Code::nova_resumes_guests.found("Nova starts guests at boot"));
     }
-    diagnoses
+    findings
 }
 
-fn judge_mount(root: &Path, mount_point: &Path) -> Diagnosis {
+fn judge_mount(root: &Path, mount_point: &Path) -> Finding {
     let path = mount_point.display();
     if is_mount_required(root, mount_point) {
         return Code::mount_required.found(format!("nova-compute requires {path}"));

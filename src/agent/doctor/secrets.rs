@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 
 use ha_config::pipeline::Publisher;
 use ha_doctor::runner::{Findings, resolve};
-use ha_doctor::{Check, Code, Diagnosis, secrets};
+use ha_doctor::{Check, Code, Finding, secrets};
 
 use super::Node;
 use super::publishers::path_to;
@@ -20,7 +20,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 }
 
 /// Checks that the collectors can verify the secret that this node signs with.
-fn check_secret(node: &Node) -> Diagnosis {
+fn check_secret(node: &Node) -> Finding {
     if node.settings().publisher.telemetry_secret.is_some() {
         return Code::secret_set.found("[publisher] telemetry_secret is set");
     }
@@ -51,7 +51,7 @@ fn is_local(publisher: &Publisher) -> bool {
 
 /// Checks that the agent's user can read the host key. Loading the configuration has already verified that the key is
 /// this host's.
-fn check_host_key(node: &Node) -> Diagnosis {
+fn check_host_key(node: &Node) -> Finding {
     let key_file = &node.settings().publisher.host_key_file;
     let (Some(path), Some(key)) = (key_file, &node.configuration.keys.own) else {
         return Code::keys_unused.found(

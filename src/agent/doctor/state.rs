@@ -10,7 +10,7 @@ use std::time::Duration;
 use ha_app::workers::within as run_with_timeout;
 use ha_config::pipeline::{DeliveryPolicy, Publisher};
 use ha_doctor::runner::Findings;
-use ha_doctor::{Check, Code, Diagnosis};
+use ha_doctor::{Check, Code, Finding};
 use ha_transport::publisher::spool::disk::{Used, folder_of, used};
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 
@@ -37,7 +37,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     let checked = run_with_timeout("state", DISK_TIMEOUT, move || {
         check_directory(&directory, user.as_ref())
     });
-    let Ok(mut diagnoses) = checked else {
+    let Ok(mut of_directory) = checked else {
         let found = format!(
             "the disk did not respond within {} s",
             DISK_TIMEOUT.as_secs()
@@ -47,17 +47,17 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     };
     // Without a user, the permissions were not checked. Report why.
     if let Err(unchecked) = node.user(Check::State) {
-        diagnoses.push(*unchecked);
+        of_directory.push(*unchecked);
     }
-    for diagnosis in diagnoses {
-        findings.add(diagnosis.about(&name));
+    for finding in of_directory {
+        findings.add(finding.about(&name));
     }
     findings.extend(check_spools(node));
 }
 
 /// Checks the state directory's permissions, free space, file system and state file. Without `user`, permissions are
 /// not checked. This may block on a hung disk.
-fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis> {
+fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
     let metadata = match fs::metadata(directory) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -86,7 +86,7 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
 }
 
 /// Checks that the agent can read and parse its state file.
-fn check_state_file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
+fn check_state_file(directory: &Path, user: Option<&AgentUser>) -> Finding {
     let (path, summary) = state::check(directory);
     if let Ok(metadata) = fs::metadata(&path)
         && let Some(user) = user
@@ -109,7 +109,7 @@ fn check_state_file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
     code.found(error.to_string())
 }
 
-fn check_free_space(stats: &Statvfs) -> Diagnosis {
+fn check_free_space(stats: &Statvfs) -> Finding {
     let free_bytes = stats.blocks_available() * stats.fragment_size();
     let found = if free_bytes < MIB {
         "less than 1 MiB is free".to_owned()
@@ -126,7 +126,7 @@ fn check_free_space(stats: &Statvfs) -> Diagnosis {
 }
 
 /// Warns if the state directory is on a network file system.
-fn check_network_mount(directory: &Path) -> Option<Diagnosis> {
+fn check_network_mount(directory: &Path) -> Option<Finding> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let directory = fs::canonicalize(directory).ok()?;
     let mount = Mount::of(&directory, &mounts).filter(Mount::is_over_a_network)?;
@@ -137,25 +137,25 @@ fn check_network_mount(directory: &Path) -> Option<Diagnosis> {
 }
 
 /// Checks the disk spool of each RabbitMQ publisher that has the `queue` delivery policy.
-fn check_spools(node: &Node) -> Vec<Diagnosis> {
+fn check_spools(node: &Node) -> Vec<Finding> {
     let capacity = node.settings().publisher_notifier.spool_bytes();
     if capacity == 0 {
         return Vec::new();
     }
-    let mut diagnoses = Vec::new();
+    let mut findings = Vec::new();
     for publisher in node.publishers() {
         if let Publisher::Notifier(target) = publisher
             && matches!(target.policy, DeliveryPolicy::Queue(_))
         {
             let directory = folder_of(&node.settings().state_path, publisher.path());
-            diagnoses.push(check_spool(directory, capacity).about(publisher.path()));
+            findings.push(check_spool(directory, capacity).about(publisher.path()));
         }
     }
-    diagnoses
+    findings
 }
 
 /// Checks how full the spool in `directory` is, and whether it has corrupt segments. `capacity` is in bytes.
-fn check_spool(directory: PathBuf, capacity: u64) -> Diagnosis {
+fn check_spool(directory: PathBuf, capacity: u64) -> Finding {
     let Ok(usage) = run_with_timeout("spool", DISK_TIMEOUT, move || used(&directory)) else {
         return Code::spool_disk_hung.found("the disk is not responding");
     };

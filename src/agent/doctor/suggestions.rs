@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
 
 /// Placeholders for disks whose backing storage could not be identified. No probe can be suggested for them.
@@ -22,7 +22,7 @@ pub(super) fn suggest(
     disks: &BTreeMap<String, BTreeSet<String>>,
     configured: &[String],
     covered_by_paths: &[String],
-) -> Vec<Diagnosis> {
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (disk, servers) in disks {
         if !covered_by_paths.contains(disk)

@@ -4,7 +4,7 @@ use ha_app::files;
 use ha_config::{Account, Connection};
 use ha_db::accounts::writable_journal;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_support::log::Chain;
 
 use super::Controller;
@@ -17,7 +17,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 }
 
 /// Reports the first of the two accounts that can write the journal, or that could not be checked.
-fn check_separation(controller: &Controller) -> Diagnosis {
+fn check_separation(controller: &Controller) -> Finding {
     for (account, name) in [
         (Account::Shared, "dashboard"),
         (Account::Collector, "collector"),

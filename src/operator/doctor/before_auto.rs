@@ -6,7 +6,7 @@
 //! If a fault, such as an unavailable database, prevented the check of a step, the step is not listed, because it may
 //! already be done. The list then asks the operator to run `doctor` again.
 
-use ha_doctor::{CheckResult, Code, Diagnosis};
+use ha_doctor::{CheckResult, Code, Finding};
 
 use super::Controller;
 
@@ -43,12 +43,12 @@ struct Step {
 }
 
 impl Step {
-    fn progress(&self, diagnoses: &[Diagnosis]) -> Progress {
-        if has_any(diagnoses, self.open_if) {
+    fn progress(&self, findings: &[Finding]) -> Progress {
+        if has_any(findings, self.open_if) {
             Progress::Open
-        } else if has_any(diagnoses, &[self.done_if]) {
+        } else if has_any(findings, &[self.done_if]) {
             Progress::Done
-        } else if self.is_absence_inconclusive || is_database_unreadable(diagnoses) {
+        } else if self.is_absence_inconclusive || is_database_unreadable(findings) {
             Progress::Unknown
         } else {
             Progress::Open
@@ -57,19 +57,19 @@ impl Step {
 }
 
 /// Returns the steps that the operator still has to take.
-pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<String> {
+pub(super) fn steps(controller: &Controller, findings: &[Finding]) -> Vec<String> {
     let mut open = Vec::new();
     let mut has_unknown = false;
-    for step in setup_steps(diagnoses, controller.has_decider()) {
-        match step.progress(diagnoses) {
+    for step in setup_steps(findings, controller.has_decider()) {
+        match step.progress(findings) {
             Progress::Done => {}
             Progress::Open => open.push(step.instruction),
             Progress::Unknown => has_unknown = true,
         }
     }
-    let has_failure = diagnoses
+    let has_failure = findings
         .iter()
-        .any(|diagnosis| diagnosis.finding.verdict == CheckResult::Fail);
+        .any(|finding| finding.verdict == CheckResult::Fail);
     if has_unknown {
         open.push(
             "resolve the findings above, and run doctor again; some steps could not be checked",
@@ -84,8 +84,8 @@ pub(super) fn steps(controller: &Controller, diagnoses: &[Diagnosis]) -> Vec<Str
 }
 
 /// Returns the steps that findings can confirm, in the order in which to take them.
-fn setup_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [Step; 8] {
-    let has = |code: Code| has_any(diagnoses, &[code]);
+fn setup_steps(findings: &[Finding], has_decider: bool) -> [Step; 8] {
+    let has = |code: Code| has_any(findings, &[code]);
     [
         Step {
             instruction: "create or migrate the database's tables",
@@ -146,14 +146,14 @@ fn setup_steps(diagnoses: &[Diagnosis], has_decider: bool) -> [Step; 8] {
 }
 
 /// Whether the database is down, or has the right schema and yet the hosts or the deciders could not be read.
-fn is_database_unreadable(diagnoses: &[Diagnosis]) -> bool {
-    let has = |code: Code| has_any(diagnoses, &[code]);
+fn is_database_unreadable(findings: &[Finding]) -> bool {
+    let has = |code: Code| has_any(findings, &[code]);
     let is_down = has(Code::database_unavailable) || has(Code::database_unchecked);
     let has_failed_read = has(Code::hosts_unchecked) || has(Code::decider_unchecked);
     is_down || (has(Code::schema_ok) && has_failed_read)
 }
 
 /// Whether a finding with one of these codes was reported.
-fn has_any(diagnoses: &[Diagnosis], codes: &[Code]) -> bool {
-    diagnoses.iter().any(|diagnosis| diagnosis.is_any(codes))
+fn has_any(findings: &[Finding], codes: &[Code]) -> bool {
+    findings.iter().any(|finding| finding.is_any(codes))
 }

@@ -1,7 +1,7 @@
 //! Checks the collector's RabbitMQ nodes, sample queues and quarantine queues.
 
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis, broker};
+use ha_doctor::{Code, Finding, broker};
 use ha_support::text::counted;
 use ha_transport::broker::Link;
 
@@ -29,7 +29,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 }
 
 /// Checks a topic's quarantine queue, which holds messages that could not be decoded or verified.
-async fn check_quarantine(link: &Link, topic: &str) -> Diagnosis {
+async fn check_quarantine(link: &Link, topic: &str) -> Finding {
     let name = format!("{topic}.quarantine");
     broker::check_state(link, &name, |queue| match queue {
         Some(queue) if queue.messages > 0 => {

@@ -12,7 +12,7 @@ use ha_db::Database;
 use ha_decider::evidence::{Evidence, Topology};
 use ha_decider_core::Host;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_fence::{CephClient, DevicesFile};
 
 use super::Controller;
@@ -33,18 +33,18 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     }
     let addresses = hosts.as_deref().map(addresses_of);
     for (name, clients) in clusters {
-        let diagnosis = match (clients, &addresses) {
+        let finding = match (clients, &addresses) {
             (Ok(clients), Some(addresses)) => judge_lock_rights(name, &clients, addresses),
             (Ok(_), None) => hosts_unreadable(),
             (Err(failure), _) => Code::ceph_unavailable
                 .found(format!("cannot list the clients of ceph {name}: {failure}")),
         };
-        findings.add(diagnosis);
+        findings.add(finding);
     }
 }
 
 /// Warns that the decider has no Ceph login, unless no host uses Ceph. `hosts` is `None` if they could not be read.
-fn judge_missing_login(hosts: Option<&[Host]>) -> Option<Diagnosis> {
+fn judge_missing_login(hosts: Option<&[Host]>) -> Option<Finding> {
     let Some(hosts) = hosts else {
         // Without a login, a failover is only slower.
         let is_only_a_warning = true;
@@ -57,7 +57,7 @@ fn judge_missing_login(hosts: Option<&[Host]>) -> Option<Diagnosis> {
     Some(Code::ceph_login_missing.found(found))
 }
 
-fn hosts_unreadable() -> Diagnosis {
+fn hosts_unreadable() -> Finding {
     Code::ceph_locks_unchecked.found("the compute nodes could not be read")
 }
 
@@ -98,7 +98,7 @@ async fn read_compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
 
 /// Reports whether the Ceph users that are connected from the compute nodes may break locks. Nova's Ceph user is among
 /// them while any guest runs.
-fn judge_lock_rights(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
+fn judge_lock_rights(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Finding {
     let (permitted, denied): (Vec<&CephClient>, Vec<&CephClient>) = clients
         .iter()
         .filter(|client| nodes.contains(&client.address.ip()))

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use ha_config::RECEIVE_BUFFER;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis, ready};
+use ha_doctor::{Code, Finding, ready};
 
 use super::Controller;
 
@@ -47,7 +47,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     }
 }
 
-fn judge_receive_buffer(granted: Option<f64>) -> Diagnosis {
+fn judge_receive_buffer(granted: Option<f64>) -> Finding {
     let requested = RECEIVE_BUFFER;
     let Some(granted) = granted else {
         return Code::udp_buffer_unchecked

@@ -9,7 +9,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 
 /// The services that the decider needs only through Nova, and only for some instances. This host may have no route to
 /// them.
@@ -20,28 +20,28 @@ const TESTED_THROUGH_NOVA: [Code; 3] = [
 ];
 
 /// Returns the findings with their final verdicts.
-pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec<Diagnosis> {
-    let has = |code| diagnoses.iter().any(|diagnosis| diagnosis.is(code));
+pub(super) fn weigh(findings: Vec<Finding>, is_failover_enabled: bool) -> Vec<Finding> {
+    let has = |code| findings.iter().any(|finding| finding.is(code));
     let is_report_new = !has(Code::coverage_slow);
     let has_leader_just_reached_services = has(Code::rights_ok) && is_report_new;
     let has_doctor_reached_services = has(Code::openstack_ok);
 
     let mut weighed = Vec::new();
-    for diagnosis in diagnoses {
-        let is_harmless = if diagnosis.is_any(&TESTED_THROUGH_NOVA) {
+    for finding in findings {
+        let is_harmless = if finding.is_any(&TESTED_THROUGH_NOVA) {
             has_leader_just_reached_services
-        } else if diagnosis.is(Code::coverage_slow) {
+        } else if finding.is(Code::coverage_slow) {
             // A late report could mean that OpenStack hangs, unless this command has had answers from it.
             has_doctor_reached_services
         } else {
             false
         };
-        let mut diagnosis = diagnosis.tolerated_if(is_harmless);
+        let mut finding = finding.tolerated_if(is_harmless);
         if is_failover_enabled {
             // This raises the warnings about faults that would stop a failover to failures.
-            diagnosis = diagnosis.with_failover_enabled();
+            finding = finding.with_failover_enabled();
         }
-        weighed.push(diagnosis);
+        weighed.push(finding);
     }
     weighed
 }
@@ -69,12 +69,8 @@ mod tests {
         ] {
             let mut all = vec![first.found("")];
             all.extend(others.iter().map(|code| code.found("")));
-            assert_eq!(
-                weigh(all.clone(), true)[0].finding.verdict,
-                verdict,
-                "{all:#?}"
-            );
-            assert_eq!(weigh(all, false)[0].finding.verdict, Warn);
+            assert_eq!(weigh(all.clone(), true)[0].verdict, verdict, "{all:#?}");
+            assert_eq!(weigh(all, false)[0].verdict, Warn);
         }
     }
 }

@@ -14,7 +14,7 @@ use ha_decider_core::coverage::{
     Blocker, HostRow, Latest, Protection, Reason, Summary, blockers, outcomes,
 };
 use ha_doctor::code::Severity;
-use ha_doctor::{Check, Code, Diagnosis, some_of};
+use ha_doctor::{Check, Code, Finding, some_of};
 use ha_model::UtcTime;
 use ha_support::text::counted;
 
@@ -49,7 +49,7 @@ pub(super) fn findings(
     hosts: &[HostRow],
     freshness: Freshness,
     now: UtcTime,
-) -> Vec<Diagnosis> {
+) -> Vec<Finding> {
     let Some(latest) = latest else {
         return vec![Code::coverage_unchecked.found("the decider has made no report yet")];
     };
@@ -69,27 +69,27 @@ pub(super) fn findings(
             blockers(hosts)
                 .into_iter()
                 .filter(|blocker| !blocker.is_of_cloud)
-                .map(blocker_diagnosis),
+                .map(blocker_finding),
         );
         findings.extend(cloud_warnings(summary));
     }
     let may_have_changed_since = freshness == Freshness::Outdated || latest.error.is_some();
     if may_have_changed_since {
-        findings.retain(|diagnosis| diagnosis.severity != Severity::Pass);
+        findings.retain(|finding| finding.severity != Severity::Pass);
     }
     findings
 }
 
 /// Reports a blocker as a failure. The finding is "foreign": its code and remedy come from the decider, not from the
 /// catalogue of `doctor`.
-pub(super) fn blocker_diagnosis(blocker: Blocker) -> Diagnosis {
+pub(super) fn blocker_finding(blocker: Blocker) -> Finding {
     let Blocker {
         code,
         message,
         remedy,
         is_of_cloud: _,
     } = blocker;
-    Diagnosis::foreign(&code, Check::Host, Severity::Fail, &message, &remedy)
+    Finding::foreign(&code, Check::Host, Severity::Fail, &message, &remedy)
         .about("failover")
         .in_area("failover")
 }
@@ -103,7 +103,7 @@ pub(super) fn instance_count(summary: &Summary) -> usize {
 }
 
 /// Reports whether the leader has its OpenStack rights. `age` is the report's age as text, such as `5 s ago`.
-fn judge_rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
+fn judge_rights(summary: &Summary, age: &str) -> Vec<Finding> {
     // A leader of an earlier release reports no rights at all.
     if summary.rights.is_empty() {
         return vec![Code::rights_unchecked.found("the leader is too old to test them")];
@@ -130,14 +130,14 @@ fn judge_rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
         findings.push(Code::rights_denied.found(format!("{} ({age})", denied.join("; "))));
     }
     if !unverified.is_empty() {
-        let diagnosis = Code::rights_unverified.found(format!("{} ({age})", unverified.join("; ")));
-        findings.push(diagnosis.advising(Reason::RightUnverified.remedy()));
+        let finding = Code::rights_unverified.found(format!("{} ({age})", unverified.join("; ")));
+        findings.push(finding.advising(Reason::RightUnverified.remedy()));
     }
     findings
 }
 
 /// Reports how many instances are protected, and counts the affected instances for each unexpected gap.
-fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
+fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Finding {
     let mut gaps: BTreeMap<Reason, usize> = BTreeMap::new();
     for (reason, instances) in hosts.iter().flat_map(HostRow::reasons) {
         let reduces_protection = reason.effect() != Protection::Protected;
@@ -162,7 +162,7 @@ fn judge_gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
 /// Reports instances that would be recovered after a crash of their host, but not after another kind of failure. For
 /// example, a total power loss also cuts off the BMC, so a host with no other fence device cannot be confirmed off. The
 /// gaps that apply to every kind of failure are left to [`judge_gaps`].
-fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Diagnosis> {
+fn judge_failure_kinds(hosts: &[HostRow]) -> Vec<Finding> {
     let outcome_per_kind = outcomes(hosts);
     let mut findings = Vec::new();
     for outcome in &outcome_per_kind {
@@ -208,14 +208,14 @@ fn hosts_affected_by(reason: Reason, hosts: &[HostRow]) -> Vec<String> {
 }
 
 /// Returns the cloud-wide warnings that no other finding reports.
-fn cloud_warnings(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
+fn cloud_warnings(summary: &Summary) -> impl Iterator<Item = Finding> {
     summary
         .findings
         .iter()
         .filter(|finding| !REPORTED_ELSEWHERE.contains(&finding.reason))
         .map(|finding| {
             let code = finding.reason.as_str();
-            Diagnosis::foreign(
+            Finding::foreign(
                 code,
                 Check::Host,
                 Severity::Warn,

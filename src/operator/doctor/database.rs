@@ -10,7 +10,7 @@ use ha_config::{HistorySettings, RETENTION_CALM};
 use ha_db::{Database, StoreError};
 use ha_doctor::fleet::diagnose;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis, FleetContext, skew};
+use ha_doctor::{Code, Finding, FleetContext, skew};
 use ha_status::FleetView;
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -81,7 +81,7 @@ async fn check_open_database(
 }
 
 /// Reports how long the status queries took. `engine` names the database software.
-fn judge_latency(engine: &str, took: Duration) -> Diagnosis {
+fn judge_latency(engine: &str, took: Duration) -> Finding {
     let took_ms = took.as_secs_f64() * 1000.0;
     let found = format!("{engine} answered the status queries in {took_ms:.0} ms");
     if took >= SLOW_QUERIES_THRESHOLD {
@@ -92,7 +92,7 @@ fn judge_latency(engine: &str, took: Duration) -> Diagnosis {
 }
 
 /// Converts a database error into a finding. A schema version mismatch is reported under the schema check.
-fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
+fn error_finding(name: &str, error: &StoreError) -> Finding {
     let found = Chain(error).to_string();
     match error {
         StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::NoDatabase(_) => {
@@ -104,7 +104,7 @@ fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
 }
 
 /// Reports whether the sample IDs are running out. `free` is the unused fraction, and `are_wide` means 64-bit IDs.
-fn judge_sample_ids(free: f64, are_wide: bool) -> Diagnosis {
+fn judge_sample_ids(free: f64, are_wide: bool) -> Finding {
     if are_wide {
         return Code::ids_ok.found("sample.id has 64 bits");
     }
@@ -122,7 +122,7 @@ fn judge_sample_ids(free: f64, are_wide: bool) -> Diagnosis {
 }
 
 /// Reports how much history is kept. `is_taken_over` means that the database was inherited from Ceilometer.
-fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
+fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Finding {
     // The fields are the options as configured. The methods of the same names, used below, apply the defaults.
     let are_both_options_set = history.interval.is_some() && history.keep.is_some();
     if is_taken_over && !are_both_options_set {
@@ -150,7 +150,7 @@ fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
 }
 
 /// Runs the fleet checks on the status in the database.
-async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
+async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Finding> {
     let trust = &controller.settings.collector.trust;
     let read = async {
         let status = fleet_status::read(database).await?;
@@ -171,15 +171,15 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Diagno
             tolerance: trust.clock_tolerance,
             has_keys: key_ring.is_some_and(|ring| !ring.is_empty()),
             require_proof: trust.require_proof,
+            has_auto: controller.settings.decider.has_auto(),
         },
-        controller.settings.decider.has_auto(),
     );
     findings.extend(judge_maintenance(&status));
     findings
 }
 
 /// Warns about hosts in maintenance, whose alerts are muted.
-fn judge_maintenance(status: &FleetView) -> Option<Diagnosis> {
+fn judge_maintenance(status: &FleetView) -> Option<Finding> {
     let hosts: Vec<String> = status
         .host_details
         .iter()
@@ -193,7 +193,7 @@ fn judge_maintenance(status: &FleetView) -> Option<Diagnosis> {
     Some(Code::hosts_in_maintenance.found(found).of_hosts(&hosts))
 }
 
-async fn check_quarantine(database: &Database) -> Diagnosis {
+async fn check_quarantine(database: &Database) -> Finding {
     let quarantined = match database.quarantined().await {
         Ok(quarantined) => quarantined,
         Err(error) => return Code::quarantine_unchecked.found(Chain(&error).to_string()),

@@ -15,7 +15,7 @@ use ha_decider::evidence;
 use ha_decider::journal::{Journal, JournalError, RunningDecider};
 use ha_decider_core::{Guest, Incident, Mode};
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis, some_of};
+use ha_doctor::{Code, Finding, some_of};
 use ha_support::clock;
 use ha_support::log::Chain;
 use ha_support::text::counted;
@@ -129,7 +129,7 @@ async fn check_autostart(controller: &Controller, findings: &Findings) {
 }
 
 /// Returns the finding for a check that `error` prevented.
-fn unchecked(code: Code, error: &JournalError) -> Diagnosis {
+fn unchecked(code: Code, error: &JournalError) -> Finding {
     code.found(Chain(error).to_string())
 }
 
@@ -153,7 +153,7 @@ async fn read_guests(controller: &Controller) -> Result<Vec<Guest>, JournalError
     Ok(guests?)
 }
 
-fn judge_lease(deciders: &[RunningDecider]) -> Diagnosis {
+fn judge_lease(deciders: &[RunningDecider]) -> Finding {
     match deciders.iter().find(|decider| decider.is_leader) {
         Some(leader) => {
             let standbys = counted(deciders.len() - 1, "standby");
@@ -178,7 +178,7 @@ fn judge_lease(deciders: &[RunningDecider]) -> Diagnosis {
 
 /// Reports stop files. Each decider publishes whether its own stop file exists. If none reports one, the file at
 /// `local` on this host is checked too, since this host's decider may not be running.
-fn judge_stop_files(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
+fn judge_stop_files(deciders: &[RunningDecider], local: &Path) -> Option<Finding> {
     let stopped: Vec<_> = deciders
         .iter()
         .filter(|decider| has_stop_file(decider))
@@ -209,7 +209,7 @@ fn has_stop_file(decider: &RunningDecider) -> bool {
 
 /// Warns about guests that libvirt starts when their host boots. After an evacuation, such a guest would start a second
 /// time when its old host is powered on.
-fn judge_autostart(guests: &[Guest]) -> Option<Diagnosis> {
+fn judge_autostart(guests: &[Guest]) -> Option<Finding> {
     let named: Vec<_> = guests
         .iter()
         .filter(|guest| guest.starts_on_boot)
@@ -223,7 +223,7 @@ fn judge_autostart(guests: &[Guest]) -> Option<Diagnosis> {
 }
 
 /// Reports the open incidents that need an operator. `is_running` is whether any decider is running.
-fn judge_incidents(open: &[Incident], is_running: bool) -> Diagnosis {
+fn judge_incidents(open: &[Incident], is_running: bool) -> Finding {
     let mut hosts = Vec::new();
     let mut descriptions = Vec::new();
     for incident in open.iter().filter(|incident| !incident.needs.is_empty()) {
@@ -241,8 +241,8 @@ fn judge_incidents(open: &[Incident], is_running: bool) -> Diagnosis {
         some_of(&descriptions, NAMES_SHOWN)
     );
     // Without a decider, the incidents may be left over from one that has been removed.
-    let diagnosis = Code::incident_waiting.found(found).of_hosts(&hosts);
-    diagnosis.tolerated_if(!is_running)
+    let finding = Code::incident_waiting.found(found).of_hosts(&hosts);
+    finding.tolerated_if(!is_running)
 }
 
 /// Names an incident, its host, and the codes of the matters that wait for an operator.

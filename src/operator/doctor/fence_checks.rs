@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use ha_decider_core::HostRecord;
-use ha_doctor::{Code, Diagnosis, some_of};
+use ha_doctor::{Code, Finding, some_of};
 use ha_model::UtcTime;
 use ha_support::text::counted;
 
@@ -23,7 +23,7 @@ pub(super) fn findings(
     records: &BTreeMap<String, HostRecord>,
     has_devices_file: bool,
     now: UtcTime,
-) -> Vec<Diagnosis> {
+) -> Vec<Finding> {
     // Ignore old results, because a record remains after its host or its entry in the fence devices file is removed.
     let is_current = |at: UtcTime| now.seconds_since(at) < STALE_SECONDS;
     let current: Vec<_> = records
@@ -53,7 +53,7 @@ pub(super) fn findings(
 
 /// Reports the problems of a host's fence devices. A problem is a failure if the host cannot be fenced or if a device
 /// controls another machine. Any other problem is a warning.
-fn judge_device_problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
+fn judge_device_problems(host: &str, record: &HostRecord) -> Vec<Finding> {
     // The host can still be fenced if one of its verified levels has no problem.
     let has_fallback = record
         .verified
@@ -74,7 +74,7 @@ fn judge_device_problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
 }
 
 /// Reports whether every fence level of these hosts is verified.
-fn judge_verification(records: &[(&String, &HostRecord)]) -> Diagnosis {
+fn judge_verification(records: &[(&String, &HostRecord)]) -> Finding {
     let unverified_hosts: Vec<String> = records
         .iter()
         .filter(|(_, record)| has_unverified_level(record))

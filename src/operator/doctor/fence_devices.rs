@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use ha_decider::journal::{Journal, Ticket};
 use ha_decider_core::{HostRecord, Order};
 use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_fence::{DevicesFile, Fencer};
 use ha_model::Resolved;
 use ha_status::FleetView;
@@ -172,11 +172,11 @@ fn judge_answers(
     level_count: usize,
     fleet: Option<&FleetView>,
     records: &BTreeMap<String, HostRecord>,
-) -> Vec<Diagnosis> {
+) -> Vec<Finding> {
     answers.sort_by_key(|answer| (answer.host, answer.level));
-    let mut diagnoses = Vec::new();
+    let mut findings = Vec::new();
     for host_answers in answers.chunk_by(|a, b| a.host == b.host) {
-        diagnoses.extend(judge_failed_levels(host_answers, fleet, records));
+        findings.extend(judge_failed_levels(host_answers, fleet, records));
     }
     let working = answers
         .iter()
@@ -187,7 +187,7 @@ fn judge_answers(
             "{working} of {} reported the power state just now",
             counted(level_count, "level")
         );
-        diagnoses.push(Code::devices_answer.found(found));
+        findings.push(Code::devices_answer.found(found));
     }
     let unanswered = level_count - answers.len();
     if unanswered > 0 {
@@ -195,9 +195,9 @@ fn judge_answers(
             "no time was left for {unanswered} of {}",
             counted(level_count, "level")
         );
-        diagnoses.push(Code::devices_unchecked.found(why));
+        findings.push(Code::devices_unchecked.found(why));
     }
-    diagnoses
+    findings
 }
 
 /// Reports the failed levels among the answers of one host. A failure is only a warning if the host has a fallback, or
@@ -206,7 +206,7 @@ fn judge_failed_levels(
     answers: &[Answer<'_>],
     fleet: Option<&FleetView>,
     records: &BTreeMap<String, HostRecord>,
-) -> Vec<Diagnosis> {
+) -> Vec<Finding> {
     let Some(first) = answers.first() else {
         return Vec::new();
     };
@@ -220,19 +220,19 @@ fn judge_failed_levels(
         .iter()
         .any(|answer| answer.error.is_none() && is_verified(answer.level));
 
-    let mut diagnoses = Vec::new();
+    let mut findings = Vec::new();
     for answer in answers {
         let Some(error) = &answer.error else { continue };
         let found = format!(
             "{}: {} does not report its power state: {error}",
             host.name, answer.level
         );
-        let diagnosis = Code::device_unavailable
+        let finding = Code::device_unavailable
             .found(found)
             .of_hosts(&[host.name.to_owned()]);
-        diagnoses.push(diagnosis.tolerated_if(has_fallback || host.is_exempt));
+        findings.push(finding.tolerated_if(has_fallback || host.is_exempt));
     }
-    diagnoses
+    findings
 }
 
 /// The host that an entry of the devices file refers to.
@@ -285,13 +285,13 @@ mod tests {
                 level,
                 error,
             });
-            let diagnoses: Vec<_> = judge_answers(answers.into(), 3, None, &records)
+            let findings: Vec<_> = judge_answers(answers.into(), 3, None, &records)
                 .into_iter()
-                .map(Diagnosis::with_failover_enabled)
+                .map(Finding::with_failover_enabled)
                 .collect();
-            let found: Vec<_> = diagnoses
+            let found: Vec<_> = findings
                 .iter()
-                .map(|diagnosis| (&*diagnosis.code, diagnosis.finding.verdict))
+                .map(|finding| (&*finding.code, finding.verdict))
                 .collect();
             assert_eq!(
                 found,

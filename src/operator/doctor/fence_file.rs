@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ha_config::DeciderSettings;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis, some_of};
+use ha_doctor::{Code, Finding, some_of};
 use ha_fence::{DECIDER, DevicesFile, Fencer, LoadError};
 use ha_status::FleetView;
 use ha_support::text::counted;
@@ -89,7 +89,7 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
 
 /// Finds files that root can read but the decider's user cannot. Applies only to a directory that belongs to the
 /// decider's group, as in a package installation.
-fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
+fn check_file_access(directory: &Path, stop_file: &Path) -> Option<Finding> {
     let Ok(Some(user)) = User::from_name(DECIDER) else {
         return None;
     };
@@ -140,7 +140,7 @@ fn is_unreadable_by(user: &User, path: &Path) -> bool {
 }
 
 /// Checks that the fence agents that the file names are installed and accept their options.
-async fn check_fence_agents(file: &DevicesFile) -> Vec<Diagnosis> {
+async fn check_fence_agents(file: &DevicesFile) -> Vec<Finding> {
     let problems = file.installation_problems().await;
     if problems.is_empty() {
         return vec![Code::fence_agents_ok.found("all are installed and know their options")];
@@ -153,7 +153,7 @@ async fn check_fence_agents(file: &DevicesFile) -> Vec<Diagnosis> {
 }
 
 /// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
-fn check_host_entries(file: &DevicesFile, fleet: &FleetView) -> Vec<Diagnosis> {
+fn check_host_entries(file: &DevicesFile, fleet: &FleetView) -> Vec<Finding> {
     let compute_nodes: Vec<&str> = fleet
         .hosts
         .iter()

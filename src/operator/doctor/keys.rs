@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ha_app::keys;
 use ha_db::{Database, key_users};
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis, secrets, some_of};
+use ha_doctor::{Code, Finding, secrets, some_of};
 use ha_support::log::Chain;
 use ha_support::text::counted;
 
@@ -56,14 +56,14 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 fn check_rotation(controller: &Controller, newest: u32, older: &[u32], findings: &Findings) {
     let users = controller.runtime.block_on(read_key_users(controller));
     for number in older {
-        let diagnosis = match &users {
+        let finding = match &users {
             Some(users) => {
                 let hosts = users.get(number).map(Vec::as_slice).unwrap_or_default();
                 judge_old_key(*number, newest, hosts)
             }
             None => Code::old_key_unchecked.found("the keys in use could not be read"),
         };
-        findings.add(diagnosis.about(&format!("key {number}")));
+        findings.add(finding.about(&format!("key {number}")));
     }
 }
 
@@ -76,7 +76,7 @@ async fn read_key_users(controller: &Controller) -> Option<BTreeMap<u32, Vec<Str
     uses.ok().map(key_users)
 }
 
-fn judge_secret(controller: &Controller) -> Diagnosis {
+fn judge_secret(controller: &Controller) -> Finding {
     match controller.settings.publisher.telemetry_secret {
         Some(_) => Code::secret_set.found("[publisher] telemetry_secret is set"),
         None => Code::secret_unset.found(
@@ -86,7 +86,7 @@ fn judge_secret(controller: &Controller) -> Diagnosis {
 }
 
 /// Reports that no host keys are configured. How serious that is depends on what relies on them.
-fn judge_missing_keys(controller: &Controller) -> Diagnosis {
+fn judge_missing_keys(controller: &Controller) -> Finding {
     if controller.settings.collector.trust.require_proof {
         let found = "require_proof is set without host keys, so all agent readings are rejected";
         Code::proof_without_keys.found(found)
@@ -101,7 +101,7 @@ fn judge_missing_keys(controller: &Controller) -> Diagnosis {
 }
 
 /// Reports a superseded key and the hosts that still use it.
-fn judge_old_key(number: u32, newest: u32, users: &[String]) -> Diagnosis {
+fn judge_old_key(number: u32, newest: u32, users: &[String]) -> Finding {
     if users.is_empty() {
         let found = format!("unused, but still accepted alongside key {newest}");
         return Code::old_key_unused.found(found).filling("NUMBER", number);

@@ -1,4 +1,4 @@
-//! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
+//! Implements `compute-ha doctor`, which findings a controller and the hosts in its database.
 //!
 //! The command changes nothing in the cloud. Its only writes ask the leader for a coverage report or a device check.
 //!
@@ -130,18 +130,18 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         started,
         fleet: OnceCell::new(),
     });
-    let diagnoses = examine(GROUPS, &controller, started);
+    let findings = examine(GROUPS, &controller, started);
     // Don't wait for the tasks of checks that have timed out.
     runtime.shutdown_background();
-    let diagnoses = conclusion::weigh(
-        diagnoses?,
+    let findings = conclusion::weigh(
+        findings?,
         controller.is_failover_enabled.load(Ordering::Relaxed),
     );
-    let steps = before_auto::steps(&controller, &diagnoses);
+    let steps = before_auto::steps(&controller, &findings);
     report::print(
         Subject::Controller,
         &host,
-        &diagnoses,
+        &findings,
         Some(&steps),
         started,
         format,

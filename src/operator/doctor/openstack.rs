@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_openstack::{Call, Client, Error, clouds};
 use ha_support::log::Chain;
 
@@ -56,7 +56,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 
 /// Probes Nova and the services behind it in parallel. Returns a finding for each failure, and one that lists the
 /// services that answered.
-async fn check_services(nova: &Client) -> Vec<Diagnosis> {
+async fn check_services(nova: &Client) -> Vec<Finding> {
     let catalog = match nova.service_types(nova.deadline()).await {
         Ok(catalog) => catalog,
         Err(error) => {
@@ -85,32 +85,32 @@ async fn check_services(nova: &Client) -> Vec<Diagnosis> {
 }
 
 /// Returns the failures among `answers`, and one finding that lists the services that answered.
-fn judge_answers(answers: Vec<Answer>) -> Vec<Diagnosis> {
+fn judge_answers(answers: Vec<Answer>) -> Vec<Finding> {
     let mut answering = Vec::new();
-    let mut diagnoses: Vec<Diagnosis> = Vec::new();
+    let mut findings: Vec<Finding> = Vec::new();
     for answer in answers {
         match answer {
             Ok(name) => answering.push(name),
-            Err(diagnosis) => diagnoses.push(*diagnosis),
+            Err(finding) => findings.push(*finding),
         }
     }
     // Each service has its own login, so Keystone may have failed several times.
-    diagnoses.dedup();
+    findings.dedup();
     // Keystone is not probed separately. It counts as answering if no login has failed.
-    let has_login_failed = diagnoses
+    let has_login_failed = findings
         .iter()
-        .any(|diagnosis| diagnosis.is(Code::keystone_unavailable));
+        .any(|finding| finding.is(Code::keystone_unavailable));
     if !has_login_failed {
         answering.insert(0, "Keystone");
     }
     if !answering.is_empty() {
-        diagnoses.push(Code::openstack_ok.found(format!("answers from {}", answering.join(", "))));
+        findings.push(Code::openstack_ok.found(format!("answers from {}", answering.join(", "))));
     }
-    diagnoses
+    findings
 }
 
 /// The name of a service that answers, or the finding that it does not.
-type Answer = Result<&'static str, Box<Diagnosis>>;
+type Answer = Result<&'static str, Box<Finding>>;
 
 /// Requests the root of a service's API. Returns `None` if the cloud does not have the service.
 async fn probe_service_root(
@@ -146,7 +146,7 @@ async fn probe_service(
 }
 
 /// Turns a failed request into a finding about its service, or about Keystone if the login failed.
-fn diagnose_failure(name: &str, unavailable: Code, error: &Error) -> Diagnosis {
+fn diagnose_failure(name: &str, unavailable: Code, error: &Error) -> Finding {
     let why = Chain(error).to_string();
     match error {
         Error::Login(_) | Error::Tls { .. } | Error::Url(_) => {

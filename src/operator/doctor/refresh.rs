@@ -10,7 +10,7 @@ use ha_decider::journal::{Journal, JournalError, Ticket};
 use ha_decider_core::coverage::{HOST_KIND, LATEST_KIND, LATEST_NAME, Latest};
 use ha_decider_core::{Cause, Order};
 use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_model::UtcTime;
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -133,7 +133,7 @@ async fn request_new_report(journal: &Journal, deadline: Instant) -> Result<Refr
 }
 
 /// Reports that the leader's own requests to OpenStack fail. Its other blockers come from the coverage report.
-async fn check_openstack_blocker(journal: &Journal) -> Result<Option<Diagnosis>, JournalError> {
+async fn check_openstack_blocker(journal: &Journal) -> Result<Option<Finding>, JournalError> {
     let deciders = journal.deciders().await?;
     let blocker = deciders
         .into_iter()
@@ -141,5 +141,5 @@ async fn check_openstack_blocker(journal: &Journal) -> Result<Option<Diagnosis>,
         .filter_map(|leader| leader.status)
         .flat_map(|status| status.blockers)
         .find(|blocker| blocker.code == Cause::OpenStackUnavailable.as_str());
-    Ok(blocker.map(coverage::blocker_diagnosis))
+    Ok(blocker.map(coverage::blocker_finding))
 }

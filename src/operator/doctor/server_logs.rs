@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use ha_config::{Connection, MysqlConnection};
 use ha_db::server_logs::{BinaryLog, examine};
 use ha_doctor::runner::Findings;
-use ha_doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Finding};
 use ha_support::log::Chain;
 use ha_support::text::age;
 
@@ -39,8 +39,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
                 }
             }
             Err(error) => {
-                let diagnosis = Code::binary_log_unchecked.found(Chain(&error).to_string());
-                findings.add(diagnosis.advising(format!("check the server {server}")));
+                let finding = Code::binary_log_unchecked.found(Chain(&error).to_string());
+                findings.add(finding.advising(format!("check the server {server}")));
             }
         }
     }
@@ -55,7 +55,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 
 /// Projects the size that a server's binary log will reach, and warns if that is large. `log` is `None` if the server
 /// keeps no binary log.
-fn judge_binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
+fn judge_binary_log(server: &str, log: Option<&BinaryLog>) -> Finding {
     let Some(log) = log else {
         return Code::binary_log_ok.found(format!("{server} keeps none"));
     };
