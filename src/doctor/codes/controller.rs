@@ -239,8 +239,6 @@ catalogue! {
         rights_denied: Blocks, "give the decider a credential with `compute-ha setup ADMIN_FILE`; see docs/guide/credentials.md";
         /// The test of a right failed.
         rights_unverified: Blocks, "follow the remedy of the coverage reason `right_unverified`";
-        /// The leader is too old to test its rights.
-        rights_unchecked: Unconfirmed, "upgrade it";
     }
 
     check: Host, subject: "coverage", area: "coverage" {

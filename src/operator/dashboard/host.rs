@@ -48,7 +48,6 @@ pub(super) fn page(
         .map(|incident| incident.host.as_str());
     let other_problems = unexplained(&host_problems, hosts_with_incident);
     let details = current.host_details.get(&host.host);
-    let has_legacy_agent = host.quality.as_deref() == Some("legacy");
     let main = html! {
         h1 {
             span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details))
@@ -56,7 +55,6 @@ pub(super) fn page(
         ul .facts {
             (render_storage_state(cx, current, host))
             @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
-            @if has_legacy_agent { li .silent { (cx.text("host-legacy-agent")) } }
             @if let Some(details) = details { (render_facts(cx, details)) }
         }
         (overview(cx, failover, &host_problems, Some(&host.host)))

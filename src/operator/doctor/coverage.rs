@@ -104,10 +104,6 @@ pub(super) fn instance_count(summary: &Summary) -> usize {
 
 /// Reports whether the leader has its OpenStack rights. `age` is the report's age as text, such as `5 s ago`.
 fn judge_rights(summary: &Summary, age: &str) -> Vec<Finding> {
-    // A leader of an earlier release reports no rights at all.
-    if summary.rights.is_empty() {
-        return vec![Code::rights_unchecked.found("the leader is too old to test them")];
-    }
     let are_all_granted = summary
         .rights
         .values()

@@ -343,7 +343,6 @@ host-storage-unknown = Storage state unknown: { $reason }
 host-storage-lost = Storage unreachable
 host-storage-reachable = Storage reachable
 host-duration = Duration:
-host-legacy-agent = legacy agent: readings are unfit for fencing; upgrade the agent
 host-maintenance = in maintenance until { $until } UTC: { $reason } ({ $user })
 host-aliases = also probed as { $names }
 host-boot-id = Boot ID: { $id }

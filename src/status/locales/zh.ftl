@@ -258,7 +258,6 @@ host-storage-unknown = 存储状态未知：{ $reason }
 host-storage-lost = 存储不可达
 host-storage-reachable = 存储可达
 host-duration = 持续时间：
-host-legacy-agent = 旧版代理：其读数不能用于隔离（fencing）决策，请升级代理
 host-maintenance = 维护至 { $until } UTC：{ $reason }（{ $user }）
 host-aliases = 也以 { $names } 的名称被探测
 host-boot-id = 启动 ID：{ $id }

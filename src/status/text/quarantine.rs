@@ -15,7 +15,7 @@ pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
         "    ID      AGE  REASON                  FROM"
     });
     for row in rows {
-        let sender = printable(row.observer.as_deref().unwrap_or("legacy sender"));
+        let sender = printable(row.observer.as_deref().unwrap_or("unnamed sender"));
         let meter = printable(&row.meter);
         let resource = printable(&row.resource_id);
         let id = row.id;

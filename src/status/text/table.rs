@@ -207,10 +207,8 @@ impl<'p> Table<'p> {
 
     /// Prints how the host's readings are authenticated, unless that is by the shared secret, which is the default.
     fn print_authentication(&mut self, method: Option<&str>) {
-        match method {
-            Some("host_key") => self.printer.line("  authenticated with a per-host key"),
-            Some("legacy") => self.print_warning("  ! ", &English.text("host-legacy-agent")),
-            _ => {}
+        if method == Some("host_key") {
+            self.printer.line("  authenticated with a per-host key");
         }
     }
 

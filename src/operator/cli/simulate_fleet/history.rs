@@ -55,7 +55,7 @@ pub(super) async fn read(
 
 /// Whether `host` is in the manifest, and `at` lies between its first and its last reading.
 fn is_from_simulation(manifest: &Manifest, host: &str, at: i64) -> bool {
-    let sent = manifest.get(host).and_then(|host| host.sent);
+    let sent = manifest.get(host).map(|host| host.sent);
     sent.is_some_and(|sent| (sent.first_at..=sent.last_at).contains(&at))
 }
 
@@ -67,8 +67,7 @@ pub(super) fn difference(
     interval: Duration,
     fleet_size: usize,
 ) -> Option<String> {
-    // A manifest from an earlier release has no sending times, so its history cannot be checked.
-    let sent = host.sent?;
+    let sent = host.sent;
     samples.sort_by_key(|sample| sample.at);
 
     for sample in samples.iter() {
@@ -138,11 +137,11 @@ mod tests {
     fn check(seconds: &[(i64, u8)], hosts: usize) -> Option<String> {
         let reported = HostState {
             storage_since: 50 * SECOND,
-            sent: Some(SentTimes {
+            sent: SentTimes {
                 first_at: 0,
                 last_at: 100 * SECOND,
                 gap_max: SECOND,
-            }),
+            },
             ..HostState::default()
         };
         let mut samples: Vec<_> = seconds

@@ -37,13 +37,12 @@ pub(super) struct HostState {
     /// Whether two agents use this host name, or `None` if that cannot be determined.
     #[serde(rename = "is_double")]
     pub(super) has_two_agents: Option<bool>,
-    /// The timestamps of the host's storage readings. `None` in manifests written by earlier releases.
-    #[serde(default)]
-    pub(super) sent: Option<SentTimes>,
+    /// The timestamps of the host's storage readings.
+    pub(super) sent: SentTimes,
 }
 
 /// The timestamps of a host's readings, in microseconds by its own clock.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct SentTimes {
     pub(super) first_at: i64,
     pub(super) last_at: i64,
@@ -52,15 +51,21 @@ pub(super) struct SentTimes {
 }
 
 impl HostState {
-    /// Updates `sent` with a storage reading taken at `at`, in Unix microseconds.
-    pub(super) fn record_send_time(&mut self, at: i64) {
-        match &mut self.sent {
-            Some(sent) => {
-                sent.gap_max = sent.gap_max.max(at - sent.last_at);
-                sent.last_at = at;
-            }
-            None => self.sent = Some(SentTimes::of_one_reading(at)),
+    /// Whether the host has sent a storage reading. Sequence numbers start at 1.
+    pub(super) fn has_reported(&self) -> bool {
+        self.seq > 0
+    }
+
+    /// Records a storage reading that was taken at `at`, in Unix microseconds.
+    pub(super) fn record_reading(&mut self, epoch: u64, seq: u64, at: i64) {
+        if self.has_reported() {
+            self.sent.gap_max = self.sent.gap_max.max(at - self.sent.last_at);
+            self.sent.last_at = at;
+        } else {
+            self.sent = SentTimes::of_one_reading(at);
         }
+        self.epoch = epoch;
+        self.seq = seq;
     }
 }
 
@@ -112,7 +117,7 @@ pub(super) fn state_from_rows(states: &[StateRow]) -> Option<HostState> {
         storage_since: storage_row.since.unix_micros(),
         instances: instance_count.try_into().ok(),
         has_two_agents,
-        sent: Some(SentTimes::of_one_reading(last_reading_at)),
+        sent: SentTimes::of_one_reading(last_reading_at),
     })
 }
 
@@ -169,14 +174,8 @@ fn has_last_reading(stored: &HostState, expected: &HostState) -> bool {
     }
     // For an unchanged reading, the collector advances only the stored timestamp and not the sequence number. A lower
     // sequence number is therefore accepted if that timestamp lags by at most 1.5 times the longest gap.
-    let Some(stored_times) = stored.sent else {
-        return false;
-    };
-    let Some(sent_times) = expected.sent else {
-        return false;
-    };
-    let lag_micros = sent_times.last_at - stored_times.last_at;
-    let allowed_lag_micros = sent_times.gap_max * 3 / 2;
+    let lag_micros = expected.sent.last_at - stored.sent.last_at;
+    let allowed_lag_micros = expected.sent.gap_max * 3 / 2;
     lag_micros <= allowed_lag_micros
 }
 
@@ -204,7 +203,7 @@ mod tests {
     #[test]
     fn differences_from_the_manifest_are_described() {
         let expected = HostState {
-            sent: None,
+            sent: SentTimes::of_one_reading(9_000_000),
             epoch: 7,
             seq: 40,
             storage: 0,
@@ -266,6 +265,7 @@ mod tests {
             (
                 Some(HostState {
                     seq: 39,
+                    sent: SentTimes::of_one_reading(8_000_000),
                     ..expected
                 }),
                 "last sequence number is 39, expected 40",

@@ -244,7 +244,7 @@ fn simulate(
 fn build_manifest(hosts: &[SimulatedHost]) -> Manifest {
     hosts
         .iter()
-        .filter(|host| host.expected.seq > 0)
+        .filter(|host| host.expected.has_reported())
         .map(|host| (host.name.clone(), host.expected))
         .collect()
 }
@@ -494,8 +494,9 @@ impl SimulatedHost {
             && let Some(derived) = template.emit_round(&self.emitter, &self.signing, now)
         {
             // The first reading of a round is the storage reading, which the manifest describes.
-            self.expected.seq = derived.first_seq;
-            self.expected.record_send_time(now.unix_micros());
+            let epoch = self.expected.epoch;
+            self.expected
+                .record_reading(epoch, derived.first_seq, now.unix_micros());
             publishers.send_frames(derived.frames_by_publisher);
             return;
         }
@@ -599,15 +600,14 @@ impl SimulatedHost {
         );
         if let Some(connectivity) = poll.first() {
             let value = i64::from(has_storage);
-            let is_first_poll = expected.sent.is_none();
+            let is_first_poll = !expected.has_reported();
             if is_first_poll || expected.storage != value {
                 expected.storage = value;
                 // Remove the skew, because this time is later compared with one from the database.
                 expected.storage_since = now.unix_micros() - self.skew_micros;
             }
-            expected.epoch = connectivity.identity.epoch;
-            expected.seq = connectivity.identity.seq;
-            expected.record_send_time(now.unix_micros());
+            let identity = &connectivity.identity;
+            expected.record_reading(identity.epoch, identity.seq, now.unix_micros());
         }
         poll
     }
