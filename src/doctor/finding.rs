@@ -33,7 +33,7 @@ use super::code::{Code, Severity};
 
 /// Maximum number of hosts that a finding names. Any others are only counted. This is enough for an operator to start
 /// with, and a fault that affects more hosts has a common cause.
-pub const HOSTS_NAMED_MAX: usize = 100;
+const HOSTS_NAMED_MAX: usize = 100;
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
@@ -70,16 +70,16 @@ pub struct Finding {
     /// The suggested remedy; null if the check passed.
     pub advice: Option<String>,
     /// The affected hosts, if the finding concerns hosts of the fleet.
-    pub hosts: Option<Hosts>,
+    pub(crate) hosts: Option<Hosts>,
 }
 
 /// The hosts that a finding concerns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Hosts {
+pub(crate) struct Hosts {
     /// The total number of hosts.
-    pub count: usize,
+    count: usize,
     /// The names of the first [`HOSTS_NAMED_MAX`] hosts.
-    pub named: Vec<String>,
+    named: Vec<String>,
 }
 
 impl Code {

@@ -25,5 +25,5 @@ mod table;
 
 pub use check::{Check, Subject};
 pub use code::Code;
-pub use finding::{CheckResult, Finding, HOSTS_NAMED_MAX, Hosts, some_of};
+pub use finding::{CheckResult, Finding, some_of};
 pub use fleet::FleetContext;

@@ -36,8 +36,6 @@ pub use fleet::snapshot::{FleetView, FleetView as FleetStatus};
 pub use fleet::summary::{Contested, FleetSummary};
 pub use fleet::view::*;
 pub use fleet::{identity, probes};
-pub use ha_model::{Place, UnknownReason};
-pub use ha_support::printer::TableOptions;
 pub use problems::codes::ProblemCode;
 pub use problems::detection::problems as problems_in;
 pub use problems::groups::{ProblemGroup, problem_groups};

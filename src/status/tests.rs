@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use ha_model::{Fleet, PathRow, ReadingStatus as RowVerdict, StateRow, UtcTime, Value, meters};
+use ha_model::{
+    Fleet, PathRow, Place, ReadingStatus as RowVerdict, StateRow, UnknownReason, UtcTime, Value,
+    meters,
+};
+use ha_support::printer::TableOptions;
 use ha_support::text::columns;
 use proptest::prelude::*;
 

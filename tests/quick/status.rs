@@ -8,7 +8,8 @@ use ha_model::{
     declared_interval, meters,
 };
 use ha_status::table::{render_problems, render_status};
-use ha_status::{FleetView, HostView, StorageState, TableOptions, Trouble};
+use ha_status::{FleetView, HostView, StorageState, Trouble};
+use ha_support::printer::TableOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, raw_sql};
 use tokio::runtime::Runtime;
