@@ -1,8 +1,6 @@
 //! Defines [`Code`], which identifies one outcome of a diagnostic check, and the macro that declares codes.
 //!
-//! `compute-ha doctor` and `ceilometer-polling-ha --check` print one *finding* for each thing that they examine. Each
-//! finding has a code, such as `ntp_off`, which determines how serious it is and what the operator should do. The codes
-//! themselves are declared in `codes/`.
+//! The codes themselves are declared in `codes/`.
 //!
 //! Pure: no I/O and no clock.
 

@@ -10,8 +10,7 @@
 //!     .filling("FILE", path)      // a placeholder in the remedy
 //! ```
 //!
-//! The *severity* comes from the code. The *verdict* (pass, warn or fail) is what the report shows. It follows from the
-//! severity:
+//! The severity comes from the code, and determines the verdict that the report shows:
 //!
 //! | Severity | Meaning | Verdict |
 //! |-|-|-|

@@ -1,10 +1,7 @@
 //! Checks the fleet for silent hosts, failed paths, clock skew, duplicate names and missing keys.
 //!
-//! The *fleet* is all hosts in the database. Each host's agent sends its readings through one or more *publishers*,
-//! such as UDP and RabbitMQ, and each of those is one *path* of the host. A host is *reporting* if its readings
-//! currently arrive over at least one path. [`diagnose`] runs all checks.
-//!
-//! Each finding is built from a [`Code`], which supplies the severity and the remedy. `found` adds the observation.
+//! A host counts as reporting if its readings currently arrive over at least one publisher. [`diagnose`] runs all
+//! checks.
 //!
 //! Pure: no I/O and no clock.
 
@@ -91,7 +88,7 @@ fn has_finding_of(findings: &[Finding], check: Check) -> bool {
     findings.iter().any(|finding| finding.check == check)
 }
 
-/// How the host's latest reading was authenticated: `host_key`, `shared_secret` or `legacy`.
+/// How the host's latest reading was authenticated: `host_key` or `shared_secret`.
 fn authentication(host: &HostView) -> Option<&str> {
     host.quality.as_deref()
 }

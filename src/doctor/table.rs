@@ -6,9 +6,6 @@
 //! HOST: 1 warned (clock), 14 passed, in 0.3 s
 //! ```
 //!
-//! The *area* is a one-word label, such as `clock` or `fencing`. The *subject* is the item that was examined, such as
-//! an address. The *code* names the exact outcome, such as `ntp_off`.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;

@@ -1,8 +1,6 @@
 //! Summarizes the decider's incidents for `compute-ha status`, the dashboard and the API.
 //!
-//! An *incident* records how the decider handles one host: a failover, a *drill* (a rehearsed failover), or a *drain*
-//! (moving the instances off a host that still runs). Its *needs* are the matters that wait for an operator. The texts
-//! are translated: `tr!` looks up a key such as `situation-fenced` in the message catalogue.
+//! The texts are translated: `tr!` looks up a key such as `situation-fenced` in the message catalogue.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,8 +1,4 @@
 //! Checks each storage gateway, its route and the resulting verdict, using the agent's own pollster.
-//!
-//! A *gateway* is an address on the storage network that the agent pings. Its *best route* is the most direct one over
-//! which it has ever answered. The *verdict* combines the pings with the probes of storage services and paths: storage
-//! is reachable, lost or unknown.
 
 use std::net::IpAddr;
 

@@ -1,6 +1,4 @@
 //! Checks each storage service and path, using the agent's own probes.
-//!
-//! A *service probe* connects to a storage server, such as a Ceph monitor. A *path probe* reads a file or device.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Checks that each publisher's destination is reachable, and finds the interface it uses.
 //!
-//! A *publisher* sends the agent's readings to one destination: a collector over UDP, or a message broker. Collectors
-//! never reply, so a UDP destination is tested with an empty datagram and a ping. It is unreachable if the datagram
-//! causes an ICMP error.
+//! Collectors never reply, so a UDP destination is tested with an empty datagram and a ping. It is unreachable if the
+//! datagram causes an ICMP error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,6 +1,4 @@
 //! Checks the state directory without writing to it: permissions, free space, file system, state file and spools.
-//!
-//! A *spool* is the directory in which a publisher keeps its readings while the message broker is unavailable.
 
 use std::fs;
 use std::io;

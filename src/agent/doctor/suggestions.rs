@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! A *service probe* connects to a storage server, and a *path probe* reads a file or device. Unlike pings, they detect
-//! a server that is up but hangs. Storage is identified as `KIND:SOURCE`, such as `rbd:vms` or `nfs:filer:/nova`.
+//! Unlike pings, service and path probes detect a server that is up but hangs. Storage is identified as `KIND:SOURCE`,
+//! such as `rbd:vms` or `nfs:filer:/nova`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,7 @@
 //! The codes of findings on a compute node.
 //!
-//! A finding is one line of a diagnostic report, and its code names the exact outcome. Each entry below reads
-//! `name: Severity, "remedy";`, and its doc comment is the code's description in the manual. The entries of a group
-//! share the fields in the group's heading, which [`Code`] explains.
+//! Each entry below reads `name: Severity, "remedy";`, and its doc comment is the code's description in the manual. The
+//! entries of a group share the fields in the group's heading, which [`Code`] explains.
 //!
 //! Pure: no I/O and no clock.
 

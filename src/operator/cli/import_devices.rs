@@ -1,8 +1,4 @@
 //! `compute-ha import-devices`: writes the fence devices file from another tool's list of BMCs.
-//!
-//! A BMC is a server's management controller, through which the decider cuts its power. The file gives each host a list
-//! of *levels*, which are ways to fence it that are tried in order. The *Ceph level* is an optional last resort that
-//! blocklists the host in Ceph instead of powering it off.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

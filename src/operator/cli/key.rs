@@ -1,9 +1,8 @@
 //! `compute-ha key`: issues, rotates, retires and lists the keys that authenticate hosts.
 //!
-//! A *host key* authenticates the readings of one host, so that no host can report in another's name. The collectors'
-//! keys file (the key *ring*) usually holds *master keys*, from which each host's key is derived, but may also list
-//! *individual* keys of single hosts. Keys are numbered. To rotate them, the operator adds a master key, issues new
-//! host keys, and finally *retires* the old number.
+//! The collectors' keys file usually holds master keys, from which each host's key is derived, but may also list
+//! individual keys of single hosts. To rotate the keys, the operator adds a master key, issues new host keys, and
+//! finally retires the old number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

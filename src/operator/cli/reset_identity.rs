@@ -1,7 +1,7 @@
 //! `compute-ha reset-identity`: accepts the new, lower epoch of a host that lost its state directory.
 //!
-//! An *epoch* is the number of one run of a host's agent. Readings are ordered by epoch, so those of a new run with a
-//! lower epoch look outdated, and do not update the host's state until this command makes that epoch the current one.
+//! Readings are ordered by epoch, so those of a new run with a lower epoch look outdated, and do not update the host's
+//! state until this command makes that epoch the current one.
 
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;

@@ -91,8 +91,7 @@ pub async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
     .await
 }
 
-/// The part of the status that comes from the journal, the tables of the *deciders*. These are the daemons that fence
-/// and evacuate failed hosts, and only their leader acts.
+/// The part of the status that comes from the journal.
 #[derive(Default)]
 struct JournalStatus {
     /// The open incidents. Those that require operator action come first.

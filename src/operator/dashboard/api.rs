@@ -1,9 +1,8 @@
 //! Implements the JSON API under `/v1` and generates its OpenAPI description.
 //!
-//! The handlers start from a *snapshot*: the status of all hosts, which a background task keeps current. It leaves out
-//! the instances' details, so a handler reads those from the database for the hosts that it returns. A hash of the
-//! snapshot serves as the ETag, and if the client already has it, nothing is read. The handlers' doc comments are the
-//! text of the OpenAPI description.
+//! The handlers start from the cached snapshot. It leaves out the instances' details, so a handler reads those from the
+//! database for the hosts that it returns. A hash of the snapshot serves as the ETag, and if the client already has it,
+//! nothing is read. The handlers' doc comments are the text of the OpenAPI description.
 //!
 //! Large responses are serialized in `block_in_place`, so that they do not hold up other requests on the same thread.
 

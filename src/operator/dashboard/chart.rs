@@ -1,8 +1,8 @@
 //! Draws a gateway's loss ratio and round-trip time as SVG charts, which work without scripts.
 //!
-//! A *gateway* is a storage address that a host's agent pings. Each chart has shaded backgrounds for outages and
-//! missing data, a grid, and a line made of *segments*, which are runs of samples without an interruption. Positions
-//! are in percent of the chart's size. String literals such as `chart-loss` are keys of translated messages.
+//! Each chart has shaded backgrounds for outages and missing data, a grid, and a line made of segments, which are runs
+//! of samples without an interruption. Positions are in percent of the chart's size. String literals such as
+//! `chart-loss` are keys of translated messages.
 //!
 //! Pure: no I/O and no clock.
 

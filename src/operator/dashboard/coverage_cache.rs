@@ -1,8 +1,8 @@
 //! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read only when the
 //! report or an incident changes.
 //!
-//! The report predicts which instances would be recovered if their host died now. The leading decider *publishes* it in
-//! the *journal*, its tables in the database: one small record about its latest attempt, and one row per host.
+//! The leading decider publishes the report in the journal: one small record about its latest attempt, and one row per
+//! host.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,9 +3,8 @@
 //!
 //! This is separate from the fleet's snapshot, so that a missing or slow journal cannot break the other pages.
 //!
-//! The *journal* is the set of database tables in which the deciders record their state and decisions. Of the running
-//! deciders, only the *leader* acts. For each failed host that is not fenced yet, the leader publishes a *preview*: its
-//! current assessment of the host, and what a fence would mean for the instances.
+//! For each failed host that is not fenced yet, the leader publishes a preview: its current assessment of the host, and
+//! what a fence would mean for the instances.
 
 use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

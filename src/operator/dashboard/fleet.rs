@@ -1,7 +1,6 @@
 //! Renders the fleet page: open incidents, problem groups, a map of hosts by cluster, and the host table.
 //!
-//! The *fleet* is all monitored hosts. A *problem group* is one problem that several hosts may share, and an *incident*
-//! is a failover in progress. String literals such as `fleet-empty` are keys of translated messages.
+//! String literals such as `fleet-empty` are keys of translated messages.
 //!
 //! Filters are query parameters, so a filtered view can be shared as a link.
 //!

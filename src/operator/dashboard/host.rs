@@ -1,7 +1,6 @@
 //! Renders the host page: problems with advice, history, gateways, publishers, instances and raw readings.
 //!
-//! A *gateway* is a storage address that the host's agent pings. A value is *stale* if the agent has stopped reporting
-//! it. String literals such as `host-gateways` are keys of translated messages. The CSS classes `reachable`, `silent`,
+//! String literals such as `host-gateways` are keys of translated messages. The CSS classes `reachable`, `silent`,
 //! `unknown` and `lost` colour text like the host states of those names.
 //!
 //! Pure: no I/O and no clock.
@@ -177,8 +176,7 @@ fn gateway_class(gateway: &GatewayView) -> &'static str {
     }
 }
 
-/// Renders where the information about the host comes from. A *path* is a publisher URL by which the host's own
-/// readings reach a collector. The other rows are external probes, in which an agent on another machine pings the host.
+/// Renders where the information about the host comes from: its own publishers, and the external probes.
 fn render_source_table(cx: Context, current: &FleetView, host: &HostView) -> Markup {
     let now = current.now;
     let rows = html! {

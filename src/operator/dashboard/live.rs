@@ -1,6 +1,6 @@
 //! Streams server-sent events: change notifications for open pages, and fleet events for API clients.
 //!
-//! Both streams rely on *fingerprints*, which are hashes of the state that the caches compute after each poll. If a
+//! Both streams rely on fingerprints, which are hashes of the state that the caches compute after each poll. If a
 //! fingerprint is the same as before, there is nothing to send.
 
 use std::convert::Infallible;
@@ -53,7 +53,7 @@ struct ChangeWatcher {
     fleet: watch::Receiver<Option<SnapshotResult>>,
     failover: watch::Receiver<Option<Poll>>,
     sent_fingerprint: Option<u64>,
-    /// Released when the client leaves.
+    /// Returned when the client leaves.
     _permit: SemaphorePermit<'static>,
 }
 
@@ -127,7 +127,7 @@ struct EventWatcher {
     snapshots: watch::Receiver<Option<SnapshotResult>>,
     cache: Arc<SnapshotCache>,
     cursor: EventCursor,
-    /// Released when the client leaves.
+    /// Returned when the client leaves.
     _permit: SemaphorePermit<'static>,
 }
 

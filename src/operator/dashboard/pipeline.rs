@@ -1,7 +1,6 @@
 //! Renders the pipeline page: collector health, clock skew and superseded host keys.
 //!
-//! The *pipeline* carries readings from the hosts' agents through the collectors into the database. String literals
-//! such as `pipeline-healthy` are keys of translated messages.
+//! String literals such as `pipeline-healthy` are keys of translated messages.
 //!
 //! Pure: no I/O and no clock.
 

@@ -4,8 +4,8 @@
 //! sources fill these gaps. Status changes give the exact start and end of each outage. The current state gives the
 //! latest value and the time at which that value first appeared.
 //!
-//! A gateway is a storage address that the host's agent pings. An *outage* is a period in which the gateway's status
-//! was anything other than "answered". The *edges* of an outage are its start and its end.
+//! An outage is a period in which the gateway's status was anything other than "answered". The edges of an outage are
+//! its start and its end.
 //!
 //! Pure: no I/O and no clock.
 

@@ -3,9 +3,9 @@
 //! All clients share the cache, so database load does not grow with the number of clients. Polling stops when there are
 //! no clients.
 //!
-//! A *snapshot* is the status of all hosts at one moment. To save memory, it leaves out the instances' details, which
-//! are read from the database when a request needs them. The first snapshot of a large fleet takes a while, so the
-//! fleet page can show a *partial* snapshot meanwhile, which has only each host's liveness and storage connectivity.
+//! To save memory, it leaves out the instances' details, which are read from the database when a request needs them.
+//! The first snapshot of a large fleet takes a while, so the fleet page can show a partial snapshot meanwhile, which
+//! has only each host's liveness and storage connectivity.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

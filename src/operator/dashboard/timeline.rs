@@ -1,8 +1,7 @@
 //! Renders the history section of the host page: state bars, gateway charts and the list of events.
 //!
-//! A *state bar* is a horizontal strip over the selected time range, coloured where something failed or no data
-//! arrived. A *gateway* is a storage address that the host's agent pings. String literals such as `history-title` are
-//! keys of translated messages.
+//! A state bar is a horizontal strip over the selected time range, coloured where something failed or no data arrived.
+//! String literals such as `history-title` are keys of translated messages.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,7 @@
 //! Checks that an evacuated guest can take over its Ceph locks, and that the decider can shorten the wait for them.
 //!
 //! A running guest holds an exclusive lock on each of its Ceph disks, and a failed host cannot release those locks. The
-//! evacuated guest can write only after its Ceph user has *broken* them, which needs a permission. If the decider has a
+//! evacuated guest can write only after its Ceph user has broken them, which needs a permission. If the decider has a
 //! Ceph login of its own, the guest does not have to wait as long for them.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,9 +3,8 @@
 //! A failure of one check is lowered to a warning if another check shows that it does no harm. For example, this host
 //! may be unable to reach Neutron, although the leading decider has just shown that Nova can.
 //!
-//! The leading decider (the daemon that fails hosts over) tests its OpenStack permissions, or *rights*, whenever it
-//! makes a coverage report. `rights_ok` means that this test passed, and `coverage_slow` that no new report arrived in
-//! time, so that an earlier one was used.
+//! The leading decider tests its OpenStack rights whenever it makes a coverage report. `rights_ok` means that this test
+//! passed, and `coverage_slow` that no new report arrived in time, so that an earlier one was used.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,10 +1,6 @@
 //! Reports the permission problems and protection gaps from the leading decider's latest coverage report. The report is
 //! used because only the leader has the credentials to run these checks.
 //!
-//! The report predicts which instances would be recovered if their host died now. A *gap* is a reason why an instance
-//! might not be, such as a local disk. A *blocker* is a condition that would stop a host's failover altogether, such as
-//! a missing fence device. *Rights* are the OpenStack permissions that the decider needs.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;

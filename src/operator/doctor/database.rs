@@ -1,7 +1,6 @@
 //! Checks database latency, schema, retention and quarantine, and runs the fleet checks.
 //!
-//! The *quarantine* holds messages that a collector could not store. The *fleet* is all monitored hosts. Functions
-//! named `check_*` query the database, and those named `judge_*` only turn values into findings.
+//! Functions named `check_*` query the database, and those named `judge_*` only turn values into findings.
 
 use std::time::Duration;
 

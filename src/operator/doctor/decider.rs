@@ -1,11 +1,6 @@
 //! Checks the deciders: the lease, the stop file and open incidents.
 //!
-//! The *decider* is the daemon that fences failed hosts and evacuates their instances. It keeps its state in the
-//! *journal*, a set of database tables, with one *incident* per failover. An installation without a decider gets no
-//! findings.
-//!
-//! Of several deciders, only the one that holds the *lease* in the database acts. It is the leader, and the others are
-//! standbys. A *stop file* is a file that an operator creates to suspend all actions of the decider on that host.
+//! An installation without a decider gets no findings.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,7 @@
 //! Reports the stored results of the decider's device checks and identity verification.
 //!
-//! A *level* is a set of fence devices that together cut off one host. The leading decider regularly checks that each
-//! level works. It also *verifies* that the level controls that very host, and never uses a level that is unverified.
+//! The leading decider regularly checks that each level works. It also verifies that the level controls that very host,
+//! and never uses a level that is unverified.
 //!
 //! Pure: no I/O and no clock.
 

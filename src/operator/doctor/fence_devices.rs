@@ -2,9 +2,7 @@
 //!
 //! The leader checks them only hourly, so its results would miss a device that has just failed.
 //!
-//! A *level* is a set of fence devices that together cut off one host, such as its BMC. A host may have several, which
-//! are tried in order. A level is *verified* once the leading decider knows that it controls that very host. If one
-//! level fails, another verified level that answers is the host's *fallback*.
+//! If one level fails, another verified level that answers is the host's fallback.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,4 @@
 //! Checks the fence devices file against the installed fence agents and the known hosts, without contacting any device.
-//!
-//! The file says how to power off each host. A *fence agent* is the program, such as `fence_ipmilan`, that talks to a
-//! device. A plain *agent* is our monitoring daemon on a host.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;

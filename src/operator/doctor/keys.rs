@@ -1,7 +1,4 @@
 //! Checks the signing secret, the host key file and the progress of key rotation.
-//!
-//! All agents sign their readings with one shared secret. In addition, each host may have a key of its own, which is
-//! derived from a numbered *master key*. A rotation adds a master key, moves the hosts to it, and retires the old one.
 
 use std::collections::BTreeMap;
 

@@ -2,10 +2,7 @@
 //!
 //! The command changes nothing in the cloud. Its only writes ask the leader for a coverage report or a device check.
 //!
-//! Each check reports *findings*. `Code::name.found(text)` builds one from an entry in the catalogue of codes, which
-//! supplies its severity and remedy, and from the text of what was observed. `tolerated_if` lowers a failure to a
-//! warning, and `filling` replaces a placeholder in the remedy. A code that ends in `_unchecked` means that the check
-//! could not run.
+//! A code that ends in `_unchecked` means that the check could not run.
 
 mod accounts;
 mod before_auto;

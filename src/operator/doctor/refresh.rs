@@ -1,8 +1,6 @@
 //! Asks the leader for a new coverage report, and reports the one that is then stored.
 //!
-//! The *leader* is the one decider that currently acts. Its *coverage report* predicts which instances would be
-//! recovered if their host died now. The request and the report both pass through the *journal*, the decider's tables
-//! in the database.
+//! The request and the report both pass through the journal.
 
 use std::time::{Duration, Instant};
 

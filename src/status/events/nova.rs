@@ -1,8 +1,8 @@
 //! Converts Nova notifications into events.
 //!
-//! A notification reports either an *operation* on an instance, such as a migration, or an *update* of a compute
-//! service, such as its being disabled. Simultaneous operations on several instances are merged into one event, as are
-//! the two copies, versioned and legacy, in which Nova may send a notification. An update becomes an event only if it
+//! A notification reports either an operation on an instance, such as a migration, or an update of a compute service,
+//! such as its being disabled. Simultaneous operations on several instances are merged into one event, as are the two
+//! copies, versioned and unversioned, in which Nova may send a notification. An update becomes an event only if it
 //! differs from the service's previous one.
 //!
 //! Pure: no I/O and no clock.
@@ -217,7 +217,7 @@ fn can_merge(earlier: &NovaNotification, later: &NovaNotification) -> bool {
 /// Describes the same operation on one or more instances.
 fn operation_event(language: Language, group: &[&NovaNotification]) -> Option<Event> {
     let first = group.first()?;
-    // Keying by ID merges the versioned and legacy copies of a notification.
+    // Keying by ID merges the versioned and unversioned copies of a notification.
     let mut names: BTreeMap<&str, String> = BTreeMap::new();
     for change in group {
         if let Some(id) = change.instance_id.as_deref() {
@@ -303,7 +303,7 @@ mod tests {
         let received = [
             evacuated(9, "2", "web\u{1b}[2J", "b"),
             evacuated(3, "1", "db", "b"),
-            // The same notification in the other format (versioned or legacy).
+            // The same notification in the other format (versioned or unversioned).
             evacuated(3, "1", "db", "b"),
             evacuated(60, "3", "late", "b"),
             evacuated(3, "4", "other", "c"),

@@ -1,7 +1,7 @@
 //! Derives the part of the fleet status that depends on one agent's rows alone.
 //!
-//! An agent can have two roles: it monitors its own compute *host*, and it is an *observer* that pings other hosts. The
-//! results of those pings are the *external probes*, each an [`OutsideView`].
+//! An agent can have two roles: it monitors its own compute host, and it is an observer. Each result of its external
+//! probes is an [`OutsideView`].
 //!
 //! Pure: no I/O and no clock.
 

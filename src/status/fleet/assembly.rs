@@ -1,8 +1,8 @@
 //! Builds the fleet view: groups rows by reporting host and sorts hosts by severity.
 //!
 //! Each agent's rows become an `AgentStatus`. `assemble` then combines these, and `with_problems` adds each host's
-//! liveness and the list of problems. An *observer* is an agent that pings other hosts. The results of those *external
-//! probes* are filed under the probed host, in its field `outside`.
+//! liveness and the list of problems. The results of external probes are filed under the probed host, in its field
+//! `outside`.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,8 +1,8 @@
 //! Detects instances that are active on two hosts.
 //!
 //! Each host's report that it runs an instance is a `Claim`. Two claims of one instance are normal just after a
-//! migration, because the old host's last report is still valid. The instance is *contested* only if the claims
-//! overlap in time, and may then have two writers on its disks.
+//! migration, because the old host's last report is still valid. The instance is contested only if the claims overlap
+//! in time, and may then have two writers on its disks.
 //!
 //! Pure: no I/O and no clock.
 

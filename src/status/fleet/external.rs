@@ -5,7 +5,6 @@
 //! one address (`host_network/HOST/NETWORK`). Readings older than such an error are stale. Probes of the observer's own
 //! host are ignored.
 //!
-//! A *pollster* is the part of the agent that takes one kind of reading, and an error names the pollster that had it.
 //! The `volume` of a connectivity reading is 1 if the host has replied, and 0 if not.
 //!
 //! Pure: no I/O and no clock.

@@ -4,8 +4,6 @@
 //!
 //! A row is the latest stored reading of one meter for one resource, and its `volume` is the value. The resource is the
 //! host itself, an instance, or a part of the host, which is named `HOST/PART`, as in `node-1/10.0.0.1` for a gateway.
-//! A pollster is the part of the agent that takes one kind of reading. An epoch is one run of the agent, from its start
-//! to its exit.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,6 @@
 //! Derives summary states from the views of a host, its gateways and its pollster failures.
 //!
-//! A *pollster* is the part of an agent that takes one kind of reading. A host's `paths` are the routes by which its
-//! readings arrive. Methods named `…words` return text for the operator.
+//! Methods named `…words` return text for the operator.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,7 @@
 //! Matches the spellings of host names, and describes name conflicts and clock skew.
 //!
-//! An observer, which pings other hosts, may spell a host's name differently from that host's own agent, for example
-//! without the domain. Such a spelling is an *alias* if it fits one agent, and *ambiguous* if it fits several.
+//! An observer may spell a host's name differently from that host's own agent, for example without the domain. Such a
+//! spelling is an alias if it fits one agent, and ambiguous if it fits several.
 //!
 //! When two agents use one host name, their readings cannot be told apart and none of them is trusted.
 //!

@@ -1,7 +1,7 @@
 //! Finds hosts by the UUIDs and names of their instances, using about 60 bytes per instance.
 //!
 //! The index lets a caller find out which few hosts to read, instead of reading every instance of the fleet. Its
-//! *digests* are hashes by which the caller notices that some instance has changed.
+//! digests are hashes by which the caller notices that some instance has changed.
 //!
 //! Pure: no I/O and no clock.
 

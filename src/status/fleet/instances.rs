@@ -1,8 +1,8 @@
 //! Lists each host's instances, and finds those that have a fault.
 //!
-//! In each poll, called a *round*, the agent sends one reading per instance and one with their number. The reading's
-//! `volume` is libvirt's state code. The database gives each instance a [`Place`]: it is on the host (`There`), a
-//! complete round has lacked it (`Gone`), or only a round with lost readings has (`Unconfirmed`).
+//! In each poll, the agent sends one reading per instance and one with their number. The reading's `volume` is
+//! libvirt's state code. The database gives each instance a [`Place`]: it is on the host (`There`), a complete poll has
+//! lacked it (`Gone`), or only a poll with lost readings has (`Unconfirmed`).
 //!
 //! Pure: no I/O and no clock.
 

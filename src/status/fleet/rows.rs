@@ -1,7 +1,7 @@
 //! Indexes one agent's current-state rows by meter and resource.
 //!
 //! The database keeps the latest reading of each meter and resource as a row. In a row, `observer` is the agent that
-//! reported it, `volume` is the value, and `verdict` tells whether the reading is still valid. A *round* is one poll.
+//! reported it, `volume` is the value, and `verdict` tells whether the reading is still valid.
 //!
 //! Pure: no I/O and no clock.
 

@@ -4,9 +4,6 @@
 //! summaries only grow older. `update_contact`, `compare_instances` and `unsettled` tell the caller which further
 //! agents to read.
 //!
-//! A *contact* records when a collector last received from an agent. A *claim* is a host's report that it runs an
-//! instance, and the instance is *contested* if two hosts ran it at the same time.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;

@@ -2,13 +2,6 @@
 //!
 //! `compute-ha status`, the doctor, the dashboard and the collector's metrics all use this list.
 //!
-//! A host is silent if its readings have stopped arriving. An observer is a node that pings other hosts, and those
-//! pings are the external probes, held in fields named `outside`. A pollster is the part of an agent that takes one
-//! kind of reading, and a publisher is one route by which the agent sends its readings.
-//!
-//! Each problem can have a subject, which is the affected gateway, network or other component, and evidence, which is a
-//! short text with the supporting observations. `held_seconds` is the time for which a condition has lasted.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};

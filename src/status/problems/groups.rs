@@ -2,9 +2,6 @@
 //!
 //! A switch failure that affects 300 hosts is thus reported in a single line.
 //!
-//! A problem's kind is its broad category. Its code is more exact, and determines the remedy. Its evidence is a short
-//! text with the observations that support it.
-//!
 //! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;

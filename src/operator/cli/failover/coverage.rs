@@ -1,8 +1,7 @@
 //! `compute-ha coverage`: shows which instances would be recovered if their host died now.
 //!
 //! The leading decider computes the report and stores it in the database. This command asks for a new one, waits for
-//! it, and prints what is stored. The report consists of *findings* on hosts and instances. Each has a *reason*, which
-//! is a stable code such as `local_disk`, and an *effect* on the protection. Findings are printed grouped by reason.
+//! it, and prints what is stored. Findings are printed grouped by reason.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! `compute-ha drain`: asks the leading decider to empty a running host, and shows the progress.
 //!
-//! The decider is the daemon that handles failed hosts. It answers the request with a *plan*, which says for each
-//! instance whether it moves. Unless this is a dry run or the plan has a problem, it then migrates the instances and
-//! records the drain as an *incident*, whose timeline this command prints.
+//! The decider answers the request with a plan, which says for each instance whether it moves. Unless this is a dry run
+//! or the plan has a problem, it then migrates the instances and records the drain as an incident, whose timeline this
+//! command prints.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};

@@ -2,8 +2,7 @@
 //! progress.
 //!
 //! A drill really cuts the host's power and evacuates its instances. The order is therefore sent twice: first as a dry
-//! run, in which the leader only checks the preconditions, and then for real once the operator has confirmed. A *level*
-//! is a set of fence devices that together cut off the host.
+//! run, in which the leader only checks the preconditions, and then for real once the operator has confirmed.
 
 use std::io::{self, IsTerminal};
 

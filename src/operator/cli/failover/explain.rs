@@ -1,8 +1,6 @@
 //! `compute-ha explain`: shows why a host is or is not fenced.
 //!
-//! The output is an *assessment*: the decider's verdict on the host, such as `failed_storage`, with the evidence, the
-//! grace period and the *gates*, which are the safety conditions for a fence. The leading decider supplies the current
-//! assessment. Earlier ones come from the journal, the decider's record in the database.
+//! The leading decider supplies the current assessment. Earlier ones come from the journal.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};

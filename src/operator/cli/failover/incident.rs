@@ -1,9 +1,5 @@
 //! Shows one incident as text or JSON.
 //!
-//! An *incident* is the decider's record of one failover or drain of a host. To *fence* the host is to make sure that
-//! it can no longer write to its disks, usually by cutting its power through a *level*, a set of fence devices. The
-//! incident's *needs* are the matters that wait for an operator.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,4 @@
 //! `compute-ha incidents`: lists incidents, or shows one with its timeline.
-//!
-//! An *incident* is the record of one failover or drain of a host. The *deciders* are the daemons that handle failed
-//! hosts; one of them leads, and the others stand by. The *journal* is their set of tables in the database.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};

@@ -1,7 +1,7 @@
 //! Sends a command to the leading decider and waits for its answer.
 //!
-//! The command, or *order*, travels through the database. It is queued under a random *ticket*, and the leader stores
-//! its response under the same ticket.
+//! The order travels through the database. It is queued under a random ticket, and the leader stores its response under
+//! the same ticket.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! The commands that inspect and direct the decider: `explain`, `incidents`, `approve` and others.
 //!
-//! These commands reach the decider only through the *journal*, its tables in the database. To change something, a
-//! command queues an *order* there. The *leader*, which is the one running decider that acts, executes the order and
-//! writes back a response.
+//! These commands reach the decider only through the journal. To change something, a command queues an order there,
+//! which the leader executes and answers.
 
 mod coverage;
 mod drain;

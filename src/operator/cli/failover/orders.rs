@@ -1,7 +1,7 @@
 //! The commands that change something: `approve`, `confirm-off`, `recover`, `abandon` and `confirm-identity`.
 //!
-//! Each of them queues an *order* in the database. The leading decider executes it and responds, and the command prints
-//! that response. The decider is the daemon that handles failed hosts, and an *incident* is its record of one failover.
+//! Each of them queues an order in the database. The leading decider executes it and responds, and the command prints
+//! that response.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};

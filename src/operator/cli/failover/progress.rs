@@ -1,8 +1,7 @@
 //! Waits for the checks of a drill or drain, and then shows its incident's progress.
 //!
-//! A *drill* rehearses a failover, and a *drain* empties a running host. The leading decider carries out both, and
-//! records each as an *incident* with a timeline in the *journal*, its tables in the database. This module only polls
-//! the journal, so the operation continues if the command is interrupted.
+//! The leading decider carries out the operation. This module only polls the journal, so the operation continues if the
+//! command is interrupted.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Verifies a received message and formats it for `compute-ha listen`.
 //!
-//! Readings arrive in two formats: as a Ceilometer *message*, which is a list of named fields for one reading, or as a
-//! compact *frame*, a datagram with several readings. Either becomes one [`InspectedMessage`] per reading, whose
-//! *verdict* says whether a collector would accept it.
+//! A Ceilometer message and a compact frame both become one [`InspectedMessage`] per reading, whose verdict says
+//! whether a collector would accept it.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,6 +1,6 @@
 //! Reads and creates the decider's project, user and application credentials in Keystone.
 //!
-//! The decider is the daemon that evacuates failed hosts. `compute-ha setup` gives it a login in three steps:
+//! `compute-ha setup` gives the decider a login in three steps:
 //!
 //! 1. [`AdminSession::read_account`] reads what exists.
 //! 2. [`AdminSession::complete_account_and_log_in`] creates the rest, and logs in as the decider's user.

@@ -1,10 +1,10 @@
 //! `compute-ha setup`: creates the decider's OpenStack user and credential, and tests its rights.
 //!
-//! The *decider* is the daemon that evacuates failed hosts. It logs in with the `clouds.yaml` file that this command
-//! writes. Everything that can be checked is checked before the first change. The administrator's login is only read.
+//! The decider logs in with the `clouds.yaml` file that this command writes. Everything that can be checked is checked
+//! before the first change. The administrator's login is only read.
 //!
-//! The credential is a Keystone *application credential* with the roles `admin` and `service`, like Nova's own user.
-//! The command can be repeated: an installed credential that is still current is only tested.
+//! The credential is a Keystone application credential with the roles `admin` and `service`, like Nova's own user. The
+//! command can be repeated: an installed credential that is still current is only tested.
 
 mod ceph;
 mod keystone;

@@ -1,4 +1,4 @@
-//! Tests whether a credential has each *right* that the decider needs, such as the right to evacuate an instance.
+//! Tests whether a credential has each right that the decider needs, such as the right to evacuate an instance.
 
 use ha_app::DaemonError;
 use ha_app::output::print_line;

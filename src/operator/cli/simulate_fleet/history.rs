@@ -1,8 +1,8 @@
 //! Compares the stored history of `storage_connectivity` with what the simulated hosts sent.
 //!
-//! The collector keeps only about one *sample* per history interval, so the samples cannot be matched one by one.
+//! The collector keeps only about one sample per history interval, so the samples cannot be matched one by one.
 //! Instead, each must have the right value, none may occur twice, and no gap may be too long. What the hosts sent is
-//! known from the *manifest*, a file that the simulation run wrote.
+//! known from the manifest, a file that the simulation run wrote.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! that manifest.
 //!
 //! The manifest is a JSON file that a simulation run writes, and that `--verify` reads later. [`HostState`] describes
-//! both sides of the comparison: what is *expected*, according to the manifest, and what is *stored* in the database.
+//! both sides of the comparison: what is expected, according to the manifest, and what is stored in the database.
 
 use std::collections::BTreeMap;
 use std::fs;

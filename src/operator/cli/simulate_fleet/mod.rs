@@ -1,13 +1,12 @@
 //! `compute-ha simulate-fleet`: load-tests a collector and its database with signed readings from simulated hosts.
 //!
-//! One process plays the agents of all hosts. In each *round*, which lasts `--interval`, every host sends its health
-//! polls: storage, heartbeat and hypervisor. A *poll* is the batch of readings from one measurement. Some hosts can be
-//! given a fault, such as a storage loss, which by default begins halfway through the run. *Observers* are simulated
-//! agents that report whether the hosts answer pings. To *emit* a poll is to give its readings their sequence numbers,
-//! which happens before it is sent.
+//! One process plays the agents of all hosts. In each round, which lasts `--interval`, every host sends its health
+//! polls: storage, heartbeat and hypervisor. Some hosts can be given a fault, such as a storage loss, which by default
+//! begins halfway through the run. To emit a poll is to give its readings their sequence numbers, which happens before
+//! it is sent.
 //!
 //! While sending, each host records what the database should hold afterwards. `--manifest` writes these expectations to
-//! a file, the *manifest*, and a later run with `--verify` compares the database with it.
+//! a file, the manifest, and a later run with `--verify` compares the database with it.
 
 mod history;
 mod manifest;

@@ -1,7 +1,6 @@
 //! Simulates the observers that probe the simulated hosts.
 //!
-//! An *observer* is an agent that pings the hosts from another machine, and reports whether each of them answers. The
-//! simulation sends no pings: it is told the results, and only publishes them. A *frame* is one signed datagram.
+//! The simulation sends no pings: it is told the results, and only publishes them.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

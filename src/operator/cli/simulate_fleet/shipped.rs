@@ -1,8 +1,6 @@
 //! Builds the readings of the shipped pipeline that a plain simulation leaves out, with metadata of realistic size.
 //!
-//! The shipped pipeline is the set of meters that an agent sends by default. Most of these readings are sent only with
-//! `--complete`. The observers' probe results are built here too: an *observer* is an agent that pings the hosts from
-//! another machine.
+//! Most of these readings are sent only with `--complete`. The observers' probe results are built here too.
 //!
 //! Pure: no I/O and no clock.
 

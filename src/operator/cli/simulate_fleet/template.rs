@@ -2,10 +2,9 @@
 //!
 //! If the simulation built every reading from scratch, it would use half as much CPU as the collector under test.
 //!
-//! A frame is one datagram in the compact format, and carries several readings of one agent. While the agent's state
-//! stays the same, its frames differ from round to round only in the *measurements*: each reading's sequence number,
-//! time and value. A template keeps the frames of one round, so that later rounds need only replace these and sign the
-//! result.
+//! While the agent's state stays the same, its frames differ from round to round only in the measurements: each
+//! reading's sequence number, time and value. A template keeps the frames of one round, so that later rounds need only
+//! replace these and sign the result.
 //!
 //! Pure: no I/O and no clock.
 

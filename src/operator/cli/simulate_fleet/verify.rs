@@ -1,6 +1,4 @@
 //! `simulate-fleet --verify`: compares the database's current state and history with a manifest.
-//!
-//! The *manifest* is a JSON file from an earlier simulation run. It says what each simulated host last reported.
 
 use std::path::Path;
 use std::time::Duration;

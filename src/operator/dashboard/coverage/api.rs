@@ -1,7 +1,6 @@
 //! Implements `/v1/coverage`, the report that predicts which instances would be recovered if their host failed now.
 //!
-//! The report is made by the *leader* among the deciders, the daemons that evacuate failed hosts. The types here define
-//! the API's JSON, and the functions ending in `_view` convert the stored report into them.
+//! The types here define the API's JSON, and the functions ending in `_view` convert the stored report into them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

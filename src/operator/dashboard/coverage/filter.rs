@@ -1,8 +1,5 @@
 //! Selects hosts and instances of the coverage report.
 //!
-//! The report gives each host and instance a level of *protection*, which says whether it would be recovered after a
-//! host failure, and *findings* that explain any shortfall. A finding's *reason* is a stable code.
-//!
 //! Pure: no I/O and no clock.
 
 use ha_decider_core::coverage::{Finding, HostRow, InstanceRow, Protection, Reason};

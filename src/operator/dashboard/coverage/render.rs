@@ -1,8 +1,6 @@
 //! Renders the coverage page: totals, gaps by reason, and the least protected hosts and instances.
 //!
-//! The coverage report predicts which instances would be recovered if their host died now. A *finding* is a remark on a
-//! host or an instance. Its *reason* is a stable code such as `local_disk`, and its *effect* is the best protection
-//! that remains possible. A finding with the effect `Protected` is only a warning, and any other is a *gap*.
+//! A finding with the effect `Protected` is only a warning, and any other is shown as a gap.
 //!
 //! String literals such as `coverage-none` are keys of translated messages, which `cx.text` and `tr!` look up.
 //!

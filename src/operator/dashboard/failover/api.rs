@@ -1,8 +1,5 @@
 //! Implements the deciders' and incidents' routes under `/v1`.
 //!
-//! A *decider* is a daemon that fences and evacuates failed hosts. Several may run, but only their *leader* acts. It
-//! records each host failure as an *incident* in the *journal*, its tables in the database.
-//!
 //! The stored records can change between releases, so the API defines separate types for its JSON. All times come from
 //! the database's clock.
 
@@ -289,7 +286,7 @@ pub(in crate::dashboard) async fn incident(
     let Some(details) = Details::read(&cache, failover, id).await? else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, "incident not found"));
     };
-    // Until fencing begins, the leader publishes its current assessment as a *preview*.
+    // Until fencing begins, the leader publishes its current assessment as a preview.
     let is_live = details.failover.preview(&details.incident).is_some();
     let assessed = details.assessment.as_ref();
     json(&IncidentDetails {

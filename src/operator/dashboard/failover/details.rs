@@ -1,9 +1,7 @@
 //! Reads a list of incidents, or one incident with its gates, instances and timeline.
 //!
-//! *Gates* are the safety conditions that must all be open before a host is fenced. An *assessment* is the decider's
-//! verdict on a host together with the state of each gate. Until the host is fenced, the leading decider publishes a
-//! *preview* with its current assessment and the instances that it would evacuate. The *timeline* is the incident's
-//! entries in the decider's journal. `or_empty` treats a database without the journal's tables as an empty journal.
+//! Until the host is fenced, the leading decider publishes a preview with its current assessment and the instances that
+//! it would evacuate. `or_empty` treats a database without the journal's tables as an empty journal.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,9 +2,7 @@
 //!
 //! The decider's messages are not translated and can contain names chosen by tenants, so they are shown as plain text.
 //!
-//! An incident is one failure, drill (rehearsed failover) or drain (planned emptying) of one host. *Gates* are the
-//! safety conditions that must all be open before the host is fenced. String literals such as `step-fenced` are keys of
-//! translated messages.
+//! String literals such as `step-fenced` are keys of translated messages.
 //!
 //! Pure: no I/O and no clock.
 

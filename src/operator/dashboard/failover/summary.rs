@@ -1,9 +1,7 @@
 //! Renders the decider's status and the summary of an incident, which several pages show.
 //!
-//! A *card* is the box that summarizes one open incident. The incident's *symptoms* are the monitoring problems that it
-//! explains, such as its host being silent. The *grace period* is how long a failure must last before the host is
-//! fenced, and *gates* are the safety conditions that must all be open for the fence. String literals such as
-//! `decider-none` are keys of translated messages.
+//! A card is the box that summarizes one open incident. String literals such as `decider-none` are keys of translated
+//! messages.
 //!
 //! Pure: no I/O and no clock.
 

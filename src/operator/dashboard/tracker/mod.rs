@@ -6,12 +6,12 @@
 //! | roster | every 1 to 10 s | added, removed and restarted agents, overdue readings, times last seen |
 //! | rolling refresh | with the roster | everything else |
 //!
-//! The *poll* reads the table `ha_change`, in which the collectors record each change of a value. The *roster* is the
-//! list of all agents and collectors, with one row for each. The *rolling refresh* rereads all hosts in turn, to catch
-//! what the other two miss. These steps only name the hosts to read. [`schedule`] then limits how many of them are read
-//! at once, with a *budget* of database rows that grows with the time since the last step.
+//! The poll reads the table `ha_change`, in which the collectors record each change of a value. The roster is the list
+//! of all agents and collectors, with one row for each. The rolling refresh rereads all hosts in turn, to catch what
+//! the other two miss. These steps only name the hosts to read. [`schedule`] then limits how many of them are read at
+//! once, with a budget of database rows that grows with the time since the last step.
 //!
-//! The rows go into a summary per host. A *rebuild* combines all summaries into a new [`Overview`] of the fleet.
+//! The rows go into a summary per host. A rebuild combines all summaries into a new [`Overview`] of the fleet.
 
 mod schedule;
 
