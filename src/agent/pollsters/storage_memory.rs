@@ -270,12 +270,6 @@ impl SharedMemory {
     }
 
     /// Returns the current version and the state to save, if the state has changed since version `seen`.
-    pub(crate) fn changed_since(&self, seen: u64) -> Option<(u64, AgentMemory)> {
-        let (version, snapshot) = self.snapshot_since(seen)?;
-        Some((version, snapshot.memory))
-    }
-
-    /// Like [`Self::changed_since`], but with everything that is persisted.
     pub(crate) fn snapshot_since(&self, seen: u64) -> Option<(u64, MemorySnapshot)> {
         let inner = self.inner.lock();
         if inner.version == seen {
@@ -337,7 +331,7 @@ mod tests {
         let both = [ip("192.0.2.1"), ip("192.0.2.2")];
         assert_eq!(memory.addresses_of("gw"), both);
         assert_eq!(
-            memory.changed_since(0).unwrap().0,
+            memory.snapshot_since(0).unwrap().0,
             1,
             "only changes are saved"
         );
@@ -365,7 +359,7 @@ mod tests {
         };
         memory.answered(gateway.clone(), route);
         memory.resolved("gw", &[ip("192.0.2.1")]);
-        let (_, saved) = memory.changed_since(0).unwrap();
+        let saved = memory.snapshot_since(0).unwrap().1.memory;
         let text = serde_json::to_string(&saved).unwrap();
         assert_eq!(serde_json::from_str::<AgentMemory>(&text).unwrap(), saved);
         let memory = SharedMemory::new(saved);

@@ -56,7 +56,7 @@ pub(crate) struct HostsPollster {
 impl HostsPollster {
     /// Creates a pollster for the hosts in the source's resources and in the local collector's list. Invalid resources
     /// are skipped; they were reported when the configuration was read.
-    pub fn new(context: &Context) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         let settings = &context.settings;
         let compute = &settings.compute;
         let observer = Observer {

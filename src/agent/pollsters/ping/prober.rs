@@ -28,15 +28,6 @@ pub fn probe(plan: Plan, targets: Vec<ProbeTarget>, sources: &[IpAddr]) -> Probe
     run(plan, targets, sources, None)
 }
 
-/// Like [`probe`], with unfragmentable packets of `packet_bytes`, including headers.
-pub(crate) fn probe_with_packets_of(
-    packet_bytes: usize,
-    plan: Plan,
-    targets: Vec<ProbeTarget>,
-) -> ProbeResults {
-    run(plan, targets, &[], Some(packet_bytes))
-}
-
 /// Runs one round. With `packet_bytes`, sends unfragmentable packets of that size instead of small ones.
 pub(super) fn run(
     plan: Plan,

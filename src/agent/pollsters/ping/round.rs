@@ -149,7 +149,7 @@ pub(crate) struct ProbeRound {
 
 impl ProbeRound {
     /// Creates a round that starts at `start`.
-    pub fn new(plan: Plan, targets: Vec<ProbeTarget>, start: Instant) -> Self {
+    pub(crate) fn new(plan: Plan, targets: Vec<ProbeTarget>, start: Instant) -> Self {
         let total = (targets.len() * usize::from(plan.count)).min(PROBES_MAX);
         let bursts = u32::try_from(targets.len().div_ceil(BURST).max(1)).unwrap_or(u32::MAX);
         ProbeRound {
@@ -167,7 +167,7 @@ impl ProbeRound {
     }
 
     /// Returns the target and sequence number of the next probe, if one is due at `now`.
-    pub fn due(&self, now: Instant) -> Option<(ProbeTarget, u16)> {
+    pub(crate) fn due(&self, now: Instant) -> Option<(ProbeTarget, u16)> {
         if !self.has_unsent_probes() || now < self.due_at(self.next_seq) {
             return None;
         }
@@ -176,7 +176,7 @@ impl ProbeRound {
     }
 
     /// Records that the due probe was sent. `sent` is the time just before the send.
-    pub fn sent(&mut self, sent: Instant) {
+    pub(crate) fn sent(&mut self, sent: Instant) {
         self.unanswered += 1;
         self.last_deadline = self.last_deadline.max(sent + self.plan.timeout);
         self.finish_due_probe(Probe::Waiting {
@@ -186,13 +186,13 @@ impl ProbeRound {
     }
 
     /// Records that the due probe could not be sent.
-    pub fn not_sent(&mut self, fault: SendFault) {
+    pub(crate) fn not_sent(&mut self, fault: SendFault) {
         self.finish_due_probe(Probe::Fault(fault));
     }
 
     /// Records a reply or ICMP error and its arrival time. Ignores a message that matches no probe of this round or has
     /// the wrong address.
-    pub fn heard(&mut self, reply: ProbeReply, arrived: Instant) {
+    pub(crate) fn heard(&mut self, reply: ProbeReply, arrived: Instant) {
         let seq = usize::from(reply.seq);
         let target = self.targets.get(self.target_index(seq));
         let is_from_target = target.is_some_and(|target| target.address == reply.address);
@@ -225,7 +225,7 @@ impl ProbeRound {
     }
 
     /// Whether the result is final.
-    pub fn is_over(&self, now: Instant) -> bool {
+    pub(crate) fn is_over(&self, now: Instant) -> bool {
         if self.has_unsent_probes() {
             return false;
         }
@@ -254,7 +254,7 @@ impl ProbeRound {
     }
 
     /// Returns the probe results of each target, in order.
-    pub fn tallies(&self) -> Vec<ProbeTally> {
+    pub(crate) fn tallies(&self) -> Vec<ProbeTally> {
         (0..self.targets.len())
             .map(|target| self.tally(target))
             .collect()

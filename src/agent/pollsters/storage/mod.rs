@@ -68,7 +68,7 @@ pub(crate) struct StoragePollster {
 
 impl StoragePollster {
     /// Creates a pollster for the gateways, services and paths of `[compute]`.
-    pub fn new(context: &Context) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         let mut settings = context.settings.compute.clone();
         settings.storage_server_address.retain(|name| is_ping(name));
         StoragePollster {

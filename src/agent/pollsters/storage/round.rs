@@ -60,7 +60,7 @@ struct GatewayRoute {
 
 impl Rounds {
     /// Creates the round state for these settings.
-    pub fn new(settings: ComputeSettings, memory: SharedMemory) -> Self {
+    pub(crate) fn new(settings: ComputeSettings, memory: SharedMemory) -> Self {
         Rounds {
             settings,
             memory,
@@ -72,7 +72,10 @@ impl Rounds {
 
     /// Runs one round. Returns the gateways' verdicts in configuration order. Fails if a local problem, such as late
     /// timers, makes all results of the round unreliable.
-    pub fn round(&mut self, network: &mut impl Network) -> Result<Vec<GatewayVerdict>, FailReason> {
+    pub(crate) fn round(
+        &mut self,
+        network: &mut impl Network,
+    ) -> Result<Vec<GatewayVerdict>, FailReason> {
         let mut attempts = self.plan_attempts(network);
         self.send_pings(&mut attempts, network)?;
 

@@ -230,7 +230,7 @@ impl Agent {
             }
             Step::Restart => {
                 // Only the saved state survives.
-                let (_, saved) = self.memory.changed_since(u64::MAX).unwrap();
+                let saved = self.memory.snapshot().1.memory;
                 self.memory = SharedMemory::new(saved);
             }
             _ => return,

@@ -72,7 +72,7 @@ pub(crate) struct Memory {
 
 impl Memory {
     /// Creates a backlog of at most `rounds_max` rounds, each kept for `tries_max` attempts (`None`: unlimited).
-    pub fn new(rounds_max: usize, tries_max: Option<u32>) -> Self {
+    pub(crate) fn new(rounds_max: usize, tries_max: Option<u32>) -> Self {
         Memory {
             rounds: VecDeque::new(),
             last_number: 0,
