@@ -31,9 +31,6 @@ enum Command {
         /// Widen on a Galera cluster too, although that stops the writes to all its databases meanwhile
         #[arg(long, requires = "widen")]
         force: bool,
-        /// Restore the table layout that collectors of release 0.4 and earlier write; stop all collectors first
-        #[arg(long, conflicts_with = "widen")]
-        for_downgrade: bool,
     },
     /// Delete samples older than [database] metering_time_to_live, and rows that no sample refers to; a running
     /// collector also does this
@@ -48,13 +45,7 @@ fn main() -> ExitCode {
     let args: Args = ha_app::arguments();
     ha_app::exit(match args.command {
         None => ha_collector::run(&args.config),
-        Some(Command::Dbsync {
-            for_downgrade: true,
-            ..
-        }) => ha_collector::prepare_downgrade(&args.config),
-        Some(Command::Dbsync { widen, force, .. }) => {
-            ha_collector::migrate(&args.config, widen, force)
-        }
+        Some(Command::Dbsync { widen, force }) => ha_collector::migrate(&args.config, widen, force),
         Some(Command::Expire { dry_run }) => expire::run(&args.config, dry_run),
     })
 }

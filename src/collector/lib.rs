@@ -138,13 +138,9 @@ pub fn migrate(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), Daemon
     let connection = &settings.database.connection;
     let failed = |error| DaemonError::failed("dbsync", error);
     let runtime = signals::runtime()?;
-    let mut actions = runtime
+    let actions = runtime
         .block_on(Database::dbsync(connection))
         .map_err(failed)?;
-    let layout = runtime
-        .block_on(Database::switch_layout(connection))
-        .map_err(failed)?;
-    actions.extend(layout.outcome());
     for action in actions {
         output::print_line!("{action}")?;
     }
@@ -181,22 +177,6 @@ fn widen_sample_ids(
         "finished in {:.1} s",
         clock::now().duration_since(began).as_secs_f64()
     )
-}
-
-/// Restores the tables that the collectors of earlier releases write.
-pub fn prepare_downgrade(args: &ConfigArgs) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = ha_app::check_config::load(args, Scope::Collector)? else {
-        return Ok(());
-    };
-    process::keep_files_private();
-    let is_restored = signals::runtime()?
-        .block_on(Database::restore_layout(&settings.database.connection))
-        .map_err(|error| DaemonError::failed("dbsync", error))?;
-    if is_restored {
-        output::print_line!("restored the layout of release 0.4")
-    } else {
-        output::print_line!("nothing to do: the database has the layout of release 0.4")
-    }
 }
 
 /// A running collector.

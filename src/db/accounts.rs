@@ -13,8 +13,7 @@ use ha_model::Secret;
 use sqlx::AssertSqlSafe;
 
 use super::error::StoreError;
-use super::schema;
-use super::schema::switch::{self, SwitchState};
+use super::schema::{self, quiet_layout};
 use super::session::{Access, DbSession, DbTarget, values};
 
 /// The tables that only the decider and the operator's commands write.
@@ -45,7 +44,7 @@ pub enum AccountError {
     Store(#[from] StoreError),
 }
 
-/// A table's name and a privilege on it, such as `("ha_state", "INSERT")`. The name [`ALL_TABLES`] stands for the whole
+/// A table's name and a privilege on it, such as `("ha_round", "INSERT")`. The name [`ALL_TABLES`] stands for the whole
 /// database.
 type Grant = (String, String);
 
@@ -69,16 +68,9 @@ pub async fn set_up(
     for (_, account) in accounts {
         refuse_if_used_elsewhere(&mut server, account).await?;
     }
-    let target = DbTarget::mysql(admin.clone());
-    let mut changes = set_up_schema(&mut server, &admin.database, &target, is_dry_run).await?;
+    let mut changes = set_up_schema(&mut server, admin, accounts, is_dry_run).await?;
 
-    // Only a migrated database shows whether its layout must be switched, and a dry run has skipped the migration.
-    let has_skipped_migration = is_dry_run && !changes.is_empty();
-    if !has_skipped_migration {
-        changes.extend(switch_layout_if_due(&mut server, &target, accounts, is_dry_run).await?);
-    }
-
-    // The accounts may already have been set up for the switch. A change that occurs twice is reported once.
+    // The accounts may already have been set up for the migration. A change that occurs twice is reported once.
     for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
         if !changes.contains(&change) {
             changes.push(change);
@@ -91,10 +83,12 @@ pub async fn set_up(
 /// Creates the database if it is missing, and migrates its tables. Returns one line for each change.
 async fn set_up_schema(
     server: &mut DbSession,
-    database: &str,
-    target: &DbTarget,
+    admin: &MysqlConnection,
+    accounts: &[(Account, MysqlConnection)],
     is_dry_run: bool,
-) -> Result<Vec<String>, StoreError> {
+) -> Result<Vec<String>, AccountError> {
+    let database = admin.database.as_str();
+    let target = DbTarget::mysql(admin.clone());
     let mut changes = Vec::new();
     let text = "SELECT count(*) FROM information_schema.schemata WHERE schema_name = ?";
     let schema_count: i64 = server
@@ -110,36 +104,19 @@ async fn set_up_schema(
                 .await?;
         }
     }
-    let is_current = exists && is_schema_current(target).await?;
-    if !is_current {
-        changes.push("create or migrate the tables".to_owned());
-        if !is_dry_run {
-            schema::dbsync(target).await?;
-        }
+    if exists && is_schema_current(&target).await? {
+        return Ok(changes);
     }
-    Ok(changes)
-}
-
-/// Switches to the quiet layout, in which unchanged readings are not written; see `schema::layout`. Returns one line
-/// for each change.
-async fn switch_layout_if_due(
-    server: &mut DbSession,
-    target: &DbTarget,
-    accounts: &[(Account, MysqlConnection)],
-    is_dry_run: bool,
-) -> Result<Vec<String>, AccountError> {
-    if switch::inspect(target).await? != SwitchState::Due {
-        return Ok(Vec::new());
+    changes.push("create or migrate the tables".to_owned());
+    if is_dry_run {
+        return Ok(changes);
     }
-    let mut changes = vec!["switch to the quiet layout".to_owned()];
-    if !is_dry_run {
-        // The switch renames three tables. Privileges are granted by table name, and only on tables that exist. Running
-        // collectors need them from the moment of the switch, so create empty tables under the new names and grant
-        // first.
-        switch::reserve_names(target).await?;
+    // A migration may rename three tables. Privileges are granted by table name, and only on tables that exist. Running
+    // collectors need them from the moment of the renaming, so create empty tables under the new names and grant first.
+    if quiet_layout::reserve_names(&target).await? {
         changes.extend(set_up_accounts(server, accounts, is_dry_run).await?);
-        switch::to_quiet(target).await?;
     }
+    schema::dbsync(&target).await?;
     Ok(changes)
 }
 
@@ -267,7 +244,9 @@ async fn is_schema_current(target: &DbTarget) -> Result<bool, StoreError> {
     let mut session = target.connect(Access::Read).await?;
     let result = match schema::check(&mut session, target).await {
         Ok(()) => schema::is_migrated(&mut session).await,
-        Err(StoreError::NoSchema(_) | StoreError::OlderSchema { .. }) => Ok(false),
+        Err(
+            StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::PendingMigration,
+        ) => Ok(false),
         Err(error) => Err(error),
     };
     session.close().await;

@@ -53,7 +53,6 @@ pub use self::queries::host_keys::{HostKeyUse, users as key_users};
 pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;
 pub use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
-pub use self::schema::switch::SwitchState;
 pub use self::write::liveness::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::quiet::QuietRoute;
 pub use self::write::report::StoreReport;

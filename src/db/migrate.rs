@@ -1,13 +1,9 @@
 //! The [`Database`] methods that create, migrate and describe the schema.
-//!
-//! The tables have one of two layouts. In the *plain* layout, which earlier releases use, every reading is written. In
-//! the *quiet* layout, unchanged readings are not.
 
 use ha_model::Secret;
 
 use crate::database::{Database, with_reader};
 use crate::error::StoreError;
-use crate::schema::switch::{self, SwitchState};
 use crate::schema::{self, DatabaseInfo};
 use crate::session::{Access, DbTarget};
 
@@ -25,21 +21,6 @@ impl Database {
     /// Migrates an outdated schema. Unlike [`Database::dbsync`], it never creates or adopts one.
     pub async fn upgrade(connection: &Secret) -> Result<Vec<String>, StoreError> {
         schema::upgrade(&DbTarget::of(connection)?).await
-    }
-
-    /// Switches to the quiet layout if that is possible. Returns the [`SwitchState`] from before the switch.
-    pub async fn switch_layout(connection: &Secret) -> Result<SwitchState, StoreError> {
-        switch::to_quiet(&DbTarget::of(connection)?).await
-    }
-
-    /// Switches back to the plain layout. Returns false if the database already had it.
-    pub async fn restore_layout(connection: &Secret) -> Result<bool, StoreError> {
-        switch::to_plain(&DbTarget::of(connection)?).await
-    }
-
-    /// Whether the database has the quiet layout, or else whether it can be switched to it.
-    pub async fn layout_state(&self) -> Result<SwitchState, StoreError> {
-        with_reader!(self, |session| switch::state(session))
     }
 
     /// Lists the hosts that were migrated from release 0.1 and have not authenticated since the migration.

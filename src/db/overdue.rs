@@ -1,8 +1,7 @@
 //! Searches for overdue agents: those from which no reading has arrived within their timeout.
 //!
-//! The view `ha_observer` has the answer, but is slow to evaluate for every agent if the database has the *quiet
-//! layout*. In that layout, unchanged readings are not stored. Instead, one *watermark* row records when those of many
-//! agents last arrived, and an agent *follows* the watermark while its readings arrive on time.
+//! The view `ha_observer` has the answer, but is slow to evaluate for every agent, because it consults the watermarks.
+//! An agent *follows* a watermark while its unchanged readings arrive on time.
 //!
 //! If the most used watermark is recent, none of its followers can be overdue. The view is then evaluated only for the
 //! remaining agents, the *candidates*.
@@ -15,7 +14,6 @@ use sqlx::AssertSqlSafe;
 use crate::error::StoreError;
 use crate::plan::quiet::PATH_BLOCK;
 use crate::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
-use crate::schema::layout::Layout;
 use crate::session::{DbSession, FromRow, SqlRow, SqlValue, values};
 
 /// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
@@ -48,31 +46,20 @@ struct Candidates {
 }
 
 impl OverdueSearch {
-    /// Refreshes the candidates if they are outdated, and returns the database's layout. Call it before each
-    /// [`Self::fetch`].
-    pub async fn prepare(
-        &mut self,
-        session: &mut DbSession,
-        now: i64,
-    ) -> Result<Layout, StoreError> {
+    /// Refreshes the candidates if they are outdated. Call it before each [`Self::fetch`].
+    pub async fn prepare(&mut self, session: &mut DbSession, now: i64) -> Result<(), StoreError> {
         if let Some(candidates) = &self.candidates
             && candidates.valid_during.contains(&now)
         {
-            // Only the quiet layout has watermarks, so there is no need to read the layout again.
-            return Ok(Layout::Quiet);
+            return Ok(());
         }
         self.candidates = None;
-        let layout = Layout::read(session).await?;
-        if layout == Layout::Quiet {
-            let candidates = find_candidates(session, now).await?;
-            self.candidates =
-                candidates.filter(|candidates| candidates.agents.len() <= CANDIDATES_MAX);
-        }
-        Ok(layout)
+        let candidates = find_candidates(session, now).await?;
+        self.candidates = candidates.filter(|candidates| candidates.agents.len() <= CANDIDATES_MAX);
+        Ok(())
     }
 
-    /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint, and
-    /// finds none without the quiet layout.
+    /// Lists the agents whose unchanged readings have just failed to arrive on every path. This is only a hint.
     pub async fn late(&self, session: &mut DbSession, now: i64) -> Result<Vec<String>, StoreError> {
         let Some(candidates) = &self.candidates else {
             return Ok(Vec::new());

@@ -20,9 +20,7 @@ use crate::plan::batch::distinct;
 use crate::plan::rounds;
 use crate::plan::seq_set::SeqSet;
 use crate::plan::state::probed_host;
-use crate::schema;
 use crate::schema::conditions::later;
-use crate::schema::layout::Layout;
 use crate::session::{OnConflict, SqlTable, table, values};
 use crate::write::deduplication::{RETIRED, decode_seen};
 use crate::write::transaction::Transaction;
@@ -221,10 +219,8 @@ impl Transaction {
         };
         // Collectors skip storing unchanged readings that are registered in `ha_steady`, and so assume that their
         // states exist. The probes' states are deleted below, so close their observers' registrations.
-        if self.layout == Layout::Quiet {
-            let observers = distinct(probes.iter().map(|probe| probe.observer.as_str()));
-            self.close_registrations_of(&observers).await?;
-        }
+        let observers = distinct(probes.iter().map(|probe| probe.observer.as_str()));
+        self.close_registrations_of(&observers).await?;
         // The probes include those of the host by itself. Those are deleted and counted here, and not again below.
         for probe in probes {
             let deleted = self.delete_probe(probe).await?;
@@ -234,15 +230,12 @@ impl Transaction {
                 forgotten.states_of_others += deleted;
             }
         }
-        forgotten.states += self.delete_from("ha_state", host).await?;
-        forgotten.paths = self.delete_from("ha_path", host).await?;
+        forgotten.states += self.delete_from("ha_state_stored", host).await?;
+        forgotten.paths = self.delete_from("ha_path_stored", host).await?;
         forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
-        forgotten.observers = self.delete_from("ha_observer", host).await?;
-        self.delete_from("ha_round", host).await?;
-        // A database with a pending migration may lack these tables.
-        for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
-            let dropped = self.delete_from(table, host).await;
-            schema::unless_outdated(&mut self.session, dropped).await?;
+        forgotten.observers = self.delete_from("ha_observer_stored", host).await?;
+        for table in ["ha_round", "ha_liveness", "ha_maintenance", "ha_host_alias"] {
+            self.delete_from(table, host).await?;
         }
         Ok(forgotten)
     }
@@ -337,10 +330,8 @@ impl Transaction {
 
     /// Deletes the state of a probe, and returns the number of deleted rows.
     async fn delete_probe(&mut self, probe: &Probe) -> Result<u64, StoreError> {
-        let text = AssertSqlSafe(format!(
-            "DELETE FROM {} WHERE observer = ? AND meter = ? AND resource_id = ?",
-            self.layout.name("ha_state")
-        ));
+        let text =
+            "DELETE FROM ha_state_stored WHERE observer = ? AND meter = ? AND resource_id = ?";
         let values = values![&probe.observer, &probe.meter, &probe.resource_id];
         let operation = "failed to delete the host's current state";
         let done = self.session.run(operation, text, values).await?;
@@ -379,8 +370,13 @@ impl Transaction {
             .retire_epochs(host, Retirement::AllEpochsExcept(epoch))
             .await?;
         // States of higher epochs would outrank every reading of the new current epoch.
-        let states = self.delete_from("ha_state", host).await?;
-        for table in ["ha_path", "ha_round", "ha_instance_round", "ha_observer"] {
+        let states = self.delete_from("ha_state_stored", host).await?;
+        for table in [
+            "ha_path_stored",
+            "ha_round",
+            "ha_instance_round",
+            "ha_observer_stored",
+        ] {
             self.delete_from(table, host).await?;
         }
         Ok(Resetting::Reset(Reset {
@@ -414,10 +410,7 @@ impl Transaction {
         table: &'static str,
         observer: &str,
     ) -> Result<u64, StoreError> {
-        let text = format!(
-            "DELETE FROM {} WHERE observer IN (*)",
-            self.layout.name(table)
-        );
+        let text = format!("DELETE FROM {table} WHERE observer IN (*)");
         self.session
             .run_for(
                 "failed to delete the host's current state",
@@ -485,9 +478,7 @@ impl Transaction {
         let count = rows.len();
         self.session.put(&RETIRED_EPOCHS, rows).await?;
         // Otherwise the watermarks would keep recording the arrival of unchanged frames for the retired readings.
-        if self.layout == Layout::Quiet {
-            self.delete_from("ha_steady", observer).await?;
-        }
+        self.delete_from("ha_steady", observer).await?;
         self.invalidate_caches();
         Ok(count)
     }

@@ -19,7 +19,6 @@ use ha_model::{meter_properties, meters};
 
 use super::batch::{KnownState, ReceivePaths, RoundPosition};
 use super::rows::{AgentReading, ReadingOrder};
-use super::value_run::ValueRun;
 
 /// A row of `ha_round`: the latest poll of a group of states that are reported together.
 #[derive(Debug, Clone, PartialEq)]
@@ -93,9 +92,6 @@ impl SharedRound {
         if !matches_shared_columns || has_new_tags {
             return Fit::NeedsOwnRow;
         }
-        if state.is_own_row_queried && needs_refresh(state.meter, before.run, run) {
-            return Fit::NeedsOwnRow;
-        }
 
         let has_same_start = run.began == position.began && run.since == before.run.since;
         if has_same_start && run.rounds == self.polls_with_same_value(position) {
@@ -146,8 +142,6 @@ pub(crate) struct UpdatedState<'s> {
     pub(crate) reading: AgentReading<'s>,
     /// The meter's name.
     pub(crate) meter: &'s str,
-    /// Whether clients may read the state's own row without applying the round; see [`needs_refresh`].
-    pub(crate) is_own_row_queried: bool,
 }
 
 impl UpdatedState<'_> {
@@ -348,19 +342,4 @@ fn next_row(
         paths: Arc::clone(&reference.after.paths),
         volumes: BTreeMap::new(),
     }
-}
-
-/// Whether an unchanged state's own row must be rewritten. The `present` query documented by release 0.1 reads
-/// `storage_connectivity` from `ha_state` and ignores rows older than 15 s.
-///
-/// The row is therefore rewritten in every period of 10 s since the value began, and on every poll if polls are more
-/// than 5 s apart.
-fn needs_refresh(meter: &str, before: ValueRun, after: ValueRun) -> bool {
-    const PERIOD_MICROS: i64 = 10_000_000;
-    if meter != meters::STORAGE_CONNECTIVITY.name {
-        return false;
-    }
-    let period_number = |run: ValueRun| (run.received_at - run.since) / PERIOD_MICROS;
-    let are_polls_far_apart = after.received_at - before.received_at > PERIOD_MICROS / 2;
-    are_polls_far_apart || period_number(before) != period_number(after)
 }

@@ -17,7 +17,6 @@ use crate::error::StoreError;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::plan::rounds::HEARTBEAT_ROUND;
 use crate::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
-use crate::schema::layout::Layout;
 use crate::session::{DbSession, Engine, values};
 
 /// How long a range of IDs keeps being searched on MySQL and Galera, in seconds. On these engines a row can become
@@ -205,9 +204,8 @@ impl ChangeFeed {
         let now = UtcTime::from_unix_micros(session.now().await?);
         let agents = fleet::agents(session).await?;
         let collectors = fleet::collectors(session).await?;
-        let layout = Layout::read(session).await?;
         let previous_roster_at = self.last_roster_at.replace(now).unwrap_or(now);
-        let expired = hosts_expired_between(session, layout, previous_roster_at, now).await?;
+        let expired = hosts_expired_between(session, previous_roster_at, now).await?;
         Ok(Roster {
             now,
             agents,
@@ -220,18 +218,16 @@ impl ChangeFeed {
 /// Lists the hosts with a reading that expired in this range. A reading expires at `received_at + believed_for`.
 async fn hosts_expired_between(
     session: &mut DbSession,
-    layout: Layout,
     from: UtcTime,
     to: UtcTime,
 ) -> Result<Vec<String>, StoreError> {
     let from = from.unix_micros();
     let to = to.unix_micros();
-    let paths = layout.name("ha_path");
     let expired_polls =
         "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ?";
     // A path is a publisher URL. The comparison with the shortest timeout rules out most paths cheaply.
     let expired_paths = format!(
-        "SELECT path.observer FROM {paths} AS path LEFT JOIN ha_round AS heartbeat \
+        "SELECT path.observer FROM ha_path_stored AS path LEFT JOIN ha_round AS heartbeat \
          ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
          WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
     );
@@ -239,17 +235,15 @@ async fn hosts_expired_between(
     let mut values = values![from, to];
     values.extend(values![to, from, to]);
 
-    // The quiet layout does not store unchanged readings. It records their arrival either for many hosts at once in
+    // Unchanged readings are not stored. Their arrival is recorded either for many hosts at once in
     // `ha_watermark`, or for one host in `ha_steady`.
-    if layout == Layout::Quiet {
-        text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
-             ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ?";
-        values.extend(values![from, to]);
-        text += " UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
-             ON mark.id = steady.watermark WHERE steady.received_at <= ? \
-             AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
-        values.extend(values![to, from, to]);
-    }
+    text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
+         ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ?";
+    values.extend(values![from, to]);
+    text += " UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
+         ON mark.id = steady.watermark WHERE steady.received_at <= ? \
+         AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
+    values.extend(values![to, from, to]);
     let operation = "failed to list hosts with overdue readings";
     session
         .fetch_all(operation, AssertSqlSafe(text), values)

@@ -495,31 +495,22 @@ pub(crate) async fn clocks_in_history(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::layout::Layout;
-    use crate::schema::view::views;
-    use crate::session::Engine;
 
     /// States are found through an index, and every joined row is a key lookup.
     #[tokio::test]
     async fn current_state_queries_use_indexes() {
-        use sqlx::{Connection, Row, raw_sql};
-        let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
-            .await
-            .unwrap();
-        let views = views(Engine::Sqlite, Layout::Plain);
-        let liveness = include_str!("../sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
-        for text in [include_str!("../sql/ha_sqlite.sql"), &liveness, &views] {
-            raw_sql(AssertSqlSafe(text))
-                .execute(&mut conn)
-                .await
-                .unwrap();
-        }
+        use sqlx::{Connection, Row};
+        let directory = tempfile::tempdir().unwrap();
+        let file = format!("{}/ha.sqlite", directory.path().display());
+        let url = ha_model::Secret::new(format!("sqlite:///{file}"));
+        crate::Database::dbsync(&url).await.unwrap();
+        let mut conn = sqlx::SqliteConnection::connect(&file).await.unwrap();
         let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
         let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
         let [path, round, who, state] = queries_for_observers()
             .map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
         for (text, first) in [
-            (path, "SEARCH path USING PRIMARY KEY (observer=?)"),
+            (path, "SEARCH route USING PRIMARY KEY (observer=?)"),
             (round, "SEARCH round USING PRIMARY KEY (observer=?)"),
             (who, "SEARCH agent USING PRIMARY KEY (observer=?)"),
             (state, "SEARCH state USING PRIMARY KEY (observer=?)"),
@@ -530,7 +521,7 @@ mod tests {
                 "SEARCH state USING PRIMARY KEY (observer>?)",
             ),
             (observers_query(), "SCAN agent"),
-            (paths_query(), "SCAN path"),
+            (paths_query(), "SCAN route"),
             (ROUNDS_QUERY.into_sql_str(), "SCAN round"),
         ] {
             let text = format!("EXPLAIN QUERY PLAN {}", text.as_str());

@@ -29,16 +29,16 @@ const STOP: i64 = 1;
 const REBOOT: i64 = 2;
 const POWEROFF: i64 = 3;
 
-/// The SQL that defines `ha_host`, without the leading `CREATE VIEW`. `states` is the table of the stored states.
+/// The SQL that defines `ha_host`, without the leading `CREATE VIEW`.
 ///
 /// The inner query gathers the evidence about each host, and the outer one derives the host's state from it.
-pub(super) fn definition(engine: Engine, states: &str) -> String {
+pub(super) fn definition(engine: Engine) -> String {
     // These are columns of the inner query. A host that nobody pings has null for `answers`, and is never dead.
     let is_dead =
         "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
     let dead_since = dead_since(engine);
     let evidence = evidence_columns(engine);
-    let tables = joined_tables(engine, states);
+    let tables = joined_tables(engine);
     // `compute-ha send-sample` reports under a name that contains `@`.
     let is_real_host = "instr(agent.observer, '@') = 0";
     format!(
@@ -166,16 +166,16 @@ fn excuse_column(engine: Engine) -> String {
 }
 
 /// The tables of the inner query, with the aliases that its columns use. `agent` is the host's row in `ha_observer`.
-fn joined_tables(engine: Engine, states: &str) -> String {
+fn joined_tables(engine: Engine) -> String {
     let probes = join_probes(engine);
     format!(
         "ha_clock AS clock
     CROSS JOIN ha_observer AS agent
     {JOINS}
     {COLLECTOR_JOINS}
-    LEFT JOIN {states} AS heartbeat_state ON heartbeat_state.observer = agent.observer AND heartbeat_state.meter = 'compute.heartbeat'
+    LEFT JOIN ha_state_stored AS heartbeat_state ON heartbeat_state.observer = agent.observer AND heartbeat_state.meter = 'compute.heartbeat'
         AND heartbeat_state.resource_id = agent.observer
-    LEFT JOIN {states} AS shutdown_state ON shutdown_state.observer = agent.observer AND shutdown_state.meter = 'compute.shutdown'
+    LEFT JOIN ha_state_stored AS shutdown_state ON shutdown_state.observer = agent.observer AND shutdown_state.meter = 'compute.shutdown'
         AND shutdown_state.resource_id = agent.observer AND shutdown_state.epoch = agent.epoch
     LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer AND maintenance.expires_at > clock.now
     LEFT JOIN ha_maintenance AS ended_maintenance ON ended_maintenance.observer = agent.observer AND ended_maintenance.expires_at <= clock.now

@@ -1,9 +1,9 @@
 //! Migrates a database of release 0.1. The suffix `3bc7489` in table names is that release's commit hash.
 //!
 //! 1. Tables whose layout has changed are renamed to `NAME_3bc7489`.
-//! 2. The current tables are created as in a new database.
+//! 2. The tables of the baseline are created as in a new database.
 //! 3. One transaction copies the rows and replaces the version in `ha_schema`.
-//! 4. The renamed tables are dropped.
+//! 4. The renamed tables are dropped, and the migrations since the baseline are applied.
 //!
 //! Until step 3 commits, the database counts as unmigrated and the old rows are untouched.
 
@@ -12,7 +12,7 @@ use std::collections::HashSet;
 use ha_model::{INTERVAL, Value, believed_for, declared_interval};
 
 use super::migrations;
-use super::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION, TAKEN_OVER, columns};
+use super::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION, TAKEN_OVER, columns, run_ddl};
 use crate::error::StoreError;
 use crate::json;
 use crate::plan::rows::MAX_TEXT;
@@ -54,9 +54,13 @@ pub(super) async fn migrate(
         complete_old_schema(session, version).await?;
     }
     rename_tables(session, installed).await?;
-    migrations::create_schema(session, installed).await?;
+    migrations::create_baseline(session).await?;
+    // The copy also fills this table, which nothing reads.
+    let host_list = include_str!("../sql/001_legacy_hosts.sql");
+    run_ddl(session, OPERATION, host_list).await?;
     copy_rows(session).await?;
     clean_up(session).await?;
+    migrations::apply_pending(session).await?;
     Ok(format!(
         "migrated the database of release 0.1 to schema version {SCHEMA_VERSION}"
     ))
@@ -71,7 +75,8 @@ pub(super) fn has_leftovers(installed: &Installed) -> bool {
 /// Removes the old tables and version rows from a migrated database.
 pub(super) async fn clean_up(session: &mut DbSession) -> Result<(), StoreError> {
     let drops = REBUILT.map(|table| format!("DROP TABLE IF EXISTS {};\n", legacy_name(table)));
-    let text = drops.concat() + "DELETE FROM ha_schema WHERE version IN (2, 3)";
+    let text = drops.concat()
+        + "DROP TABLE IF EXISTS ha_legacy_host;\nDELETE FROM ha_schema WHERE version IN (2, 3)";
     session.run_all(OPERATION, &text).await
 }
 

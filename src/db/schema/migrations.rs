@@ -1,8 +1,7 @@
 //! Lists and applies the migrations of the `ha_*` tables and views.
 
-use super::layout::Layout;
 use super::versions::{Installed, MIGRATION_LOG, run_ddl};
-use super::view;
+use super::{quiet_layout, view};
 use crate::error::StoreError;
 use crate::session::{DbSession, Engine};
 
@@ -20,8 +19,9 @@ pub(super) const BASELINE: Migration = Migration {
     mysql: include_str!("../sql/ha_mysql.sql"),
 };
 
-/// The migrations since the baseline, numbered from 1. Each must be repeatable and must leave older collectors working.
-/// The views are replaced after the last migration, so an entry with empty SQL is enough to install a changed view.
+/// The migrations since the baseline, numbered from 1. Each must be repeatable and must leave the previous release's
+/// programs working. The views are replaced after the last migration, so an entry with empty SQL is enough to install a
+/// changed view.
 const MIGRATIONS: &[Migration] = &[
     Migration {
         description: "add ha_legacy_host and ha_present.fit_for_fencing",
@@ -48,6 +48,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/005_watermarks.sql"),
         mysql: include_str!("../sql/005_watermarks.sql"),
     },
+    Migration {
+        description: "turn ha_state, ha_observer and ha_path into views that include unchanged readings",
+        sqlite: include_str!("../sql/006_quiet_layout_sqlite.sql"),
+        mysql: include_str!("../sql/006_quiet_layout_mysql.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
@@ -64,26 +69,36 @@ pub(super) async fn pending(
             .await?;
     }
     let numbered = (1..).zip(MIGRATIONS);
+    let is_known = numbered.clone().any(|(number, _)| number == applied);
+    // The log cannot be trusted about the layout; see `quiet_layout`.
+    if is_known && !quiet_layout::is_complete(installed) {
+        applied = applied.min(quiet_layout::MIGRATION - 1);
+    }
     Ok(numbered.filter(|(number, _)| *number > applied).collect())
 }
 
 /// Applies the pending migrations and replaces the views. Returns one line per migration.
-pub(super) async fn apply_pending(
-    session: &mut DbSession,
-    installed: &Installed,
-) -> Result<Vec<String>, StoreError> {
-    let pending = pending(session, installed).await?;
-    if pending.is_empty() {
+pub(super) async fn apply_pending(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+    let installed = Installed::read(session).await?;
+    let pending = pending(session, &installed).await?;
+    let Some(&(first_pending, _)) = pending.first() else {
         return Ok(Vec::new());
-    }
+    };
+    MIGRATION_LOG.create(session).await?;
+    // The log may already list a migration that is being repeated.
+    MIGRATION_LOG.delete_from(session, first_pending).await?;
     let engine = session.engine();
-    for (_, migration) in &pending {
+    for (number, migration) in &pending {
+        if *number == quiet_layout::MIGRATION && quiet_layout::is_renamed(&installed) {
+            continue;
+        }
         let text = engine.choose(migration.sqlite, migration.mysql);
         run_ddl(session, "failed to apply a schema migration", text).await?;
     }
-    let views = view::views(engine, Layout::read(session).await?);
-    run_ddl(session, "failed to create the views", &views).await?;
-    MIGRATION_LOG.create(session).await?;
+    run_ddl(session, "failed to create the views", &view::views(engine)).await?;
+    if !quiet_layout::is_complete(&installed) {
+        quiet_layout::finish(session).await?;
+    }
     let mut done = Vec::new();
     for (number, Migration { description, .. }) in pending {
         MIGRATION_LOG.record(session, number, description).await?;
@@ -92,11 +107,8 @@ pub(super) async fn apply_pending(
     Ok(done)
 }
 
-/// Creates all `ha_*` tables and views that are missing.
-pub(super) async fn create_schema(
-    session: &mut DbSession,
-    installed: &Installed,
-) -> Result<(), StoreError> {
+/// Creates the tables of the baseline that are missing.
+pub(super) async fn create_baseline(session: &mut DbSession) -> Result<(), StoreError> {
     let text = match session.engine() {
         Engine::Sqlite => BASELINE
             .sqlite
@@ -104,9 +116,7 @@ pub(super) async fn create_schema(
             .replace(" INDEX ", " INDEX IF NOT EXISTS "),
         Engine::Mysql => mysql_baseline(session).await?,
     };
-    run_ddl(session, "failed to create the ha_* tables", &text).await?;
-    apply_pending(session, installed).await?;
-    Ok(())
+    run_ddl(session, "failed to create the ha_* tables", &text).await
 }
 
 /// The baseline uses `CREATE TABLE … SELECT` to give `ha_host_key.observer` the collation of
@@ -171,6 +181,7 @@ mod tests {
             "9db7cfc34827bfea",
             "e3b0c44298fc1c14",
             "78e6e30414992731",
+            "08b8643d3b2f7411",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -185,14 +196,10 @@ mod tests {
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
             "71163a09012030cb",
+            "e1f5535426ef66b9",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
-        let views = |engine| {
-            [Layout::Plain, Layout::Quiet]
-                .map(|layout| view::views(engine, layout))
-                .concat()
-        };
-        let current = checksum(&views(Engine::Sqlite), &views(Engine::Mysql));
+        let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));
         assert_eq!(
             delivered.last(),
             Some(&current.as_str()),

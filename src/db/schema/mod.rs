@@ -1,7 +1,7 @@
 //! Creates, checks and migrates the database schema.
 //!
 //! Two tables record its state. `ha_schema` holds the compatibility version, which every program
-//! must match exactly. `ha_migration` lists additive migrations, which older programs ignore, so
+//! must match exactly. `ha_migration` lists the migrations, which the previous release's programs tolerate, so
 //! controllers can be upgraded one at a time.
 //!
 //! MySQL cannot roll back DDL. Every step is therefore repeatable and is recorded only after it
@@ -11,11 +11,10 @@ mod ceilometer;
 pub mod conditions;
 pub mod host_view;
 mod info;
-pub mod layout;
 pub(super) mod legacy;
 mod migrations;
+pub(crate) mod quiet_layout;
 pub(crate) mod quiet_views;
-pub(crate) mod switch;
 mod versions;
 pub mod view;
 
@@ -26,19 +25,21 @@ use self::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION};
 use super::error::StoreError;
 use super::session::{Access, DbSession, DbTarget};
 
-/// Refuses a database whose compatibility version differs from this build's.
+/// Refuses a database that this build cannot use. Pending migrations after that of the quiet layout are tolerated.
 pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<(), StoreError> {
     let known = SCHEMA_VERSION;
     // `Installed::read` itself refuses a newer version.
-    match Installed::read(session).await?.version {
+    let installed = Installed::read(session).await?;
+    match installed.version {
         None => Err(StoreError::NoSchema(target.shown())),
         Some(found) if found < known => Err(StoreError::OlderSchema { found, known }),
+        Some(_) if !quiet_layout::is_complete(&installed) => Err(StoreError::PendingMigration),
         Some(_) => Ok(()),
     }
 }
 
 /// Converts a query's error to None if a migration is pending, because the query may use a table that does not exist
-/// yet. This lets programs keep working on an older schema until a collector or `dbsync` migrates it.
+/// yet.
 pub async fn unless_outdated<T>(
     session: &mut DbSession,
     result: Result<T, StoreError>,
@@ -108,7 +109,7 @@ async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     let mut actions = Vec::new();
     actions.extend(ceilometer::create_or_adopt(session, &installed).await?);
     if installed.version == Some(SCHEMA_VERSION) {
-        actions.extend(migrations::apply_pending(session, &installed).await?);
+        actions.extend(migrations::apply_pending(session).await?);
         if legacy::has_leftovers(&installed) {
             legacy::clean_up(session).await?;
             actions.push("removed the leftovers of release 0.1's schema".to_owned());
@@ -116,7 +117,8 @@ async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     } else if let Some(version) = installed.legacy_version {
         actions.push(legacy::migrate(session, &installed, version).await?);
     } else {
-        migrations::create_schema(session, &installed).await?;
+        migrations::create_baseline(session).await?;
+        migrations::apply_pending(session).await?;
         let what = migrations::BASELINE.description;
         SCHEMA_LOG.record(session, SCHEMA_VERSION, what).await?;
         actions.push(format!("brought ha tables to version {SCHEMA_VERSION}"));

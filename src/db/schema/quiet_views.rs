@@ -1,7 +1,7 @@
-//! Defines the views `ha_state`, `ha_observer` and `ha_path` of the quiet layout.
+//! Defines the views `ha_state`, `ha_observer` and `ha_path`.
 //!
-//! In that layout, a reading that only repeats the stored one is not written. The tables have the suffix `_stored`, and
-//! their arrival times fall behind. These views correct the times from two other tables:
+//! A reading that only repeats the stored one is not written, so the arrival times in the tables, which have the suffix
+//! `_stored`, fall behind. These views correct the times from two other tables:
 //!
 //! - `ha_watermark` (alias `mark`) has a row for many hosts at once. It says that the last repeat from each of them
 //!   arrived between the times `oldest` and `newest`.

@@ -39,6 +39,7 @@ pub(super) const MIGRATION_LOG: VersionLog = VersionLog("ha_migration");
 /// The schema found in a database.
 pub(super) struct Installed {
     tables: Vec<String>,
+    views: Vec<String>,
     /// The highest compatibility version. None if `ha_schema` is missing or empty.
     pub(super) version: Option<i64>,
     /// The highest version recorded by release 0.1. A current schema can also have such rows if that release's `dbsync`
@@ -49,7 +50,15 @@ pub(super) struct Installed {
 impl Installed {
     /// Inspects a database. Fails if its schema is too new for this build.
     pub(super) async fn read(session: &mut DbSession) -> Result<Self, StoreError> {
-        let tables = list_tables(session).await?;
+        let mut tables = Vec::new();
+        let mut views = Vec::new();
+        for (name, is_view) in list_tables_and_views(session).await? {
+            if is_view == 0 {
+                tables.push(name);
+            } else {
+                views.push(name);
+            }
+        }
         let mut rows: Vec<(i64, String)> = Vec::new();
         if tables.iter().any(|table| table == "ha_schema") {
             let text = "SELECT version, what FROM ha_schema ORDER BY version";
@@ -76,6 +85,7 @@ impl Installed {
             Some(found) if found > known => Err(StoreError::NewerSchema { found, known }),
             _ => Ok(Installed {
                 tables,
+                views,
                 version,
                 legacy_version,
             }),
@@ -84,6 +94,10 @@ impl Installed {
 
     pub(super) fn has_table(&self, name: &str) -> bool {
         self.tables.iter().any(|table| table == name)
+    }
+
+    pub(super) fn has_view(&self, name: &str) -> bool {
+        self.views.iter().any(|view| view == name)
     }
 }
 
@@ -98,6 +112,17 @@ impl VersionLog {
             self.0
         );
         run_ddl(session, "failed to create the schema version table", &text).await
+    }
+
+    /// Deletes the rows of this version and all later ones.
+    pub(super) async fn delete_from(
+        &self,
+        session: &mut DbSession,
+        version: i64,
+    ) -> Result<(), StoreError> {
+        let text = format!("DELETE FROM {} WHERE version >= {version}", self.0);
+        let operation = "failed to record the schema version";
+        session.run_all(operation, &text).await
     }
 
     pub(super) async fn record(
@@ -144,10 +169,12 @@ pub(super) async fn columns(
         .await
 }
 
-async fn list_tables(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+/// Lists each name, with 1 for a view and 0 for a table.
+async fn list_tables_and_views(session: &mut DbSession) -> Result<Vec<(String, i64)>, StoreError> {
     let text = session.engine().choose(
-        "SELECT name FROM sqlite_master WHERE type = 'table'",
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()",
+        "SELECT name, type = 'view' FROM sqlite_master WHERE type IN ('table', 'view')",
+        "SELECT CAST(table_name AS CHAR), table_type = 'VIEW' FROM information_schema.tables \
+         WHERE table_schema = DATABASE()",
     );
     session
         .fetch_all("failed to list the database's tables", text, vec![])

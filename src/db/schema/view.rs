@@ -10,11 +10,10 @@
 //! - A *shared round* is a row of `ha_round` that records the latest poll of several states; see `plan::rounds`.
 //! - A *repeated instance poll* found the same instances as the stored one. It is recorded only in the host's
 //!   `instance.round` state; see `plan::instance_lists`.
-//! - In the quiet layout, a *watermark* records when the unchanged *frames* (datagrams) of many hosts last arrived; see
-//!   `plan::quiet`. In the plain layout, every frame is stored.
+//! - A watermark records when the unchanged frames of many hosts last arrived; see `plan::quiet`.
 //!
-//! Each function returns one fragment of SQL, and [`views`] assembles them. `sql/views/` has the result for each engine
-//! and layout.
+//! Each function returns one fragment of SQL, and [`views`] assembles them. `sql/views/` has the result for each
+//! engine.
 //!
 //! Pure: no I/O and no clock.
 
@@ -25,7 +24,6 @@ use super::conditions::{
     overdue_reason,
 };
 use super::host_view;
-use super::layout::Layout;
 use super::quiet_views::{self, JOIN_SHARED_ROUND, LAST_REPEAT_EARLIEST, REPEAT_COUNT, greatest};
 use crate::plan::state::identity::RIVAL_SLACK_MICROS;
 use crate::session::Engine;
@@ -51,7 +49,7 @@ const STATE_TIMEOUT: &str =
 
 /// Returns the SQL that creates or replaces all views. Readers never find one missing: MySQL replaces a view
 /// atomically, and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
-pub fn views(engine: Engine, layout: Layout) -> String {
+pub fn views(engine: Engine) -> String {
     // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view keeps working if the user who created it
     // is dropped.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
@@ -59,10 +57,10 @@ pub fn views(engine: Engine, layout: Layout) -> String {
         "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
         "",
     );
-    let table_views = views_of_renamed_tables(engine, layout);
+    let table_views = views_of_renamed_tables(engine);
     let now = clock(engine);
-    let present = present_definition(engine, layout);
-    let hosts = host_view::definition(engine, layout.name("ha_state"));
+    let present = present_definition(engine);
+    let hosts = host_view::definition(engine);
     format!(
         "{drop_old_views}{table_views}{create} ha_clock AS SELECT {now} AS now;
 {create} {present}
@@ -81,11 +79,8 @@ pub fn clock(engine: Engine) -> &'static str {
     )
 }
 
-/// The statements that create views under the names of the tables that the quiet layout has renamed.
-fn views_of_renamed_tables(engine: Engine, layout: Layout) -> String {
-    if layout == Layout::Plain {
-        return String::new();
-    }
+/// The statements that create views under the names of the tables that have the suffix `_stored`.
+fn views_of_renamed_tables(engine: Engine) -> String {
     quiet_views::queries(engine)
         .map(|(name, query)| quiet_views::create(engine, name, &query))
         .concat()
@@ -93,9 +88,9 @@ fn views_of_renamed_tables(engine: Engine, layout: Layout) -> String {
 
 /// The SQL that defines `ha_present`, without the leading `CREATE VIEW`. The inner query computes each state's columns,
 /// and the outer one derives the verdict from them.
-fn present_definition(engine: Engine, layout: Layout) -> String {
-    let columns = state_columns(engine, layout);
-    let tables = joined_tables(engine, layout);
+fn present_definition(engine: Engine) -> String {
+    let columns = state_columns(engine);
+    let tables = joined_tables(engine);
     format!(
         "ha_present AS
 SELECT observer, host, cluster, meter, resource, value, since, rounds, age,
@@ -113,34 +108,32 @@ FROM (
 
 /// The tables of the inner query, with the aliases that all other fragments use. `state` is the state's own row, and
 /// `agent` is its observer's. `shared_round` is the state's shared round, if that is newer than its own row.
-fn joined_tables(engine: Engine, layout: Layout) -> String {
-    let states = layout.name("ha_state");
-    let replaced_epoch = join_replaced_epoch(states);
+fn joined_tables(engine: Engine) -> String {
+    let replaced_epoch = join_replaced_epoch();
     let contradiction = join_contradiction(engine);
-    let instance_poll = join_instance_poll(states);
-    let failure = join_failure(engine, states);
+    let failure = join_failure(engine);
     format!(
         "ha_clock AS clock
-    CROSS JOIN {states} AS state
+    CROSS JOIN ha_state_stored AS state
     {JOIN_SHARED_ROUND}
     LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
     {JOINS}
     {COLLECTOR_JOINS}
     {replaced_epoch}
     {contradiction}
-    {instance_poll}
+    {JOIN_INSTANCE_POLL}
     {failure}"
     )
 }
 
 /// For a loss of storage, joins the epoch before the agent's current one as `replaced`, and that epoch's shutdown
 /// announcement as `shutdown_state`. The `CASE` keeps the subquery from running for other states.
-fn join_replaced_epoch(states: &str) -> String {
+fn join_replaced_epoch() -> String {
     format!(
         "LEFT JOIN ha_seen AS replaced ON replaced.observer = state.observer
         AND replaced.epoch = CASE WHEN {IS_STORAGE_LOST} THEN (SELECT max(earlier.epoch) FROM ha_seen AS earlier
             WHERE earlier.observer = state.observer AND earlier.epoch < agent.epoch) END
-    LEFT JOIN {states} AS shutdown_state ON shutdown_state.observer = replaced.observer AND shutdown_state.meter = 'compute.shutdown'
+    LEFT JOIN ha_state_stored AS shutdown_state ON shutdown_state.observer = replaced.observer AND shutdown_state.meter = 'compute.shutdown'
         AND shutdown_state.resource_id = replaced.observer AND shutdown_state.epoch = replaced.epoch"
     )
 }
@@ -160,20 +153,17 @@ fn join_contradiction(engine: Engine) -> String {
 
 /// For an instance, joins its host's `instance.round` state as `instance_poll`. `instance_round` counts the expected
 /// and the missing readings of that poll.
-fn join_instance_poll(states: &str) -> String {
-    format!(
-        "LEFT JOIN {states} AS instance_poll ON state.meter = 'instance.state' AND instance_poll.observer = state.observer
+const JOIN_INSTANCE_POLL: &str =
+    "LEFT JOIN ha_state_stored AS instance_poll ON state.meter = 'instance.state' AND instance_poll.observer = state.observer
         AND instance_poll.meter = 'instance.round' AND instance_poll.resource_id = state.observer
     LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = instance_poll.observer
-        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq + coalesce(instance_poll.round_place, 0)"
-    )
-}
+        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq + coalesce(instance_poll.round_place, 0)";
 
 /// Joins a `pollster.failed` state as `failure`, if it is newer than the state's reading and concerns its pollster.
-fn join_failure(engine: Engine, states: &str) -> String {
+fn join_failure(engine: Engine) -> String {
     let resource = failure_resource(engine);
     format!(
-        "LEFT JOIN {states} AS failure ON failure.observer = state.observer
+        "LEFT JOIN ha_state_stored AS failure ON failure.observer = state.observer
         AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
         AND failure.resource_id = {resource}
         AND (failure.epoch, failure.seq)
@@ -205,16 +195,16 @@ fn failure_resource(engine: Engine) -> String {
 ///
 /// `is_switch` marks a meter whose only valid values are 1 for up and 0 for down. `fit_for_fencing` marks a reading
 /// that is reliable enough to fence a host.
-fn state_columns(engine: Engine, layout: Layout) -> String {
+fn state_columns(engine: Engine) -> String {
     let host = subject_host();
     let measured = changed_measurement(engine);
-    let rounds = polls_with_this_value(engine, layout);
-    let received_at = including_watermarks(engine, layout, &stored_received_at());
+    let rounds = polls_with_this_value(engine);
+    let received_at = including_watermarks(engine, &stored_received_at());
     let is_boolean = is_boolean_meter();
     let place = INSTANCE_PLACE;
-    let reason = reason_for_unknown(engine, layout);
+    let reason = reason_for_unknown(engine);
     let seq = newest_seq();
-    let observed_at = newest_observed_at(engine, layout);
+    let observed_at = newest_observed_at(engine);
     let poll_repeated_at = repeated_poll_column("received_at");
     let is_not_from_legacy_agent = "state.quality <> 'legacy'";
     // Only the rows that were migrated from release 0.1 have no `tags`.
@@ -271,7 +261,7 @@ fn changed_measurement(engine: Engine) -> String {
 ///
 /// In a shared round, that is the round's count of polls minus `round_before`, the count before the value began. A
 /// measurement that has just changed has 1.
-fn polls_with_this_value(engine: Engine, layout: Layout) -> String {
+fn polls_with_this_value(engine: Engine) -> String {
     let measured = changed_measurement(engine);
     // In an `instance.round` row, `round_before` holds the number of repeats instead.
     let repeats = repeated_poll_column("round_before");
@@ -279,9 +269,6 @@ fn polls_with_this_value(engine: Engine, layout: Layout) -> String {
         "CASE WHEN shared_round.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
             WHEN {measured} IS NULL THEN shared_round.count - state.round_before ELSE 1 END"
     );
-    if layout == Layout::Plain {
-        return stored_polls;
-    }
     // Add the repeats that only a watermark has counted. A volatile meter has none, because its value differs in every
     // poll even if its frame counts as unchanged.
     let counted = quiet_views::max_over_state_repeats(engine, REPEAT_COUNT);
@@ -303,8 +290,8 @@ const INSTANCE_PLACE: &str = "CASE WHEN state.meter <> 'instance.state' THEN NUL
             ELSE 'unconfirmed' END";
 
 /// The first reason why a state's value cannot be trusted, which makes its verdict `unknown`. It is null if none
-/// applies. `earlier_life` is the released name for a reading that may not come from the agent's current run.
-fn reason_for_unknown(engine: Engine, layout: Layout) -> String {
+/// applies. `earlier_life` marks a reading that may not come from the agent's current run.
+fn reason_for_unknown(engine: Engine) -> String {
     let has_name_conflict = conditions::is_shared();
     // A host is overdue if none of its readings has arrived within its timeout.
     let is_overdue = conditions::is_overdue();
@@ -314,8 +301,8 @@ fn reason_for_unknown(engine: Engine, layout: Layout) -> String {
     // is the reason to report if the host itself is silent.
     let silent_reason = overdue_reason("'silent'");
     let stale_reason = overdue_reason("'stale'");
-    let has_poll_failed = has_poll_failed(engine, layout);
-    let seen_at = including_watermarks(engine, layout, STORED_SEEN_AT);
+    let has_poll_failed = has_poll_failed(engine);
+    let seen_at = including_watermarks(engine, STORED_SEEN_AT);
     // Whether the collector has not listened for long enough to be sure that it missed no newer reading.
     let is_state_unmonitored = is_listening_too_briefly(&seen_at, STATE_TIMEOUT);
     let may_be_from_clone = loss_may_come_from_clone();
@@ -343,11 +330,8 @@ fn reason_for_unknown(engine: Engine, layout: Layout) -> String {
 }
 
 /// The SQL condition that a poll of the state has failed recently, and has not worked since.
-fn has_poll_failed(engine: Engine, layout: Layout) -> String {
+fn has_poll_failed(engine: Engine) -> String {
     let is_recent = "failure.received_at >= clock.now - failure.believed_for";
-    if layout == Layout::Plain {
-        return is_recent.to_owned();
-    }
     // An unchanged frame that has arrived clearly later than the failure shows that the poll works again.
     let last_repeat_at = quiet_views::max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
     format!("{is_recent} AND failure.received_at + {AFTER_FAILURE_MICROS} > {last_repeat_at}")
@@ -388,16 +372,13 @@ fn newest_seq() -> String {
 }
 
 /// When the state's newest reading was taken, by the observer's clock.
-fn newest_observed_at(engine: Engine, layout: Layout) -> String {
+fn newest_observed_at(engine: Engine) -> String {
     let of_repeated_poll = repeated_poll_column("observed_at");
     let stored =
         format!("coalesce(shared_round.observed_at, {of_repeated_poll}, state.observed_at)");
-    if layout == Layout::Plain {
-        return stored;
-    }
     // A watermark has no timestamps, so move the stored one forward by as much as the arrival time.
     let stored_received_at = stored_received_at();
-    let received_at = including_watermarks(engine, layout, &stored_received_at);
+    let received_at = including_watermarks(engine, &stored_received_at);
     format!("{stored} + {received_at} - {stored_received_at}")
 }
 
@@ -407,11 +388,8 @@ fn stored_received_at() -> String {
     format!("coalesce(shared_round.received_at, {of_repeated_poll}, state.received_at)")
 }
 
-/// The later of a stored arrival time and the last repeat that a watermark records. The plain layout has no watermarks.
-fn including_watermarks(engine: Engine, layout: Layout, stored_at: &str) -> String {
-    if layout == Layout::Plain {
-        return stored_at.to_owned();
-    }
+/// The later of a stored arrival time and the last repeat that a watermark records.
+fn including_watermarks(engine: Engine, stored_at: &str) -> String {
     let last_repeat_at = quiet_views::max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
     greatest(engine, stored_at, &last_repeat_at)
 }
@@ -446,15 +424,10 @@ mod tests {
 
     #[test]
     fn the_files_show_the_current_views() {
-        for (name, engine, layout) in [
-            ("mysql_plain", Engine::Mysql, Layout::Plain),
-            ("mysql_quiet", Engine::Mysql, Layout::Quiet),
-            ("sqlite_plain", Engine::Sqlite, Layout::Plain),
-            ("sqlite_quiet", Engine::Sqlite, Layout::Quiet),
-        ] {
+        for (name, engine) in [("mysql", Engine::Mysql), ("sqlite", Engine::Sqlite)] {
             let path = format!("sql/views/{name}.sql");
             let header = "-- Generated from schema/view.rs for reading; no program uses this file.";
-            let text = format!("{header}\n{}\n", views(engine, layout).trim_end());
+            let text = format!("{header}\n{}\n", views(engine).trim_end());
             if std::env::var_os("BLESS").is_some() {
                 fs::write(&path, &text).unwrap();
             }

@@ -50,8 +50,6 @@ pub enum OnConflict {
 pub struct SqlTable {
     /// The table name.
     pub name: &'static str,
-    /// The name by which the clauses of an update refer to the table.
-    alias: &'static str,
     /// The error message for a failed write.
     pub operation: &'static str,
     /// What an insert does if the row's key already exists.
@@ -62,7 +60,6 @@ pub struct SqlTable {
 pub const fn table(name: &'static str, operation: &'static str, existing: OnConflict) -> SqlTable {
     SqlTable {
         name,
-        alias: name,
         operation,
         existing,
     }
@@ -77,12 +74,6 @@ pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
 const NO_PADDING: Padding = |_| None;
 
 impl SqlTable {
-    /// The same table under another name, such as `ha_state_stored` for `ha_state`. An `UPDATE` declares the former
-    /// name as an alias, so its clauses work with either name.
-    pub(crate) fn stored_in(&self, name: &'static str) -> Self {
-        SqlTable { name, ..*self }
-    }
-
     /// How statements that write to this table may be padded.
     pub(super) fn padding(&self) -> Padding {
         match self.existing {
@@ -293,11 +284,7 @@ pub(super) fn update(
 ) -> String {
     let UpdateClauses { set, on } = clauses;
     let wanted = keys_table(engine, key, count);
-    let table = if table.name == table.alias {
-        table.name.to_owned()
-    } else {
-        format!("{} AS {}", table.name, table.alias)
-    };
+    let table = table.name;
     match engine {
         Engine::Sqlite => format!("WITH {wanted} UPDATE {table} SET {set} FROM wanted WHERE {on}"),
         Engine::Mysql => format!("UPDATE {wanted} STRAIGHT_JOIN {table} ON {on} SET {set}"),
@@ -414,6 +401,8 @@ mod tests {
             .unwrap();
         let tables = raw_sql(include_str!("../sql/ha_sqlite.sql"));
         tables.execute(&mut conn).await.unwrap();
+        let renaming = raw_sql(include_str!("../sql/006_quiet_layout_sqlite.sql"));
+        renaming.execute(&mut conn).await.unwrap();
         let columns = [
             "key_observer",
             "key_epoch",
@@ -425,14 +414,14 @@ mod tests {
             "sample_volume",
         ];
         let key = columns.map(|column| (column, SqlValue::Null));
-        let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
-        let of_observer = "SEARCH ha_state USING PRIMARY KEY (observer=?)";
+        let whole = "SEARCH ha_state_stored USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
+        let of_observer = "SEARCH ha_state_stored USING PRIMARY KEY (observer=?)";
         for count in [1, 2, 8, 32, ROWS_PER_STATEMENT] {
             for (clauses, expected) in [
                 (CONFIRM_INSTANCES, of_observer),
                 (RECORD_LATEST_SAMPLE, whole),
             ] {
-                let states = table("ha_state", "testing", OnConflict::Fail);
+                let states = table("ha_state_stored", "testing", OnConflict::Fail);
                 let text = update(Engine::Sqlite, &states, clauses, &key, count);
                 let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
                 let plan = plan.fetch_all(&mut conn).await.unwrap();

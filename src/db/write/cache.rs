@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::Arc;
-use std::time::Instant;
 
 use foldhash::{HashMap, HashSet};
 use ha_model::{Received, ReceivedMeter};
@@ -19,7 +18,6 @@ use crate::plan::instance_lists::InstanceList;
 use crate::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::plan::rows::ResourceFields;
 use crate::plan::state::identity::ObserverEpoch;
-use crate::schema::layout::Layout;
 
 /// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand
 /// hosts with two gateways and fifty instances each. A full cache is cleared, which costs one lookup per entry that is
@@ -49,10 +47,6 @@ pub(crate) struct WriterCache {
     hasher: RandomState,
     /// Whether the quarantined messages have been counted.
     pub(crate) is_quarantine_counted: bool,
-    /// Whether the schema was seen to have all migrations.
-    pub(crate) is_migrated: bool,
-    /// The layout of the tables, and when it was read.
-    pub(crate) layout: Option<(Layout, Instant)>,
     /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
     /// The cached data of each observer (reporting host), by name.

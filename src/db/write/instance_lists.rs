@@ -17,40 +17,40 @@ use crate::plan::batch::{Deduplicated, HistorySelection, StateChange, StateKey};
 use crate::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
-use crate::schema;
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, UpdateClauses, table};
 
 /// `ha_state`, with the error message for this module's updates. No rows are inserted, so `OnConflict` does not matter.
 const REPEATS: SqlTable = table(
-    "ha_state",
+    "ha_state_stored",
     "failed to record unchanged instance lists",
     OnConflict::Fail,
 );
 
 /// Selects a host's `instance.round` row.
-const ROUND_ROW: &str = "ha_state.observer = wanted.key_observer AND ha_state.meter = 'instance.round' \
-     AND ha_state.resource_id = wanted.key_observer";
+const ROUND_ROW: &str = "ha_state_stored.observer = wanted.key_observer AND ha_state_stored.meter = 'instance.round' \
+     AND ha_state_stored.resource_id = wanted.key_observer";
 
 /// Selects the instances of a stored poll. The unary plus stops SQLite from using the meter index.
-const INSTANCE_ROWS: &str = "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
-     AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last";
+const INSTANCE_ROWS: &str = "ha_state_stored.observer = wanted.key_observer \
+     AND +ha_state_stored.meter = 'instance.state' \
+     AND ha_state_stored.epoch = wanted.key_epoch AND ha_state_stored.seq BETWEEN wanted.first AND wanted.last";
 
 /// Records one more repeat in a host's `instance.round` row.
 const RECORD_REPEAT: UpdateClauses<'static> = UpdateClauses {
-    set: "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
+    set: "rounds = ha_state_stored.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
          observed_at = wanted.observed, received_at = wanted.received",
     on: ROUND_ROW,
 };
 
 /// Records in the same row that history samples were taken from the repeat.
 const RECORD_SAMPLE_TIME: UpdateClauses<'static> = UpdateClauses {
-    set: "history_at = wanted.at, history_volume = ha_state.volume",
+    set: "history_at = wanted.at, history_volume = ha_state_stored.volume",
     on: ROUND_ROW,
 };
 
 /// Updates each instance's row as if all repeats had been written to it.
 const COPY_REPEATS_TO_INSTANCES: UpdateClauses<'static> = UpdateClauses {
-    set: "seq = ha_state.seq + wanted.advance, rounds = ha_state.rounds + wanted.repeats, \
+    set: "seq = ha_state_stored.seq + wanted.advance, rounds = ha_state_stored.rounds + wanted.repeats, \
          observed_at = wanted.observed, received_at = wanted.received, confirmed_at = wanted.received",
     on: INSTANCE_ROWS,
 };
@@ -197,23 +197,11 @@ impl Transaction {
         if !is_repeat {
             return Ok(None);
         }
-        // Views from before the migration do not account for repeats.
-        if !self.is_schema_migrated().await? {
-            return Ok(None);
-        }
         let list = self.cache.observer_mut(host).instances.as_mut();
         let Some(list) = list else {
             return Ok(None);
         };
         Ok(list.record_repeat(poll, self.downsampling, self.uses_quiet_route, history))
-    }
-
-    /// Whether the schema has all migrations. Only a positive answer is cached.
-    async fn is_schema_migrated(&mut self) -> Result<bool, StoreError> {
-        if !self.cache.is_migrated {
-            self.cache.is_migrated = schema::is_migrated(&mut self.session).await?;
-        }
-        Ok(self.cache.is_migrated)
     }
 
     /// Moves the repeats from each host's `instance.round` row into the rows of its instances. The view `ha_present`
@@ -227,10 +215,9 @@ impl Transaction {
         };
         let columns = "epoch, seq, volume, round_place, round_before, observed_at, received_at";
         let condition = "round_place IS NOT NULL AND round_before IS NOT NULL";
-        let states = self.layout.table(&STATES);
         let repeated_rounds: Vec<(&&str, RepeatedRound)> = self
             .session
-            .find_where(&states, columns, condition, hosts, key)
+            .find_where(&STATES, columns, condition, hosts, key)
             .await?;
         let mut instance_updates = Vec::new();
         let mut round_updates = Vec::new();
@@ -264,8 +251,7 @@ impl Transaction {
         clauses: UpdateClauses<'_>,
         wanted: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
-        let states = self.layout.table(&REPEATS);
-        self.session.change(&states, clauses, wanted).await
+        self.session.change(&REPEATS, clauses, wanted).await
     }
 }
 

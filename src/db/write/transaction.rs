@@ -27,7 +27,6 @@ use crate::plan::liveness::listening::Receptions;
 use crate::plan::quarantine::bisect::BatchPart;
 use crate::plan::quiet::QuietFrames;
 use crate::plan::rows::{self, HeldBack, Row, RowRefusal};
-use crate::schema::layout::Layout;
 use crate::session::{DbSession, Engine, values};
 
 /// A write transaction that excludes other collectors' writes.
@@ -36,8 +35,6 @@ pub(crate) struct Transaction {
     pub(crate) session: DbSession,
     /// The session's SQL dialect.
     pub(crate) engine: Engine,
-    /// The names of the tables.
-    pub(crate) layout: Layout,
     /// Whether unchanged datagrams stay in memory instead of being stored.
     pub(super) uses_quiet_route: bool,
     /// The database's clock in Unix microseconds, read after the write lock was acquired.

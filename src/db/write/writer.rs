@@ -35,16 +35,11 @@ use crate::plan::quarantine::bisect::{BatchPart, BatchParts};
 use crate::plan::quiet::QuietFrames;
 use crate::plan::rows::RowRefusal;
 use crate::schema;
-use crate::schema::layout::Layout;
 use crate::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
 
 /// During an overload, waiting longer than this for another collector's transaction counts as a sign that the overload
 /// continues, even if this collector has no backlog at the moment.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
-
-/// How often the layout of the tables is read again while it is not the quiet one. Another process can switch the
-/// database to the quiet layout while this one is running.
-const LAYOUT_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Who started a database's history. This decides whether it is downsampled by default.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,6 +74,9 @@ pub(crate) struct Writer {
     ended_at: Instant,
     /// Tracks whether the recent transactions have had a backlog for long enough to count as an overload.
     overload: Overload,
+    /// Turns the quiet route off, for the reference against which tests compare it.
+    #[cfg(test)]
+    pub(super) stores_every_reading: bool,
 }
 
 impl Writer {
@@ -105,6 +103,8 @@ impl Writer {
             began_at: now,
             ended_at: now,
             overload: Overload::default(),
+            #[cfg(test)]
+            stores_every_reading: false,
         }
     }
 
@@ -189,15 +189,11 @@ impl Writer {
             Ok(start) => start,
             Err(error) => return self.connection.put_back(session, Err(error)).await,
         };
-        let mut cache = self.take_cache(start.others, is_reused);
+        let cache = self.take_cache(start.others, is_reused);
         let locked_at = clock::now();
-        let layout = match read_layout(&mut session, &mut cache, locked_at).await {
-            Ok(layout) => layout,
-            Err(error) => return self.connection.put_back(session, Err(error)).await,
-        };
 
         let downsampling = self.downsampling(start.history_origin);
-        let uses_quiet_route = self.can_use_quiet_route(layout, downsampling);
+        let uses_quiet_route = self.can_use_quiet_route(downsampling);
         self.quiet_frames
             .lock()
             .configure(uses_quiet_route.then_some(downsampling));
@@ -205,7 +201,6 @@ impl Writer {
         Ok(Transaction {
             engine: session.engine(),
             session,
-            layout,
             uses_quiet_route,
             now: start.now,
             // Read the local clock after the database's, so that a pause in between makes readings older, never
@@ -263,10 +258,13 @@ impl Writer {
     }
 
     /// Whether unchanged frames may stay in memory instead of being stored.
-    fn can_use_quiet_route(&self, layout: Layout, downsampling: Downsampling) -> bool {
-        let views_read_watermarks = layout == Layout::Quiet;
+    fn can_use_quiet_route(&self, downsampling: Downsampling) -> bool {
+        #[cfg(test)]
+        if self.stores_every_reading {
+            return false;
+        }
         let history_omits_readings = !downsampling.keeps_every_reading();
-        views_read_watermarks && history_omits_readings && self.is_collector()
+        history_omits_readings && self.is_collector()
     }
 
     /// Takes the cache for a new transaction, without what may have become stale since the last one.
@@ -392,23 +390,6 @@ async fn commit(transaction: &mut Transaction) -> Result<(), StoreError> {
         session.mark_as_collector(&transaction.collector);
     }
     session.commit("failed to commit the transaction").await
-}
-
-/// Returns the cached layout, or reads it if the database may have been switched to the quiet one meanwhile.
-async fn read_layout(
-    session: &mut DbSession,
-    cache: &mut WriterCache,
-    now: Instant,
-) -> Result<Layout, StoreError> {
-    if let Some((layout, read_at)) = cache.layout {
-        let is_recent = now < read_at + LAYOUT_RECHECK_INTERVAL;
-        if layout == Layout::Quiet || is_recent {
-            return Ok(layout);
-        }
-    }
-    let layout = Layout::read(session).await?;
-    cache.layout = Some((layout, now));
-    Ok(layout)
 }
 
 /// What is read at the start of a write transaction.

@@ -172,6 +172,32 @@ fn only_the_decider_account_writes_the_journal_on_mariadb() {
 }
 
 #[test]
+fn a_collector_waits_until_setup_database_has_renamed_the_tables_on_mariadb() {
+    let installation = Installation::new();
+    installation.set_up("", Ok("create the database fresh"));
+    for table in ["ha_state", "ha_observer", "ha_path"] {
+        installation.server.sql(&format!(
+            "DROP VIEW fresh.{table}; RENAME TABLE fresh.{table}_stored TO fresh.{table}; \
+             REVOKE ALL ON fresh.{table}_stored FROM collector"
+        ));
+    }
+    let collector = installation.site.collector_with(&installation.options());
+    let _agent = installation.site.agent();
+    collector.wait_for_log("run compute-ha setup-database");
+
+    installation.set_up("", Ok("create or migrate the tables"));
+    installation.set_up("--format json", Ok("\"changes\": []"));
+    wait_until("the host to be stored", || {
+        let hosts = installation
+            .server
+            .sql("SELECT observer FROM fresh.ha_observer");
+        (hosts == ["node-1"])
+            .then_some(())
+            .ok_or_else(|| collector.log())
+    });
+}
+
+#[test]
 fn wrong_input_creates_no_database_or_account_on_mariadb() {
     let it = Installation::new();
     it.server

@@ -351,7 +351,7 @@ on_each_engine! {
         assert_eq!(current_state(&scratch).await, Vec::<String>::new());
 
         db.store(&[reading_of("n", 6, 1)]).await.unwrap();
-        scratch.change("UPDATE ha_observer SET began_at = 0").await;
+        scratch.change("UPDATE ha_observer_stored SET began_at = 0").await;
         let before = current_state(&scratch).await;
         for standing in [Standing::Backlog, Standing::Ancient, Standing::Future] {
             let rival = with_standing(reading_of("n", 5, 10 + standing as u64), standing);

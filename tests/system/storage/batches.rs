@@ -731,13 +731,13 @@ mod store {
         db.store(&[1, 2].map(reading)).await.unwrap();
         // Another program deletes the host, so its readings are new again.
         scratch
-            .run("DELETE FROM ha_state; DELETE FROM ha_seen")
+            .run("DELETE FROM ha_state_stored; DELETE FROM ha_seen")
             .await;
         let report = db.store(&[reading(2)]).await.unwrap();
         assert_eq!((report.stored, report.moved), (1, 1));
         // A failed first attempt at a batch must not leave its readings marked as seen in the cache.
         scratch
-            .run("CREATE TRIGGER no BEFORE INSERT ON ha_state WHEN NEW.meter = 'never' BEGIN SELECT raise(ABORT, 'no'); END")
+            .run("CREATE TRIGGER no BEFORE INSERT ON ha_state_stored WHEN NEW.meter = 'never' BEGIN SELECT raise(ABORT, 'no'); END")
             .await;
         db.store(&[reading(3)]).await.unwrap();
         let mut never = reading(5);
@@ -1018,13 +1018,13 @@ mod store {
         async fn a_failed_batch_leaves_no_rows_or_cache_entries(scratch: Scratch) {
             let db = scratch.open().await;
             scratch
-                .run("ALTER TABLE ha_path RENAME TO ha_path_away")
+                .run("ALTER TABLE ha_path_stored RENAME TO ha_path_away")
                 .await;
             let error = db.store(&[reading(1)]).await.unwrap_err();
             assert_eq!(error.kind(), StoreErrorKind::Lasting);
             assert_eq!(samples(&scratch).await.len(), 0);
             scratch
-                .run("ALTER TABLE ha_path_away RENAME TO ha_path")
+                .run("ALTER TABLE ha_path_away RENAME TO ha_path_stored")
                 .await;
             let report = db.store(&[reading(1)]).await.unwrap();
             assert_eq!((report.stored, report.moved), (1, 1));
@@ -1062,13 +1062,13 @@ mod store {
             db.store(&[reading(1)]).await.unwrap();
             db.store(&[reading(2)]).await.unwrap();
             scratch.change(
-                "UPDATE ha_seen SET runs = x'ff'; UPDATE ha_state SET paths = 'x'; \
+                "UPDATE ha_seen SET runs = x'ff'; UPDATE ha_state_stored SET paths = 'x'; \
                  UPDATE ha_round SET paths = 'x', volumes = 'x'",
             ).await;
             assert_eq!(db.store(&[reading(3)]).await.unwrap().stored, 1);
             let fleet = db.fleet().await.unwrap();
             assert_eq!(fleet.states[0].seq, 3);
-            scratch.run("UPDATE ha_state SET metadata = 'x'").await;
+            scratch.run("UPDATE ha_state_stored SET metadata = 'x'").await;
             let error = db.fleet().await.unwrap_err();
             assert!(error.to_string().contains("ha_state for node-1"), "{error}");
         }
@@ -1486,7 +1486,7 @@ mod contract {
             }
             // After the database's clock is set back by an hour, every reading is an hour in the future.
             for (host, seconds) in [("silent", -91), ("ahead", 3600)] {
-                for table in ["ha_state", "ha_round"] {
+                for table in ["ha_state_stored", "ha_round"] {
                     let change = format!(
                         "UPDATE {table} SET received_at = received_at + {seconds} * 1000000 \
                          WHERE observer = '{host}'"
@@ -1633,7 +1633,7 @@ mod contract {
             }
             db.store(&[instance("unfinished", 1, "a")]).await.unwrap();
             scratch
-                .run("UPDATE ha_state SET received_at = received_at - 91000000 WHERE observer = 'silent'")
+                .run("UPDATE ha_state_stored SET received_at = received_at - 91000000 WHERE observer = 'silent'")
                 .await;
             let page = query(&scratch, "instances");
             let all =

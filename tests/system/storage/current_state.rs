@@ -71,7 +71,7 @@ mod identity {
                 .await
                 .unwrap();
             assert_eq!(report.conflicts.len(), 1);
-            scratch.change("UPDATE ha_observer SET rival_at = rival_at - 60000000").await;
+            scratch.change("UPDATE ha_observer_stored SET rival_at = rival_at - 60000000").await;
             assert_eq!(scratch.query_lines(verdicts).await, ["up|NULL"]);
         }
     }
@@ -253,7 +253,7 @@ mod rounds {
             .await
             .unwrap();
             scratch
-                .change("UPDATE ha_state SET confirmed_at = 1000000 WHERE confirmed_at IS NOT NULL")
+                .change("UPDATE ha_state_stored SET confirmed_at = 1000000 WHERE confirmed_at IS NOT NULL")
                 .await;
             // Instance b is gone. A reading about it from outside the round updates its row, but does not confirm that
             // it exists.
@@ -495,7 +495,7 @@ mod forget {
     }
 
     async fn age(scratch: &Scratch, seconds: i64) {
-        for table in ["ha_state", "ha_path", "ha_observer"] {
+        for table in ["ha_state_stored", "ha_path_stored", "ha_observer_stored"] {
             let micros = seconds * SECOND;
             scratch
                 .change(&format!(
@@ -512,7 +512,7 @@ mod forget {
                 let beat = about("compute.heartbeat", host, 1.0, reading_of(host, 1, 1));
                 db.store(&[beat]).await.unwrap();
             }
-            for table in ["ha_state", "ha_path", "ha_observer", "ha_round"] {
+            for table in ["ha_state_stored", "ha_path_stored", "ha_observer_stored", "ha_round"] {
                 let micros = 600 * SECOND;
                 let age = format!(
                     "UPDATE {table} SET received_at = received_at - {micros} WHERE observer = 'n-1'"
@@ -669,7 +669,7 @@ mod forget {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
             let before = scratch.query_lines(CURRENT_STATE).await;
-            scratch.refuse("DELETE", "ha_observer", "1 = 1").await;
+            scratch.refuse("DELETE", "ha_observer_stored", "1 = 1").await;
             db.forget("n-1", OPTIONS).await.unwrap_err();
             assert_eq!(scratch.query_lines(CURRENT_STATE).await, before);
             let reader = Database::open_read_only(&scratch.url).await.unwrap();
@@ -701,7 +701,7 @@ mod contract {
                     let at = db.fleet().await.unwrap().now.unix_micros() - seconds * SECOND;
                     scratch
                         .run(&format!(
-                            "UPDATE ha_observer SET rival_epoch = 1, rival_at = {at} \
+                            "UPDATE ha_observer_stored SET rival_epoch = 1, rival_at = {at} \
                              WHERE observer = '{host}'"
                         ))
                         .await;

@@ -61,6 +61,8 @@ async fn real(scratch: &Scratch) -> Schema {
             Some((integer, _)) if integer.ends_with("INT") => integer.to_owned(),
             _ => kind,
         };
+        // These tables are documented under the names of their views.
+        let table = table.trim_end_matches("_stored").to_owned();
         schema.entry(table).or_default().push((column, kind));
     }
     schema

@@ -71,14 +71,6 @@ on_each_engine! {
         assert_eq!(shown(&scratch).await, ["a 1 6 51 there known 0 0", "b 3 3 22 gone known 40 40"]);
     }
 
-    async fn every_poll_is_written_while_the_views_are_outdated(scratch: Scratch) {
-        let database = scratch.open().await;
-        scratch.run("DELETE FROM ha_migration WHERE version >= 4").await;
-        database.store(&poll(&[("a", 1.0)], 1, 30)).await.unwrap();
-        database.store(&poll(&[("a", 1.0)], 11, 0)).await.unwrap();
-        assert_eq!(scratch.cells(OWN_ROWS).await[0][1].as_deref(), Some("11"));
-    }
-
     async fn the_instance_query_of_release_0_1_sees_repeated_polls(scratch: Scratch) {
         let database = scratch.open().await;
         for (first, age) in [(1, 160), (11, 80), (21, 0)] {

@@ -448,16 +448,19 @@ async fn conditional_upserts_keep_the_newer_reading() {
             .clone()
     };
     let moving = text(
-        "INSERT INTO ha_state",
+        "INSERT INTO ha_state_stored",
         "epoch=GREATEST(VALUES(epoch),epoch)",
     );
-    let path = text("INSERT INTO ha_path", "epoch=GREATEST(VALUES(epoch),epoch)");
+    let path = text(
+        "INSERT INTO ha_path_stored",
+        "epoch=GREATEST(VALUES(epoch),epoch)",
+    );
 
     let mut conn = raw(&server).await;
     let places = [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 1), (3, 2)];
     for held in places {
         for incoming in places {
-            sqlx::query("DELETE FROM ha_state")
+            sqlx::query("DELETE FROM ha_state_stored")
                 .execute(&mut conn)
                 .await
                 .unwrap();
@@ -517,7 +520,7 @@ async fn conditional_upserts_keep_the_newer_reading() {
             let run: [i64; 5] = [8, 9, 10, 11, 12].map(|column: usize| row.get(column));
             assert_eq!(run, [winner.1; 5], "{about}");
             assert_eq!(row.get::<String, _>(13), mark, "{about}");
-            sqlx::query("DELETE FROM ha_path")
+            sqlx::query("DELETE FROM ha_path_stored")
                 .execute(&mut conn)
                 .await
                 .unwrap();
@@ -567,7 +570,9 @@ async fn batch_queries_cause_no_full_table_scans() {
         .await
         .unwrap();
     }
-    server.sql("ANALYZE TABLE ha_state, ha_seen, resource, meter, ha_seen_message, ha_path");
+    server.sql(
+        "ANALYZE TABLE ha_state_stored, ha_seen, resource, meter, ha_seen_message, ha_path_stored",
+    );
     drop(db);
     let db = Database::open(&Secret::new(server.url())).await.unwrap();
     let before = logged(&server, "Execute").len();
@@ -606,7 +611,7 @@ async fn batch_queries_cause_no_full_table_scans() {
             let cell = |name: &str| -> Option<String> { row.try_get_unchecked(name).unwrap() };
             let table = cell("table").unwrap_or_default();
             if [
-                "ha_state",
+                "ha_state_stored",
                 "ha_seen",
                 "ha_seen_message",
                 "resource",
@@ -779,7 +784,7 @@ async fn ages_are_correct_when_daylight_saving_time_ends() {
     for at in [1_792_888_200_i64, 1_792_891_800] {
         let age = "(SELECT now FROM ha_clock) - 1000000";
         server.sql(&format!(
-            "SET timestamp = {at}; UPDATE ha_state SET received_at = {age}; \
+            "SET timestamp = {at}; UPDATE ha_state_stored SET received_at = {age}; \
              DELETE FROM sample; INSERT INTO sample (meter_id, resource_id, volume, timestamp, recorded_at) \
              SELECT meter.id, internal_id, 1, {at} - 30 * seq, {at} - 30 * seq \
              FROM meter, resource, {}", sequence(6)

@@ -177,7 +177,7 @@ on_each_engine! {
         // The trigger deletes within the collector's own transaction, so its cache is not invalidated.
         scratch
             .run(
-                "CREATE TRIGGER gone AFTER INSERT ON ha_path FOR EACH ROW BEGIN \
+                "CREATE TRIGGER gone AFTER INSERT ON ha_path_stored FOR EACH ROW BEGIN \
                  DELETE FROM sample; DELETE FROM metadata_text; DELETE FROM resource; END",
             )
             .await;
@@ -199,18 +199,16 @@ on_each_engine! {
                 "ALTER TABLE away RENAME TO sample",
             ),
             (
-                "ALTER TABLE ha_path RENAME TO away",
-                "ALTER TABLE away RENAME TO ha_path",
+                "ALTER TABLE ha_path_stored RENAME TO away",
+                "ALTER TABLE away RENAME TO ha_path_stored",
             ),
             (
                 "ALTER TABLE ha_quarantine RENAME TO away",
                 "ALTER TABLE away RENAME TO ha_quarantine",
             ),
             (
-                "ALTER TABLE ha_observer RENAME COLUMN rival_at TO away;
-                 ALTER TABLE ha_observer RENAME COLUMN received_at TO gone",
-                "ALTER TABLE ha_observer RENAME COLUMN away TO rival_at;
-                 ALTER TABLE ha_observer RENAME COLUMN gone TO received_at",
+                "ALTER TABLE ha_change RENAME COLUMN before_until TO away",
+                "ALTER TABLE ha_change RENAME COLUMN away TO before_until",
             ),
         ] {
             scratch.run(damage).await;

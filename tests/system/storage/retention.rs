@@ -277,8 +277,8 @@ on_each_engine! {
         }
         scratch
             .run(
-                "DELETE FROM ha_observer; DELETE FROM ha_state WHERE observer <> 'stated';
-                 INSERT INTO ha_observer VALUES ('observed', 1, 1, 0, 0, 0, 0, '', NULL, NULL, NULL)",
+                "DELETE FROM ha_observer_stored; DELETE FROM ha_state_stored WHERE observer <> 'stated';
+                 INSERT INTO ha_observer_stored VALUES ('observed', 1, 1, 0, 0, 0, 0, '', NULL, NULL, NULL)",
             )
             .await;
         let sweep = || Sweep::new(None, Reach::FrontAndOrphans, i64::MIN);
@@ -472,7 +472,7 @@ mod long {
         let text = "SELECT CAST(sum(data_length + index_length) AS SIGNED) \
                     FROM information_schema.tables WHERE table_schema = DATABASE()";
         scratch
-            .run("ANALYZE TABLE sample, resource, metadata_text, ha_state")
+            .run("ANALYZE TABLE sample, resource, metadata_text, ha_state_stored")
             .await;
         numbers(scratch, text).await[0]
     }

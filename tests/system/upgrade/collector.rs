@@ -9,6 +9,10 @@ use crate::support::loopback::{Loopback, SECRET, signed};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::wait_for;
 
+const REVOKE_DDL: &str =
+    "REVOKE CREATE, ALTER, DROP, CREATE VIEW ON ceilometer.* FROM ceilometer@localhost";
+const GRANT_DDL: &str = "GRANT ALL ON ceilometer.* TO ceilometer@localhost";
+
 /// A datagram with a signature and an empty `ha_proof`.
 fn legacy(host: &str, seq: u64) -> Vec<u8> {
     let secret = Secret::new(SECRET);
@@ -77,24 +81,27 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     wait_for_state(&scratch, "node-1", "1|shared_secret|1");
     assert!(collector.terminate().success());
 
-    // If an additive migration fails for lack of a privilege, readings are still stored.
+    // Without the privilege to migrate, readings wait if the schema is too old to store them.
     restore(&mut scratch, "0.2").await;
-    scratch
-        .server()
-        .sql("REVOKE CREATE VIEW ON ceilometer.* FROM ceilometer@localhost");
+    scratch.server().sql(REVOKE_DDL);
     let collector = site.collector_with(&lines);
     site.send(&signed(&newer("node-3", 1)));
-    wait_for_rows(
-        &scratch,
-        "SELECT seq FROM ha_present WHERE host = 'node-3'",
-        &["1"],
-    );
-    collector.wait_for_log("CREATE VIEW command denied");
-    scratch
-        .server()
-        .sql("GRANT ALL ON ceilometer.* TO ceilometer@localhost");
+    collector.wait_for_log("command denied");
+    collector.wait_for_log("failed to store a batch: database schema is outdated");
+    scratch.server().sql(GRANT_DDL);
     collector.wait_for_log("applied migration 1");
     wait_for_state(&scratch, "node-3", "1|shared_secret|1");
+    assert!(collector.terminate().success());
+
+    // The previous release's schema can store them.
+    restore(&mut scratch, "0.7").await;
+    scratch.server().sql(REVOKE_DDL);
+    let collector = site.collector_with(&lines);
+    site.send(&signed(&newer("node-3", 1)));
+    collector.wait_for_log("command denied");
+    wait_for_state(&scratch, "node-3", "1|shared_secret|1");
+    scratch.server().sql(GRANT_DDL);
+    collector.wait_for_log("applied migration 6");
 }
 
 mod quick {

@@ -7,7 +7,7 @@ use ha_model::{Received, UtcTime};
 use ha_support::clock;
 use ha_support::log::Chain;
 
-use super::{INCIDENT_DUMP, dump_name, has_quiet_layout, layout, restore, restore_sqlite};
+use super::{INCIDENT_DUMP, dump_name, restore, restore_sqlite};
 use crate::support::releases::{fixture, releases_with};
 use crate::support::store::{Scratch, on_each_engine, reading, reading_of};
 
@@ -39,7 +39,7 @@ pub(super) async fn schema(scratch: &Scratch) -> Vec<String> {
     scratch.query_lines(&format!("{catalog}; {versions}")).await
 }
 
-async fn fresh_schema(scratch: &Scratch) -> Vec<String> {
+pub(super) async fn fresh_schema(scratch: &Scratch) -> Vec<String> {
     Database::dbsync(&scratch.url).await.unwrap();
     schema(scratch).await
 }
@@ -65,8 +65,8 @@ impl Content {
              JOIN pragma_table_info(m.name) AS c WHERE m.type = 'table' GROUP BY 1"
         } else {
             "SELECT table_name, group_concat('`', column_name, '`' ORDER BY ordinal_position)
-             FROM information_schema.columns
-             WHERE table_schema = DATABASE() AND table_name NOT IN ('ha_present', 'ha_host', 'ha_clock') GROUP BY 1"
+             FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name NOT IN
+                 (SELECT table_name FROM information_schema.views WHERE table_schema = DATABASE()) GROUP BY 1"
         };
         let tables = scratch.query_lines(tables).await;
         let tables = tables.iter().map(|row| row.split_once('|').unwrap());
@@ -85,15 +85,12 @@ impl Content {
             "`completed_at` FROM ha_round",
             "received_at FROM ha_instance_round",
         );
+        let mut query = query + ";";
+        for table in ["ha_state", "ha_observer", "ha_path"] {
+            query = query.replace(&format!("FROM {table};"), &format!("FROM {table}_stored;"));
+        }
+        query.pop();
         Content { query, rows }
-    }
-
-    /// Expects the rows of a table under another name.
-    pub(super) fn reading(mut self, table: &str, renamed: &str) -> Self {
-        self.query = format!("{};", self.query)
-            .replace(&format!("FROM {table};"), &format!("FROM {renamed};"));
-        self.query.pop();
-        self
     }
 
     pub(super) async fn assert_kept(&self, scratch: &Scratch, context: &str) {
@@ -194,32 +191,22 @@ pub(super) async fn interrupt_migration(release: &str, isolated: bool) {
 on_each_engine! {
     async fn migration_yields_the_current_schema_and_preserves_rows_and_query_results(scratch: Scratch) {
         let mut scratch = scratch;
-        let plain = fresh_schema(&scratch).await;
-        // Unlike `Database::dbsync`, the command also switches the layout.
-        layout::dbsync(&scratch, &[]);
-        let quiet = schema(&scratch).await;
+        let fresh = fresh_schema(&scratch).await;
         for release in &releases_with(dump_name(&scratch)) {
-            let (fresh, observers) = if has_quiet_layout(release) {
-(&quiet, "ha_observer_stored")
-} else {
-(&plain, "ha_observer")
-};
+            let is_renamed = fixture(release, "sqlite.sql").contains("ha_observer_stored");
+            let observers = if is_renamed { "ha_observer_stored" } else { "ha_observer" };
             restore(&mut scratch, release).await;
             scratch.run(&MORE_ROWS.replace("ha_observer", observers)).await;
             let content = Content::read(&scratch).await;
             let before = answers(&scratch, release).await;
 
-            if fixture(release, "sqlite.sql").contains("ha_migration") {
-                // Migration 4 only replaces the views. Repeating it tests today's even if no migration is pending.
-                scratch.run("DELETE FROM ha_migration WHERE version >= 4").await;
-            }
             Database::dbsync(&scratch.url).await.unwrap();
-            assert_same_lines(&schema(&scratch).await, fresh, release);
+            assert_same_lines(&schema(&scratch).await, &fresh, release);
             content.assert_kept(&scratch, release).await;
             assert_same_lines(&answers(&scratch, release).await, &before, release);
             assert_up_to_date(&scratch).await;
             let version = scratch.query_lines("SELECT max(version) FROM ha_schema").await;
-            assert_eq!(version, ["1"], "release 0.2 refuses any other version");
+            assert_eq!(version, ["1"], "the previous release refuses any other version");
 
             let is_legacy = release == "0.1";
             let fit = u8::from(!is_legacy);
@@ -283,7 +270,7 @@ on_each_engine! {
 
     async fn views_stay_readable_during_replacement_and_are_never_downgraded(scratch: Scratch) {
         let mut scratch = scratch;
-        restore(&mut scratch, "0.2").await;
+        restore(&mut scratch, "0.7").await;
         let db = Database::open(&scratch.url).await.unwrap();
         let states = db.states_of("node-2").await.unwrap().len();
         let is_done = AtomicBool::new(false);
@@ -295,8 +282,8 @@ on_each_engine! {
         let migrate = async {
             for _ in 0..10 {
                 let done = Database::dbsync(&scratch.url).await.unwrap();
-                assert!(done[0].starts_with("applied migration 1"), "{done:?}");
-                scratch.run("DELETE FROM ha_migration; DROP TABLE ha_legacy_host").await;
+                assert!(done[0].starts_with("applied migration 6"), "{done:?}");
+                scratch.run("DELETE FROM ha_migration WHERE version >= 6").await;
             }
             is_done.store(true, Ordering::Relaxed);
         };

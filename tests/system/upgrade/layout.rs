@@ -1,140 +1,135 @@
-//! Tests the switch between the layout of earlier releases and the quiet one.
+//! Tests migration 6 on every state in which releases 0.5 to 0.7 can have left the tables that it renames.
 
-use std::process::{Command, Output};
+use ha_db::{Database, StoreError};
 
-use ha_db::Database;
-
-use super::databases::{Content, answers, assert_same_lines, schema};
-use super::{connection, dump_name, has_quiet_layout, restore, wait_for_rows};
-use crate::support::diagnostics::DiagnosticReport;
-use crate::support::loopback::Loopback;
-use crate::support::releases::releases_with;
+use super::databases::{Content, answers, assert_same_lines, fresh_schema, schema};
+use super::restore;
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, run_unchecked};
 
-const SWITCHED: &str = "switched to the quiet layout";
-/// The collectors in the dumps stopped long ago, whatever this machine's clock says.
-const NO_COLLECTORS: &str = "UPDATE ha_collector SET sent_at = sent_at - 100000000000000";
+const TABLES: [&str; 3] = ["ha_state", "ha_observer", "ha_path"];
 
-fn try_dbsync(scratch: &Scratch, options: &[&str]) -> Output {
-    let site = Loopback::new();
-    let mut command = Command::new(program("ceilometer-collector-ha"));
-    command
-        .arg("--config-file")
-        .arg(site.collector_config(&connection(scratch)));
-    run_unchecked(command.arg("dbsync").args(options))
+/// A stand-in for a view that ignores the watermarks.
+const PLAIN_VIEW: &str = "CREATE OR REPLACE VIEW ha_present AS SELECT observer FROM ha_state";
+
+/// One statement for each table, whose name replaces `@`.
+fn for_each_table(template: &str) -> [String; 3] {
+    TABLES.map(|table| template.replace('@', table))
 }
 
-#[track_caller]
-pub(super) fn dbsync(scratch: &Scratch, options: &[&str]) -> String {
-    let output = try_dbsync(scratch, options);
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+/// The statements with which release 0.7 gives the tables their original names on MariaDB, for a downgrade.
+fn downgrade() -> Vec<String> {
+    let swaps = for_each_table("@ TO @_next, @_stored TO @").join(", ");
+    let mut statements = vec![
+        "CREATE TABLE ha_state_spare (id INTEGER PRIMARY KEY)".to_owned(),
+        PLAIN_VIEW.to_owned(),
+        format!("RENAME TABLE {swaps}"),
+    ];
+    statements.extend(for_each_table("DROP VIEW @_next"));
+    statements.push("DROP TABLE ha_state_spare".to_owned());
+    statements
 }
 
-/// Migrates a release's dump, without switching it.
-async fn migrated(scratch: &mut Scratch, release: &str) {
-    restore(scratch, release).await;
-    Database::dbsync(&scratch.url).await.unwrap();
-    scratch.run(NO_COLLECTORS).await;
-}
-
-/// The cells of the released tables, except for the times that the view `ha_state` takes from a newer round.
-async fn content(scratch: &Scratch) -> Content {
-    Content::read(scratch)
-        .await
-        .reading("ha_state", "ha_state_stored")
-}
-
-on_each_engine! {
-    async fn the_switch_and_its_reversal_keep_all_rows_and_query_results(scratch: Scratch) {
-        let mut scratch = scratch;
-        for release in &releases_with(dump_name(&scratch)) {
-            migrated(&mut scratch, release).await;
-            if has_quiet_layout(release) {
-                assert!(dbsync(&scratch, &["--for-downgrade"]).contains("restored"), "{release}");
-            }
-            let (plain, stored) = (Content::read(&scratch).await, content(&scratch).await);
-            let before = answers(&scratch, release).await;
-
-            assert!(dbsync(&scratch, &[]).contains(SWITCHED), "{release}");
-            stored.assert_kept(&scratch, release).await;
-            assert_same_lines(&answers(&scratch, release).await, &before, release);
-            assert!(!dbsync(&scratch, &[]).contains(SWITCHED), "{release}");
-
-            assert!(dbsync(&scratch, &["--for-downgrade"]).contains("restored"), "{release}");
-            plain.assert_kept(&scratch, release).await;
-            scratch.run("UPDATE ha_state SET received_at = 1; UPDATE ha_observer SET received_at = 1").await;
-        }
-    }
-
-    async fn the_switch_waits_for_the_last_collector_of_an_earlier_release(scratch: Scratch) {
-        let (site, mut scratch) = (Loopback::new(), scratch);
-        migrated(&mut scratch, "0.4").await;
-        let old = "INSERT INTO ha_collector SELECT 'old:4953', now, now, now, now, 0, '{}' FROM ha_clock;
-            INSERT INTO ha_listener SELECT 'old:4953', '', now, now, now, 3000000, 0, 0 FROM ha_clock";
-        scratch.run(old).await;
-        let collector = site.collector_with(&connection(&scratch));
-        wait_for_rows(&scratch, "SELECT count(*) FROM ha_listener WHERE path = '' AND hosts = 1", &["1"]);
-        let printed = dbsync(&scratch, &[]);
-        assert!(printed.ends_with("last ran an earlier release: old:4953\n"), "{printed}");
-
-        let mut doctor = Command::new(program("compute-ha"));
-        doctor.arg("doctor").arg("--config-file").arg(site.path("collector.conf"));
-        DiagnosticReport::by(doctor.env("OS_DATABASE__HISTORY_INTERVAL", "30"))
-            .expect(("database", "layout"), "warn", "old:4953 last ran an earlier release", "dbsync");
-
-        scratch.run("UPDATE ha_listener SET hosts = 1 WHERE collector = 'old:4953'").await;
-        collector.wait_for_log(SWITCHED);
-        wait_for_rows(&scratch, "SELECT count(*) > 0 FROM ha_state_stored", &["1"]);
-    }
+/// The statements with which release 0.7 renames the tables on MariaDB, up to the replacement of the views.
+fn switch() -> Vec<String> {
+    let swaps = for_each_table("@_stored TO @_spare, @ TO @_stored, @_next TO @").join(", ");
+    let mut statements = Vec::from(for_each_table("CREATE TABLE @_stored LIKE @"));
+    statements.extend(for_each_table(
+        "CREATE VIEW @_next AS SELECT * FROM @_stored",
+    ));
+    statements.push(format!("RENAME TABLE {swaps}"));
+    statements.push("DROP TABLE ha_path_spare".to_owned());
+    statements
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_switch_stays_readable_and_resumes_on_mariadb() {
+async fn a_switch_or_downgrade_that_stopped_after_any_statement_is_migrated_on_mariadb() {
     let mut scratch = Scratch::mariadb();
-    migrated(&mut scratch, "0.4").await;
-    dbsync(&scratch, &[]);
-    let expected = schema(&scratch).await;
-    migrated(&mut scratch, "0.4").await;
-    let (stored, before) = (content(&scratch).await, answers(&scratch, "0.4").await);
+    let fresh = fresh_schema(&scratch).await;
+    restore(&mut scratch, "0.7").await;
+    let content = Content::read(&scratch).await;
+    let before = answers(&scratch, "0.7").await;
+    let statements = [downgrade(), switch()].concat();
+    for count in 1..=statements.len() {
+        let context = format!("stopped after {}", statements[count - 1]);
+        // In every other round, the log lists the migration, as it does if 0.7 downgrades a migrated database.
+        if count % 2 == 1 {
+            scratch
+                .run("DELETE FROM ha_migration WHERE version >= 6")
+                .await;
+        }
+        scratch.run(&statements[..count].join(";")).await;
+        let error = Database::open(&scratch.url).await.unwrap_err();
+        assert!(
+            matches!(error, StoreError::PendingMigration),
+            "{context}: {error}"
+        );
+
+        Database::upgrade(&scratch.url).await.expect(&context);
+        assert_same_lines(&schema(&scratch).await, &fresh, &context);
+        content.assert_kept(&scratch, &context).await;
+        assert_same_lines(&answers(&scratch, "0.7").await, &before, &context);
+    }
+}
+
+/// Release 0.5 left no marker of an unfinished downgrade.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_views_of_an_unmarked_downgrade_are_repaired_on_mariadb() {
+    let mut scratch = Scratch::mariadb();
+    let fresh = fresh_schema(&scratch).await;
+    restore(&mut scratch, "0.5").await;
+    scratch.run(PLAIN_VIEW).await;
+    Database::upgrade(&scratch.url).await.unwrap();
+    assert_same_lines(&schema(&scratch).await, &fresh, "after the repair");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_migration_stays_readable_and_resumes_on_mariadb() {
+    let mut scratch = Scratch::mariadb();
+    let fresh = fresh_schema(&scratch).await;
+    restore(&mut scratch, "0.4").await;
+    let content = Content::read(&scratch).await;
+    let before = answers(&scratch, "0.4").await;
+    let allow = |scratch: &mut Scratch, statements: u32| {
+        scratch.server().sql(&format!(
+            "ALTER USER ceilometer@localhost WITH MAX_QUERIES_PER_HOUR {statements}; FLUSH USER_RESOURCES"
+        ));
+    };
     // Each attempt is allowed one statement more than the one before, and continues from it.
     for statements in 1..200 {
-        let allow = |scratch: &mut Scratch, statements: u32| {
-            scratch.server().sql(&format!(
-                "ALTER USER ceilometer@localhost WITH MAX_QUERIES_PER_HOUR {statements}; FLUSH USER_RESOURCES"
-            ));
-        };
         allow(&mut scratch, statements);
-        let is_done = try_dbsync(&scratch, &[]).status.success();
+        let is_done = Database::dbsync(&scratch.url).await.is_ok();
         allow(&mut scratch, 0);
         let context = format!("stopped after {statements} statements");
         assert_same_lines(&answers(&scratch, "0.4").await, &before, &context);
         if is_done {
             assert!(statements > 10, "the limit had no effect");
-            assert_same_lines(&schema(&scratch).await, &expected, &context);
-            return stored.assert_kept(&scratch, &context).await;
+            assert_same_lines(&schema(&scratch).await, &fresh, &context);
+            return content.assert_kept(&scratch, &context).await;
         }
     }
     panic!("dbsync never finished");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dbsync_repairs_the_views_of_an_interrupted_downgrade_on_mariadb() {
-    let scratch = Scratch::mariadb();
-    dbsync(&scratch, &[]);
-    let expected = schema(&scratch).await;
-    // This table stops the downgrade just before it renames the tables.
-    scratch
-        .run("CREATE TABLE ha_state_next (id INTEGER PRIMARY KEY)")
-        .await;
-    assert!(!try_dbsync(&scratch, &["--for-downgrade"]).status.success());
-    // Release 0.5 left no marker.
-    scratch
-        .run("DROP TABLE IF EXISTS ha_state_next, ha_state_spare")
-        .await;
-    dbsync(&scratch, &[]);
-    let uses = "SELECT count(*) FROM information_schema.views WHERE table_name = 'ha_present' AND view_definition LIKE '%ha_watermark%'";
-    assert_eq!(scratch.query_lines(uses).await, ["1"]);
-    assert_same_lines(&schema(&scratch).await, &expected, "after the repair");
+on_each_engine! {
+    async fn a_database_with_the_original_table_names_is_refused_until_it_is_migrated(scratch: Scratch) {
+        let mut scratch = scratch;
+        let fresh = fresh_schema(&scratch).await;
+        restore(&mut scratch, "0.7").await;
+        let content = Content::read(&scratch).await;
+        let plain = for_each_table("DROP VIEW @; ALTER TABLE @_stored RENAME TO @").join(";");
+        let pragma = if scratch.is_sqlite() { "PRAGMA legacy_alter_table = ON;" } else { "" };
+        scratch.run(&format!("{pragma}{plain}")).await;
+        for error in [
+            Database::open(&scratch.url).await.unwrap_err(),
+            Database::open_read_only(&scratch.url).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, StoreError::PendingMigration), "{error}");
+        }
+
+        let done = Database::upgrade(&scratch.url).await.unwrap();
+        assert!(done[0].starts_with("applied migration 6"), "{done:?}");
+        assert_same_lines(&schema(&scratch).await, &fresh, "0.7");
+        content.assert_kept(&scratch, "0.7").await;
+        Database::open(&scratch.url).await.unwrap();
+    }
 }

@@ -37,11 +37,6 @@ fn dump_name(scratch: &Scratch) -> &'static str {
     }
 }
 
-/// Whether a release's dumps have the quiet layout, in which `ha_state`, `ha_observer` and `ha_path` are views.
-fn has_quiet_layout(release: &str) -> bool {
-    fixture(release, "sqlite.sql").contains("ha_state_stored")
-}
-
 async fn restore_sqlite(scratch: &mut Scratch, dump: &str) {
     *scratch = Scratch::sqlite();
     scratch

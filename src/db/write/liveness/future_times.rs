@@ -12,7 +12,6 @@ use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
 use crate::schema::conditions::FUTURE_MICROS_MAX;
-use crate::schema::layout::Layout;
 use crate::session::values;
 use crate::write::transaction::Transaction;
 
@@ -20,8 +19,8 @@ use crate::write::transaction::Transaction;
 const EVENT_TIMES: [(&str, &str); 4] = [
     ("ha_liveness", "unusable_at"),
     ("ha_liveness", "ping_failed_at"),
-    ("ha_observer", "clock_off_at"),
-    ("ha_observer", "began_at"),
+    ("ha_observer_stored", "clock_off_at"),
+    ("ha_observer_stored", "began_at"),
 ];
 
 impl Transaction {
@@ -36,14 +35,11 @@ impl Transaction {
             return Ok(());
         }
         let operation = "failed to correct times in the future";
-        if self.layout == Layout::Quiet {
-            let text = "DELETE FROM ha_steady WHERE coalesce(received_at, \
-                 (SELECT newest FROM ha_watermark WHERE id = ha_steady.watermark)) > ?";
-            self.session.run(operation, text, values![horizon]).await?;
-        }
+        let text = "DELETE FROM ha_steady WHERE coalesce(received_at, \
+             (SELECT newest FROM ha_watermark WHERE id = ha_steady.watermark)) > ?";
+        self.session.run(operation, text, values![horizon]).await?;
         let mut changed = 0;
         for (table, column) in EVENT_TIMES {
-            let table = self.layout.name(table);
             let text = AssertSqlSafe(format!(
                 "UPDATE {table} SET {column} = ? WHERE {column} > ?"
             ));

@@ -18,9 +18,7 @@ use super::silence::{self, OverduePath};
 use crate::error::StoreError;
 use crate::overdue::OverdueSearch;
 use crate::plan::liveness::listening::{HEARTBEAT_GAP_MICROS, Listener, Period, Traffic};
-use crate::schema;
 use crate::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
-use crate::schema::switch::WRITES_QUIETLY;
 use crate::session::{DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
 use crate::write::transaction::Transaction;
 
@@ -56,9 +54,6 @@ pub struct ListeningCollector {
     pub(crate) host: String,
     /// The send time of the newest heartbeat that this process stored, by the database's clock.
     last_written: Option<i64>,
-    /// The uninterrupted period of the collector's own heartbeats. It is kept here because the database cannot store it
-    /// while a migration is pending.
-    heartbeat_period: Option<Period>,
     /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
     /// [`FOREIGN_HEARTBEATS_MAX`].
     foreign_heartbeats: u32,
@@ -102,7 +97,6 @@ impl ListeningCollector {
             name: collector.into(),
             host: host.into(),
             last_written: None,
-            heartbeat_period: None,
             foreign_heartbeats: 0,
             overdue: OverdueSearch::default(),
             refused_hosts: Vec::new(),
@@ -143,8 +137,7 @@ pub(crate) struct HeartbeatInputs {
     /// When the oldest of the other running collectors' latest heartbeats was sent. All of them have stored what they
     /// received before that time. None if no other collector is running.
     stored_through: Option<i64>,
-    /// None while the schema migration that adds the liveness tables is pending.
-    liveness: Option<LivenessTables>,
+    liveness: LivenessTables,
 }
 
 /// What the liveness tables hold for one collector.
@@ -205,17 +198,15 @@ pub(crate) async fn read_inputs(
     // If this collector's own heartbeat is late, the database may be overloaded. The other collectors and the paths
     // would then wrongly appear stopped and idle, and acting on that would prolong the overload.
     let is_punctual = stored_sent_at.is_some_and(|sent_at| sent_at >= recent_since);
-    let liveness_result = match read_liveness(session, collector, now).await {
-        Ok(tables) if is_punctual => {
-            add_idle_paths_and_orphans(session, tables, stopped, now).await
-        }
-        result => result,
-    };
+    let mut liveness = read_liveness(session, collector, now).await?;
+    if is_punctual {
+        liveness = add_idle_paths_and_orphans(session, liveness, stopped, now).await?;
+    }
     Ok(HeartbeatInputs {
         now,
         stored_sent_at,
         stored_through: running.iter().map(|(_, sent_at)| *sent_at).min(),
-        liveness: schema::unless_outdated(session, liveness_result).await?,
+        liveness,
     })
 }
 
@@ -304,7 +295,7 @@ impl Transaction {
             now,
             stored_sent_at,
             stored_through,
-            liveness,
+            liveness: mut tables,
         } = inputs;
         let sent_at = time_before(now, heartbeat.age);
 
@@ -318,28 +309,20 @@ impl Transaction {
         };
 
         // Extend the period of the collector's own heartbeats, and from that the period of each path.
-        let is_migrated = liveness.is_some();
-        let mut tables = liveness.unwrap_or_default();
-        let previous_period = if is_migrated {
-            let heartbeat_row = tables.listeners.remove(HEARTBEAT_PATH);
-            heartbeat_row.map(|listener| listener.period)
-        } else {
-            collector.heartbeat_period
-        };
+        let heartbeat_row = tables.listeners.remove(HEARTBEAT_PATH);
+        let previous_period = heartbeat_row.map(|listener| listener.period);
         let own_period = Period::after_heartbeat(previous_period, sent_at, lost_at);
         let traffic = self.record_refusals_and_summarize(collector, now);
         let mut listeners = updated_listeners(&tables.listeners, &traffic, own_period);
 
         self.record_clock_skew(&heartbeat.clocks_off, now).await?;
-        if is_migrated {
-            let times = HeartbeatTimes {
-                read_at: now,
-                sent_at,
-                stored_through: stored_through.unwrap_or(sent_at),
-            };
-            self.put_liveness(collector, &tables, &mut listeners, own_period, times)
-                .await?;
-        }
+        let times = HeartbeatTimes {
+            read_at: now,
+            sent_at,
+            stored_through: stored_through.unwrap_or(sent_at),
+        };
+        self.put_liveness(collector, &tables, &mut listeners, own_period, times)
+            .await?;
 
         let main_listener = main_listener(&listeners);
         let (period, hosts) = match main_listener {
@@ -349,7 +332,6 @@ impl Transaction {
         self.put_collector(&collector.name, sent_at, period, hosts, &heartbeat.refused)
             .await?;
         collector.last_written = Some(sent_at);
-        collector.heartbeat_period = Some(own_period);
         let deaf_for = main_listener.and_then(|listener| listener.interrupted_for(sent_at));
         Ok(Listened {
             hosts: hosts.unsigned_abs(),
@@ -507,8 +489,7 @@ impl Transaction {
             period: own,
             received_at: own.until,
             timeout: HEARTBEAT_GAP_MICROS,
-            // This row has no hosts to count. The column instead marks that this release can write the quiet layout.
-            hosts: WRITES_QUIETLY,
+            hosts: 0,
             is_remote: false,
         };
         let paths = listeners.iter();
@@ -530,11 +511,10 @@ impl Transaction {
             let interrupted_for = sent_at - listener.period.until;
             listener.is_remote && interrupted_for <= listener.timeout
         };
-        let agents = self.layout.name("ha_observer");
         for (stopped, path) in orphans {
             if listeners.get(path).is_some_and(is_receiving) {
                 let text = AssertSqlSafe(format!(
-                    "UPDATE {agents} AS ha_observer SET collector = ? WHERE collector = ? \
+                    "UPDATE ha_observer_stored AS ha_observer SET collector = ? WHERE collector = ? \
                      AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_LAST_READING} AND path = ?)"
                 ));
                 let operation = "failed to take over hosts from an unresponsive collector";
@@ -558,12 +538,9 @@ impl Transaction {
             let seen_at = time_before(read_at, skew.age);
             // Record the skew only if new readings were stored for the host, which a replay cannot cause. A newer epoch
             // is exempt, because the readings of a refused epoch are never stored.
-            let text = AssertSqlSafe(format!(
-                "UPDATE {} AS ha_observer SET clock_off_at = ? WHERE observer = ? \
+            let text = "UPDATE ha_observer_stored AS ha_observer SET clock_off_at = ? WHERE observer = ? \
                  AND (epoch < ? OR EXISTS (SELECT 1 FROM ha_seen WHERE ha_seen.observer = ha_observer.observer \
-                 AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))",
-                self.layout.name("ha_observer")
-            ));
+                 AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))";
             let epoch = i64::try_from(skew.epoch).unwrap_or(i64::MAX);
             let recently = seen_at - HEARTBEAT_GAP_MICROS;
             let values = values![seen_at, &skew.observer, epoch, epoch, recently];

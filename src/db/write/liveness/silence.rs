@@ -9,7 +9,6 @@ use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::plan::liveness::listening::Period;
 use crate::plan::liveness::silence::{OverdueHost, Silence};
 use crate::schema::conditions::{JOINS, TIMEOUT};
-use crate::schema::layout::Layout;
 use crate::schema::quiet_views::{self, LAST_REPEAT_LATEST};
 use crate::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
 use crate::write::transaction::Transaction;
@@ -79,14 +78,11 @@ pub(crate) async fn overdue_hosts(
     search: &mut OverdueSearch,
     now: i64,
 ) -> Result<Vec<OverduePath>, StoreError> {
-    // In the quiet layout, the database knows only a range of times in which a host last repeated its readings. The
+    // The database knows only a range of times in which a host last repeated its readings. The
     // start of the range decides whether the host is overdue, but its silence can only have begun after the end.
-    let last_repeat = match search.prepare(session, now).await? {
-        Layout::Quiet => {
-            quiet_views::max_over_host_paths(session.engine(), LAST_REPEAT_LATEST, "agent")
-        }
-        Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
-    };
+    let last_repeat =
+        quiet_views::max_over_host_paths(session.engine(), LAST_REPEAT_LATEST, "agent");
+    search.prepare(session, now).await?;
     // The conditions select, in this order:
     // 1. the hosts that exceed even the shortest possible timeout, which avoids the joins for nearly all others;
     // 2. those that exceed their own timeout;

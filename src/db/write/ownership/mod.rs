@@ -71,11 +71,9 @@ impl Transaction {
         let claims = hosts.iter().map(claim).collect();
         let clauses = UpdateClauses {
             set: "collector = wanted.owner",
-            on: "ha_observer.observer = wanted.key_observer",
+            on: "ha_observer_stored.observer = wanted.key_observer",
         };
-        self.session
-            .change(&self.layout.table(&OBSERVERS), clauses, claims)
-            .await?;
+        self.session.change(&OBSERVERS, clauses, claims).await?;
         for host in hosts {
             self.cache.confirm_ownership(host);
         }
@@ -119,7 +117,7 @@ impl Transaction {
         let agents = if self.is_overloaded {
             "ha_observer"
         } else {
-            self.layout.name("ha_observer")
+            "ha_observer_stored"
         };
         let text = &format!(
             "SELECT agent.observer, agent.epoch, agent.seq, agent.received_at, seen.runs, seen.retired_seq \

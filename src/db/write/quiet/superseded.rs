@@ -19,7 +19,6 @@ use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, 
 use crate::plan::quiet::{Repeated, StoredHost, StoredRegistration, repeats_of};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
-use crate::schema::layout::Layout;
 use crate::session::values;
 use crate::write::transaction::Transaction;
 
@@ -32,9 +31,6 @@ impl Transaction {
         &mut self,
         rows: &mut [Row<'_>],
     ) -> Result<RegisteredHosts, StoreError> {
-        if self.layout != Layout::Quiet {
-            return Ok(RegisteredHosts::default());
-        }
         let hosts = distinct(
             rows.iter()
                 .filter_map(|row| Some(registrable_reading(row)?.observer)),

@@ -110,9 +110,6 @@ impl Cloud {
     async fn new(file: &str, is_quiet: bool) -> Self {
         let url = Secret::new(format!("sqlite:///{file}"));
         Database::dbsync(&url).await.unwrap();
-        if is_quiet {
-            Database::switch_layout(&url).await.unwrap();
-        }
         let mut cloud = Cloud {
             url,
             sql: SqliteConnection::connect(file).await.unwrap(),
@@ -142,6 +139,7 @@ impl Cloud {
                 interval: Some(Duration::from_secs(HISTORY_SECONDS)),
                 ..HistorySettings::EVERYTHING
             });
+            database.writer().unwrap().await.stores_every_reading = !self.is_quiet;
             self.collectors.push(Collector {
                 database,
                 listener: ListeningCollector::new(name, name),
@@ -532,6 +530,10 @@ async fn simulate(seed: u8, fault: Fault) {
 }
 
 async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, context: &str) {
+    // Without these rows, the reference's views show only what was stored.
+    let repeats =
+        "SELECT observer, 0 FROM ha_steady UNION ALL SELECT collector, 0 FROM ha_watermark";
+    assert_eq!(exact.rows(repeats).await, [], "{context}");
     let states =
         "SELECT host || ' ' || state, 0 FROM ha_host WHERE host IN ('calm', 'dying') ORDER BY host";
     let found = quiet.rows(states).await;

@@ -36,7 +36,7 @@ impl Transaction {
         };
         let states = self
             .session
-            .find(&self.layout.table(&STATES), KNOWN_COLUMNS, &keys, key)
+            .find(&STATES, KNOWN_COLUMNS, &keys, key)
             .await?;
         Ok(states
             .into_iter()
@@ -58,10 +58,9 @@ impl Transaction {
         let columns =
             format!("meter, resource_id, observed_at, round_place, round_before, {KNOWN_COLUMNS}");
         let condition = "meter IN ('instance.state', 'instance.round', 'pollster.failed')";
-        let states = self.layout.table(&STATES);
         let state_rows: Vec<(&&str, ListedState)> = self
             .session
-            .find_where(&states, &columns, condition, &hosts, observer_key)
+            .find_where(&STATES, &columns, condition, &hosts, observer_key)
             .await?;
         let listed = state_rows
             .into_iter()
@@ -104,11 +103,10 @@ impl Transaction {
 
     async fn load_shareable_states(&mut self, observers: &[&str]) -> Result<(), StoreError> {
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
-        let states = self.layout.table(&STATES);
         let may_share = rounds::may_share_condition();
         let rows: Vec<(&&str, StateRow)> = self
             .session
-            .find_where(&states, &columns, &may_share, observers, observer_key)
+            .find_where(&STATES, &columns, &may_share, observers, observer_key)
             .await?;
         for (observer, row) in rows {
             let key = StateKey {

@@ -39,20 +39,19 @@ use crate::plan::state::identity::{
 };
 use crate::plan::state::instance_rounds::{self, InstanceRound};
 use crate::plan::state::probed_host;
-use crate::schema::layout::Layout;
 use crate::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table, values};
 
 /// The newest reading of each observer, meter and resource, with the paths over which it was received. `>=` lets the
 /// same reading rewrite its row, which is how a copy from a second path adds that path.
 pub(super) const STATES: SqlTable = table(
-    "ha_state",
+    "ha_state_stored",
     "failed to update current states",
     OnConflict::UpdateIf(">=", &["observer", "meter", "resource_id"]),
 );
 
 /// The table and error message for the update that confirms the instances listed by a complete round.
 const STATES_TO_CONFIRM: SqlTable = table(
-    "ha_state",
+    "ha_state_stored",
     "failed to refresh unchanged instance states",
     OnConflict::Fail,
 );
@@ -61,14 +60,14 @@ const STATES_TO_CONFIRM: SqlTable = table(
 /// index, which would scan the instances of all hosts.
 pub(crate) const CONFIRM_INSTANCES: UpdateClauses<'static> = UpdateClauses {
     set: "confirmed_at = wanted.at",
-    on: "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
-     AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
+    on: "ha_state_stored.observer = wanted.key_observer AND +ha_state_stored.meter = 'instance.state' \
+     AND ha_state_stored.epoch = wanted.key_epoch AND ha_state_stored.seq BETWEEN wanted.first AND wanted.last",
 };
 
 /// The table and error message for the update that records a state's latest history sample. It is needed when the
 /// state's own row is not written, or was updated before its history was stored.
 const SAMPLED_STATES: SqlTable = table(
-    "ha_state",
+    "ha_state_stored",
     "failed to record the latest sample of each state",
     OnConflict::Fail,
 );
@@ -76,8 +75,8 @@ const SAMPLED_STATES: SqlTable = table(
 /// The `SET` and `WHERE` clauses for [`SAMPLED_STATES`].
 pub(crate) const RECORD_LATEST_SAMPLE: UpdateClauses<'static> = UpdateClauses {
     set: "history_at = wanted.at, history_volume = wanted.sample_volume",
-    on: "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
-     AND ha_state.resource_id = wanted.key_resource",
+    on: "ha_state_stored.observer = wanted.key_observer AND ha_state_stored.meter = wanted.key_meter \
+     AND ha_state_stored.resource_id = wanted.key_resource",
 };
 
 /// The shared rows of states that are polled together.
@@ -96,14 +95,14 @@ const CHANGES: SqlTable = table(
 
 /// Each observer's newest epoch and reading, and any older epoch that is still reporting.
 pub(super) const OBSERVERS: SqlTable = table(
-    "ha_observer",
+    "ha_observer_stored",
     "failed to update agent records",
     OnConflict::UpdateIf(">", &["observer"]),
 );
 
 /// The newest reading received over each path.
 pub(super) const PATHS: SqlTable = table(
-    "ha_path",
+    "ha_path_stored",
     "failed to record the hosts' publisher URLs",
     OnConflict::UpdateIf(">", &["observer", "path"]),
 );
@@ -317,7 +316,7 @@ impl Transaction {
                     state_rows.push(state_row(row.received, reading, &state));
                     if state_rows.len() == STATE_BUFFER_ROWS {
                         self.session
-                            .put(&self.layout.table(&STATES), std::mem::take(&mut state_rows))
+                            .put(&STATES, std::mem::take(&mut state_rows))
                             .await?;
                     }
                 }
@@ -333,15 +332,9 @@ impl Transaction {
         }
         self.session.put(&CHANGES, change_rows).await?;
         self.session
-            .change(
-                &self.layout.table(&SAMPLED_STATES),
-                RECORD_LATEST_SAMPLE,
-                sample_rows,
-            )
+            .change(&SAMPLED_STATES, RECORD_LATEST_SAMPLE, sample_rows)
             .await?;
-        self.session
-            .put(&self.layout.table(&STATES), state_rows)
-            .await
+        self.session.put(&STATES, state_rows).await
     }
 
     /// Writes the shared rounds. Returns which row records each state, in the order of `changes`, or None for a state
@@ -374,7 +367,6 @@ impl Transaction {
         let first_placement = placements.len();
         placements.resize_with(first_placement + changes.len(), || None);
 
-        let is_own_row_queried = self.layout == Layout::Plain;
         let cached = self.cache.observer_mut(observer);
         let states_per_round = cached.states_per_round();
         let mut free_rounds = cached.free_rounds(&states_per_round);
@@ -389,7 +381,6 @@ impl Transaction {
                         after: &change.state,
                         reading: *reading,
                         meter: key.meter,
-                        is_own_row_queried,
                     });
                 }
             }
@@ -443,13 +434,10 @@ impl Transaction {
             tags: _,
         } = state;
         let round = self.current_round(observer, state);
-        let text = AssertSqlSafe(format!(
-            "UPDATE {} SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
+        let text = "UPDATE ha_state_stored SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
              rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
              observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
-             WHERE observer = ? AND meter = ? AND resource_id = ?",
-            self.layout.name("ha_state")
-        ));
+             WHERE observer = ? AND meter = ? AND resource_id = ?";
         let values = values![
             run.order.epoch,
             run.order.seq,
@@ -523,9 +511,7 @@ impl Transaction {
                 rivals.push((observer, current_epoch, rival));
             }
         }
-        self.session
-            .put(&self.layout.table(&OBSERVERS), rows)
-            .await?;
+        self.session.put(&OBSERVERS, rows).await?;
         for (observer, current_epoch, rival) in rivals {
             self.record_rival(observer, rival).await?;
             self.record_conflict(observer, current_epoch, rival.seen_at)
@@ -541,11 +527,8 @@ impl Transaction {
 
     /// Records a second agent in the observer's row, unless a later sighting is already recorded there.
     async fn record_rival(&mut self, observer: &str, rival: Sighting) -> Result<(), StoreError> {
-        let text = AssertSqlSafe(format!(
-            "UPDATE {} SET rival_epoch = ?, rival_at = ? \
-             WHERE observer = ? AND coalesce(rival_at, 0) < ?",
-            self.layout.name("ha_observer")
-        ));
+        let text = "UPDATE ha_observer_stored SET rival_epoch = ?, rival_at = ? \
+             WHERE observer = ? AND coalesce(rival_at, 0) < ?";
         let values = values![rival.epoch, rival.seen_at, observer, rival.seen_at];
         self.session
             .run("failed to record a duplicate host name", text, values)
@@ -623,7 +606,7 @@ impl Transaction {
             .collect();
         // The receiver's thread needs this lock, and must not wait for the database.
         drop(quiet_frames);
-        async move { self.session.put(&self.layout.table(&PATHS), rows).await }
+        async move { self.session.put(&PATHS, rows).await }
     }
 
     /// Deletes a host's paths beyond [`MAX_PATHS`], keeping those with the newest readings.
@@ -638,10 +621,7 @@ impl Transaction {
             .fetch_all(operation, text, values![observer, limit])
             .await?;
         for path in excess {
-            let text = AssertSqlSafe(format!(
-                "DELETE FROM {} WHERE observer = ? AND path = ?",
-                self.layout.name("ha_path")
-            ));
+            let text = "DELETE FROM ha_path_stored WHERE observer = ? AND path = ?";
             let values = values![observer, path.as_str()];
             self.session.run(operation, text, values).await?;
             self.cache.observer_mut(observer).paths.remove(&path);
@@ -695,11 +675,7 @@ impl Transaction {
             }
         }
         self.session
-            .change(
-                &self.layout.table(&STATES_TO_CONFIRM),
-                CONFIRM_INSTANCES,
-                completed,
-            )
+            .change(&STATES_TO_CONFIRM, CONFIRM_INSTANCES, completed)
             .await?;
         let text = "DELETE FROM ha_instance_round WHERE observer IN (*)";
         self.session

@@ -17,7 +17,7 @@ use super::watermarks::{command, rows, wait_for_row};
 use crate::support::loopback::{Lock, Loopback};
 use crate::support::mariadb::Cluster;
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{self, run_unchecked, wait_for_value};
+use crate::support::{self, wait_for_value};
 
 on_each_engine! {
     slow on MariaDB:
@@ -76,26 +76,13 @@ mod slow {
     on_each_engine! {
         async fn every_change_is_recorded_around_a_restart(scratch: Scratch) {
             let mut run = Run::start(scratch.url.expose()).await;
-            run.restart_collectors(async |_| {}).await;
+            run.restart_collectors().await;
             run.assert_recorded(&scratch).await;
         }
 
         async fn every_change_is_recorded_around_the_removal_of_a_probed_host(scratch: Scratch) {
             let run = Run::start(scratch.url.expose()).await;
             support::run(&mut command("compute-ha", &run.sites[0], &format!("forget {SPARE} --force")));
-            run.assert_recorded(&scratch).await;
-        }
-
-        async fn every_change_is_recorded_around_an_abandoned_downgrade(scratch: Scratch) {
-            let mut run = Run::start(scratch.url.expose()).await;
-            let downgrade = async |site: &Loopback| {
-                // On MariaDB, this table stops the downgrade halfway.
-                scratch.run("CREATE TABLE ha_state_next (id INTEGER PRIMARY KEY)").await;
-                let output = run_unchecked(&mut command("ceilometer-collector-ha", site, "dbsync --for-downgrade"));
-                assert_eq!(output.status.success(), scratch.is_sqlite(), "{output:?}");
-                scratch.run("DROP TABLE ha_state_next").await;
-            };
-            run.restart_collectors(downgrade).await;
             run.assert_recorded(&scratch).await;
         }
     }

@@ -85,13 +85,12 @@ impl Run {
     }
 
     /// Stops all collectors for longer than the hosts' timeout. `dbsync` runs before they start again.
-    pub(super) async fn restart_collectors(&mut self, meanwhile: impl AsyncFnOnce(&Loopback)) {
+    pub(super) async fn restart_collectors(&mut self) {
         self.is_cut_off.store(true, Ordering::Relaxed);
         self.continue_for(2, 3).await;
         for collector in self.collectors.drain(..) {
             assert!(collector.terminate().success());
         }
-        meanwhile(&self.sites[0]).await;
         self.continue_for(2, 3).await;
         self.collectors = collectors(&self.sites, &self.url);
         self.is_cut_off.store(false, Ordering::Relaxed);

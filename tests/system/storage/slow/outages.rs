@@ -317,11 +317,9 @@ mod mariadb {
         let site = Loopback::new();
         let server = Server::start();
         let lines = prepared(&site, &server);
-        let mut downgrade = Command::new(program("ceilometer-collector-ha"));
-        downgrade.args(["dbsync", "--for-downgrade", "--config-file"]);
-        run(downgrade.arg(site.collector_config(&lines)));
         server.sql(
-            "UPDATE ha_schema SET version = 0; DROP TABLE ha_state, ha_path, ha_observer, ha_instance_round, \
+            "UPDATE ha_schema SET version = 0; DROP VIEW ha_state, ha_path, ha_observer; \
+             DROP TABLE ha_state_stored, ha_path_stored, ha_observer_stored, ha_instance_round, \
              ha_seen, ha_seen_message, ha_host_key, ha_quarantine, ha_writer",
         );
         let collector = site.collector_with(&lines);
@@ -428,7 +426,7 @@ mod mariadb {
             "START TRANSACTION; INSERT INTO ballast SELECT seq FROM {}",
             sequence(20_000)
         ));
-        other.execute("SELECT seq FROM ha_observer WHERE observer = 'node-0' FOR UPDATE");
+        other.execute("SELECT seq FROM ha_observer_stored WHERE observer = 'node-0' FOR UPDATE");
         feed.send(1_000);
         wait_until("the collector to wait for the other one", || {
             let waiting = "FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'";
