@@ -26,7 +26,6 @@ pub mod error;
 mod json;
 mod maintenance;
 mod migrate;
-mod nova_markers;
 pub mod overdue;
 mod plan;
 pub mod queries;

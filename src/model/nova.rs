@@ -51,7 +51,7 @@ closed_list! {
         ServiceDeleted = "service.delete";
         /// A compute service is forced down, and also disabled without a reason. With a reason, the kind is
         /// `ForcedDown`, because the reason already shows that the service is disabled.
-        ForcedDownAndDisabled = "service.forced_down";
+        ForcedDownAndDisabled = "service.forced_down_disabled";
     }
 }
 

@@ -3,7 +3,6 @@
 use ha_model::{NovaEvent, NovaNotification, UtcTime};
 
 use crate::error::StoreError;
-use crate::nova_markers::kind_stored_as;
 use crate::session::{DbSession, FromRow, SqlRow, values};
 
 /// The maximum number of notifications read at once: enough for the evacuation of a hundred full hosts. Beyond it, the
@@ -33,7 +32,7 @@ impl FromRow for Option<NovaNotification> {
         let Some(event) = events.find(|event| event.as_str() == name) else {
             return Ok(None);
         };
-        let mut notification = NovaNotification {
+        Ok(Some(NovaNotification {
             event,
             message_id: row.read()?,
             sent_at: UtcTime::from_unix_micros(row.read()?),
@@ -42,13 +41,6 @@ impl FromRow for Option<NovaNotification> {
             instance_id: row.read()?,
             display_name: row.read()?,
             reason: row.read()?,
-        };
-        if let Some(marker) = &notification.reason
-            && let Some(kind) = kind_stored_as(event, Some(marker))
-        {
-            notification.event = kind;
-            notification.reason = None;
-        }
-        Ok(Some(notification))
+        }))
     }
 }

@@ -53,6 +53,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/006_quiet_layout_sqlite.sql"),
         mysql: include_str!("../sql/006_quiet_layout_mysql.sql"),
     },
+    Migration {
+        description: "store the exact event of each Nova notification",
+        sqlite: include_str!("../sql/007_notification_events.sql"),
+        mysql: include_str!("../sql/007_notification_events.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
@@ -182,6 +187,7 @@ mod tests {
             "e3b0c44298fc1c14",
             "78e6e30414992731",
             "08b8643d3b2f7411",
+            "240d32470e80bd93",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -196,6 +202,7 @@ mod tests {
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
             "71163a09012030cb",
+            "e1f5535426ef66b9",
             "e1f5535426ef66b9",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());

@@ -4,7 +4,6 @@ use ha_model::NovaNotification;
 
 use super::transaction::Transaction;
 use crate::error::StoreError;
-use crate::nova_markers::event_and_marker;
 use crate::session::{OnConflict, SqlTable, table};
 
 /// Nova notifications, deduplicated by message ID.
@@ -23,16 +22,15 @@ impl Transaction {
         let row = |notification: &NovaNotification| {
             // Clamp future timestamps, which would otherwise never expire.
             let sent_at = notification.sent_at.unix_micros().min(self.now);
-            let (event, marker) = event_and_marker(notification.event);
             vec![
                 ("message_id", notification.message_id.as_str().into()),
                 ("sent_at", sent_at.into()),
-                ("event", event.as_str().into()),
+                ("event", notification.event.as_str().into()),
                 ("host", notification.host.as_deref().into()),
                 ("destination", notification.destination.as_deref().into()),
                 ("instance_id", notification.instance_id.as_deref().into()),
                 ("display_name", notification.display_name.as_deref().into()),
-                ("reason", marker.or(notification.reason.as_deref()).into()),
+                ("reason", notification.reason.as_deref().into()),
             ]
         };
         let rows = notifications.iter().map(row);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ha_db::{Database, StoreError};
-use ha_model::{Received, UtcTime};
+use ha_model::{NovaEvent, NovaNotification, Received, UtcTime};
 use ha_support::clock;
 use ha_support::log::Chain;
 
@@ -228,6 +228,56 @@ on_each_engine! {
             assert_eq!((report.duplicates, report.moved), (1, 1), "{release}");
             db.close().await;
         }
+    }
+
+    async fn notifications_with_a_marker_are_given_their_exact_event(scratch: Scratch) {
+        use NovaEvent as Event;
+        let mut scratch = scratch;
+        restore(&mut scratch, "0.7").await;
+        let marked = [
+            ("instance.resize.end", "instance.resize_confirm.end", Event::ResizeConfirmed),
+            ("instance.resize.end", "instance.resize_revert.end", Event::ResizeReverted),
+            ("instance.resize.end", "instance.shelve_offload.end", Event::Offloaded),
+            ("instance.resize.end", "instance.unshelve.end", Event::Unshelved),
+            ("compute_task.migrate_server.error", "instance.resize.error", Event::ResizeFailed),
+            ("instance.live_migration_rollback.end", "instance.live_migration_abort.end", Event::LiveMigrationAborted),
+            ("service.disabled", "service.delete", Event::ServiceDeleted),
+            ("service.forced_down", "service.disabled", Event::ForcedDownAndDisabled),
+        ];
+        let unmarked = [
+            ("service.disabled", "instance.unshelve.end", Event::Disabled),
+            ("service.forced_down", "new disks", Event::ForcedDown),
+        ];
+        let mut expected = Vec::new();
+        for (index, (stored_event, reason, event)) in marked.iter().chain(&unmarked).enumerate() {
+            scratch.run(&format!(
+                "INSERT INTO ha_notification (message_id, sent_at, event, reason) \
+                 VALUES ('{index}', {index}, '{stored_event}', '{reason}')"
+            )).await;
+            expected.push((*event, (index >= marked.len()).then(|| (*reason).to_owned())));
+        }
+
+        let database = scratch.open().await;
+        let read = async || {
+            let range = (UtcTime::from_unix_micros(0), UtcTime::from_unix_micros(1000));
+            let mut found = database.notifications(range).await.unwrap();
+            found.reverse();
+            found
+        };
+        let migrated = read().await;
+        let found: Vec<_> = migrated.iter().map(|row| (row.event, row.reason.clone())).collect();
+        assert_eq!(found, expected);
+
+        // Every event is now stored as itself.
+        scratch.run("DELETE FROM ha_notification").await;
+        let all: Vec<NovaNotification> = (0..).zip(Event::ALL).map(|(index, event)| NovaNotification {
+            message_id: index.to_string(),
+            sent_at: UtcTime::from_unix_micros(index),
+            event,
+            ..migrated[0].clone()
+        }).collect();
+        database.store_notifications(&all).await.unwrap();
+        assert_eq!(read().await, all);
     }
 
     async fn schema_versions_of_release_0_1_are_not_mistaken_for_current_ones(scratch: Scratch) {
