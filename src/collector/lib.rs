@@ -46,7 +46,7 @@ use ha_db::{Database, ListeningCollector};
 use ha_model::{NovaNotification, Secret, Shared};
 use ha_support::clock;
 use ha_support::metrics::{self, Metrics};
-use ha_wire::{KeyOwners, LegacyHosts, Signing, Verifier, VerifierRules};
+use ha_wire::{KeyOwners, Signing, Verifier, VerifierRules};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -204,8 +204,6 @@ struct Reloadable {
     verifier: Shared<Verifier>,
     /// The hosts that are known to authenticate with a host key of their own.
     key_owners: KeyOwners,
-    /// The hosts that still run an agent of release 0.1.
-    legacy_hosts: LegacyHosts,
     heartbeat: Heartbeat,
     /// How the collector signs the heartbeats that it sends to itself.
     signing: Shared<Signing>,
@@ -225,21 +223,14 @@ impl Reloadable {
         database: &Arc<Database>,
     ) -> Result<Self, DaemonError> {
         let settings = &configuration.settings;
-        let (key_owners, legacy_hosts) = polling::watch_authentication(Arc::clone(database)).await;
+        let key_owners = polling::watch_key_owners(Arc::clone(database)).await;
         let heartbeat = Heartbeat::for_host(&settings.host).map_err(|error| {
             DaemonError::failed("generating the collector's heartbeat key", error)
         })?;
-        let verifier = build_verifier(
-            configuration,
-            secret,
-            &key_owners,
-            &legacy_hosts,
-            &heartbeat,
-        );
+        let verifier = build_verifier(configuration, secret, &key_owners, &heartbeat);
         let reloadable = Reloadable {
             verifier: Shared::new(verifier),
             key_owners,
-            legacy_hosts,
             signing: Shared::new(heartbeat.signing(configuration, secret)),
             heartbeat,
             limits: Shared::new(batch_limits(&settings.collector)),
@@ -258,11 +249,9 @@ impl Reloadable {
         let shared = self.verifier.clone();
         let secret = secret.clone();
         let key_owners = self.key_owners.clone();
-        let legacy_hosts = self.legacy_hosts.clone();
         let heartbeat = self.heartbeat.clone();
         self.controllers.configure(configuration, move |extended| {
-            let verifier =
-                build_verifier(extended, &secret, &key_owners, &legacy_hosts, &heartbeat);
+            let verifier = build_verifier(extended, &secret, &key_owners, &heartbeat);
             shared.set(verifier);
         });
     }
@@ -534,7 +523,6 @@ fn build_verifier(
     configuration: &Configuration,
     secret: &Secret,
     key_owners: &KeyOwners,
-    legacy_hosts: &LegacyHosts,
     heartbeat: &Heartbeat,
 ) -> Verifier {
     let TrustSettings {
@@ -553,10 +541,8 @@ fn build_verifier(
         accept_paths: accept_paths.iter().cloned().collect(),
         clock_tolerance: *clock_tolerance,
     };
-    let accept_legacy = None;
     let secondary = secondary_secret.clone();
     Verifier::with(secret.clone(), policy, key_owners)
-        .accepting_legacy(accept_legacy, legacy_hosts)
         .with_secondary(secondary, secondary_secret::record_use)
 }
 

@@ -1,5 +1,5 @@
 //! The collector's background tasks that poll the database. They export the fleet metrics and the number of unused
-//! sample IDs, compare external probes with the agents' own readings, and track how each host authenticates.
+//! sample IDs, compare external probes with the agents' own readings, and track which hosts have their own keys.
 //!
 //! Failures are not logged here, because the writer already logs the same database errors.
 
@@ -10,7 +10,7 @@ use ha_db::{ChangeFeed, Database};
 use ha_status::FleetStatus;
 use ha_support::clock;
 use ha_support::metrics::metrics;
-use ha_wire::{KeyOwners, LegacyHosts};
+use ha_wire::KeyOwners;
 
 use super::fleet;
 
@@ -173,65 +173,27 @@ pub(super) async fn run_cross_checks(database: Arc<Database>) {
     }
 }
 
-/// Tracks which hosts have their own keys and which still run a legacy agent, including what other
-/// collectors have seen. Polls once before it returns.
-pub(super) async fn watch_authentication(database: Arc<Database>) -> (KeyOwners, LegacyHosts) {
-    let mut poller = AuthenticationPoller::default();
-    let owners = poller.owners.clone();
-    let legacy_hosts = poller.legacy_hosts.clone();
-    poller.poll(&database).await;
+/// Tracks which hosts have their own keys, including what other collectors have seen. Polls once before it returns.
+pub(super) async fn watch_key_owners(database: Arc<Database>) -> KeyOwners {
+    let owners = KeyOwners::default();
+    load_key_owners(&database, &owners).await;
+    let polled = owners.clone();
     tokio::spawn(async move {
         loop {
-            let pause = if poller.owners.are_loaded() {
+            let pause = if polled.are_loaded() {
                 KEYS_EVERY
             } else {
                 KEYS_EVERY_AT_FIRST
             };
             tokio::time::sleep(pause).await;
-            poller.poll(&database).await;
+            load_key_owners(&database, &polled).await;
         }
     });
-    (owners, legacy_hosts)
+    owners
 }
 
-#[derive(Default)]
-struct AuthenticationPoller {
-    owners: KeyOwners,
-    legacy_hosts: LegacyHosts,
-    /// The number of legacy hosts at the previous poll.
-    legacy_count: usize,
-}
-
-impl AuthenticationPoller {
-    async fn poll(&mut self, database: &Database) {
-        let Ok(legacy) = database.legacy_hosts().await else {
-            return;
-        };
-        // Load the legacy hosts before the key owners, because the consumers start as soon as the key owners are
-        // loaded.
-        self.legacy_hosts.load(&legacy);
-        if legacy.len() != self.legacy_count {
-            self.legacy_count = legacy.len();
-            log_legacy_hosts(&legacy);
-        }
-        if let Ok(uses) = database.host_key_uses().await {
-            self.owners
-                .load(uses.iter().map(|key_use| key_use.host.as_str()));
-        }
+async fn load_key_owners(database: &Database, owners: &KeyOwners) {
+    if let Ok(uses) = database.host_key_uses().await {
+        owners.load(uses.iter().map(|key_use| key_use.host.as_str()));
     }
-}
-
-fn log_legacy_hosts(hosts: &[String]) {
-    /// How many hosts the warning names, so that it stays one readable line.
-    const HOSTS_LOGGED_MAX: usize = 10;
-    if hosts.is_empty() {
-        tracing::info!("all agents of release 0.1 have been upgraded");
-        return;
-    }
-    tracing::warn!(
-        count = hosts.len(),
-        hosts = hosts.get(..HOSTS_LOGGED_MAX).unwrap_or(hosts).join(", "),
-        "agents of release 0.1 need upgrading: until then their readings are unfit for fencing, \
-         and are accepted unless [collector] accept_legacy_agents is false"
-    );
 }

@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 use ha_app::Stop;
 use ha_db::error::is_conflict;
 use ha_db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
-use ha_model::Authentication;
 use ha_model::{Received, Shared, Standing, meters};
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
@@ -318,7 +317,6 @@ impl BatchWriter {
         self.heartbeat.mark_completed(heartbeat);
         let now = clock::now();
         record_observers(&messages, &self.health, now);
-        warn_of_legacy_agent(&messages, now);
         record_report(&report, &messages, &self.health, now);
         Ok(report)
     }
@@ -503,20 +501,6 @@ fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: I
             let arrived_at = message.arrived_at.unwrap_or(wall);
             observers.record_reading(&identity.observer, observed, arrived_at, now);
         }
-    }
-}
-
-fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
-    let legacy = messages
-        .iter()
-        .find(|message| Authentication::from(message.evidence.proof) == Authentication::Legacy);
-    if let Some(identity) = legacy.and_then(|message| message.identity.as_ref())
-        && now_and_then("legacy_agent", "", now).is_some()
-    {
-        tracing::warn!(
-            host = identity.observer,
-            "stored weakly authenticated readings of an outdated agent as unfit for fencing ([collector] accept_legacy_agents); upgrade the agent"
-        );
     }
 }
 

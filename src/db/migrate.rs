@@ -23,11 +23,6 @@ impl Database {
         schema::upgrade(&DbTarget::of(connection)?).await
     }
 
-    /// Lists the hosts that were migrated from release 0.1 and have not authenticated since the migration.
-    pub async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
-        with_reader!(self, |session| schema::legacy::hosts(session))
-    }
-
     /// Converts `sample.id` of an adopted database to 64 bits, reporting progress. This can take hours, during which no
     /// readings are stored.
     pub async fn widen(

@@ -5,7 +5,6 @@
 #![warn(clippy::from_iter_instead_of_collect)]
 
 mod closed_list;
-mod compat;
 mod host;
 mod host_names;
 mod instance;
@@ -38,7 +37,6 @@ pub use liveness::{Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown};
 pub use nova::{NovaEvent, NovaNotification};
 pub use probe_targets::ProbeTargets;
 pub use quarantine::{Quarantined, QuarantinedMessage};
-pub use reading::Authentication;
 pub use reading::{Evidence, Identity, Proof, Reading, Received, ReceivedMeter, Standing};
 pub use reason::{FailReason, GatewayStatus};
 pub use sample::{Metadata, Meter, MeterType, Sample, Volume, metadata, meters};

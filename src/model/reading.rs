@@ -113,18 +113,6 @@ pub enum Proof {
     HostKey(u32),
 }
 
-/// How a message was authenticated. This is the internal form of [`Proof`], which is part of the released API and
-/// therefore could not gain the variant `Legacy`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Authentication {
-    /// The message has the weaker MAC of a release 0.1 agent. Such a reading must not be used for fencing.
-    Legacy,
-    /// The message was authenticated with the secret that all hosts share.
-    SharedSecret,
-    /// The message was authenticated with the reporting host's own key, which has this number.
-    HostKey(u32),
-}
-
 /// Whether a message is recent enough to update current state. Only `Live` ones are; the others go to history only.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]

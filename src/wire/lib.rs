@@ -18,7 +18,6 @@ mod frame;
 mod incoming;
 mod json;
 pub mod keys;
-mod legacy;
 mod message;
 pub mod msgpack;
 pub mod nova;
@@ -35,7 +34,6 @@ pub use refusal::Refusal;
 
 pub use self::frame::{Frame, Measurement, RepeatedFrame, frames, is_frame, with_measurements};
 pub use self::incoming::{receive, receive_body};
-pub use self::legacy::LegacyHosts;
 pub use self::origin::Via;
 pub use self::verifier::{KeyOwners, Verifier, VerifierRules};
 

@@ -11,9 +11,9 @@ use hmac::Mac;
 use rmp::encode::{self, ByteBuf};
 
 use super::keys::{HostKey, SHARED_KEY_NUMBER, parse_issued_number};
+use super::msgpack;
 use super::signature::HmacSha256;
 use super::signature::{self, from_hex};
-use super::{legacy, msgpack};
 
 /// The name of the message entry that holds the MAC.
 pub const KEY: &str = "ha_proof";
@@ -60,16 +60,6 @@ impl ClaimedMac {
         compute_mac(message, key.mac())
             .verify_slice(&self.sum)
             .is_ok()
-    }
-
-    /// Like [`ClaimedMac::is_valid_for`], for the MAC format of release 0.1.
-    pub(super) fn is_valid_in_legacy_format<K: AsRef<str>>(
-        &self,
-        key: &HostKey,
-        message: &[(K, Value)],
-    ) -> bool {
-        let mac = legacy::digest(covered_entries(message), key.mac());
-        mac.verify_slice(&self.sum).is_ok()
     }
 }
 
@@ -133,7 +123,7 @@ mod tests {
 
     /// A test vector for other implementations, computed with Python's `msgpack` and `hmac`.
     #[test]
-    fn mac_matches_current_and_legacy_test_vectors() {
+    fn mac_matches_the_test_vector() {
         let message = [
             ("b", Value::Int(-7)),
             (
@@ -151,13 +141,7 @@ mod tests {
             (signature::KEY, "not covered".into()),
         ];
         assert_eq!(proof(&message), CONTRACT);
-        let legacy = ClaimedMac::parse(LEGACY_CONTRACT).unwrap();
-        assert!(legacy.is_valid_in_legacy_format(&key(), &message));
-        assert!(!legacy.is_valid_in_legacy_format(&key(), &message[1..]));
     }
-    /// The test vector of release 0.1.
-    const LEGACY_CONTRACT: &str =
-        "7:ae8dc2d8773250f854a42d5acedf9eca9d2ee2e1481efe110798642037145a14";
     const CONTRACT: &str = "7:24de19632f743756e937a36980d6f2e5ff587a7419e8f8f5aea7b0094c52664e";
 
     #[test]

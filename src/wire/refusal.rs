@@ -90,7 +90,7 @@ refusals! {
     BadProof, "bad_proof", "the message's MAC (ha_proof) is invalid: check the sender's host key";
     /// The message names an observer but has no MAC.
     NoProof, "no_proof",
-        "the message has no current MAC (ha_proof): upgrade the outdated agent that sent it, or set [collector] accept_legacy_agents = true";
+        "the message has no MAC (ha_proof): upgrade the outdated agent that sent it";
     /// The MAC uses the shared key, which any host can derive, although the observer has its own key. A collector that
     /// uses host keys also rejects all shared-key MACs until it has loaded the list of hosts with their own keys.
     SharedProof, "shared_proof",

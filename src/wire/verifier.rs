@@ -6,21 +6,16 @@
 //! 0, or issued to that host alone. A host that has used an issued key is a key owner, and may no longer use the
 //! derived key, which any other host could compute.
 //!
-//! "Legacy" refers to agents of release 0.1, which send no MAC or one in an older format. A reading's path names the
-//! publisher that sent it, such as `udp://collector:4952`.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ha_model::Authentication;
 use ha_model::{Proof, Received, Secret, Standing, UtcTime, Value};
 use parking_lot::{Mutex, RwLock};
 
 use super::keys::{self, HostKey, KeyRing};
-use super::legacy::LegacyHosts;
 use super::origin::{self, Via};
 use super::proof::{self, ClaimedMac};
 use super::{Refusal, entry, signature};
@@ -60,18 +55,6 @@ pub struct Verifier {
     rules: Arc<VerifierRules>,
     /// The hosts that are known to have their own key.
     key_owners: KeyOwners,
-    legacy_policy: LegacyPolicy,
-    /// The hosts that are known to have run an agent of release 0.1, and have not sent a current MAC since.
-    legacy_hosts: LegacyHosts,
-}
-
-/// Which hosts may run an agent of release 0.1.
-#[derive(Debug, Clone, Copy)]
-enum LegacyPolicy {
-    AllHosts,
-    NoHost,
-    /// Those in [`Verifier::legacy_hosts`].
-    KnownHosts,
 }
 
 /// Called with the observer, if any, of each message that is signed with the secondary secret.
@@ -98,23 +81,6 @@ impl Verifier {
             secondary: None,
             rules: Arc::new(policy),
             key_owners: owners.clone(),
-            legacy_policy: LegacyPolicy::KnownHosts,
-            legacy_hosts: LegacyHosts::default(),
-        }
-    }
-
-    /// Sets which hosts may run an agent of release 0.1. `Some(true)` allows all hosts, `Some(false)` allows none, and
-    /// `None` allows those in `hosts`.
-    pub fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
-        let legacy_policy = match accept {
-            Some(true) => LegacyPolicy::AllHosts,
-            Some(false) => LegacyPolicy::NoHost,
-            None => LegacyPolicy::KnownHosts,
-        };
-        Verifier {
-            legacy_policy,
-            legacy_hosts: hosts.clone(),
-            ..self
         }
     }
 
@@ -161,37 +127,13 @@ impl Verifier {
             return Ok(Proof::SharedSecret);
         };
         let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
-        match entry(message, proof::KEY).and_then(Value::as_str) {
-            None | Some("") => self.accept_without_mac(observer),
-            Some(mac_text) => self.authenticate_mac(message, shared_secret, observer, mac_text),
-        }
-    }
-
-    /// Accepts a message without a MAC if it may come from an agent of release 0.1 that has no host key.
-    fn accept_without_mac(&self, observer: &str) -> Result<Proof, Refusal> {
-        if self.must_use_host_key(observer) {
-            return Err(Refusal::NoProof);
-        }
-        self.accept_legacy_agent(observer)
-    }
-
-    /// Authenticates a message by its MAC, in the current format or that of release 0.1. `shared_secret` is the secret
-    /// that signed the message.
-    fn authenticate_mac<K: AsRef<str>>(
-        &self,
-        message: &[(K, Value)],
-        shared_secret: &SharedSecret,
-        observer: &str,
-        mac_text: &str,
-    ) -> Result<Proof, Refusal> {
-        let claimed = ClaimedMac::parse(mac_text).ok_or(Refusal::BadProof)?;
+        let claimed = match entry(message, proof::KEY).and_then(Value::as_str) {
+            None | Some("") => return Err(Refusal::NoProof),
+            Some(text) => ClaimedMac::parse(text).ok_or(Refusal::BadProof)?,
+        };
         let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
-        match self.verify_mac(shared_secret, observer, claimed.key_number, is_valid_for) {
-            Ok(()) => self.accept_current_agent(observer, claimed.key_number),
-            // The MAC may still be valid in the format of release 0.1.
-            Err(Refusal::BadProof) => self.verify_legacy_mac(observer, &claimed, message),
-            Err(refusal) => Err(refusal),
-        }
+        self.verify_mac(shared_secret, observer, claimed.key_number, is_valid_for)?;
+        self.accept_key(observer, claimed.key_number)
     }
 
     /// Authenticates a compact frame, which has a MAC but no Ceilometer signature. `number` is the key number in the
@@ -211,7 +153,7 @@ impl Verifier {
         } else {
             primary_result?;
         }
-        self.accept_current_agent(observer, number)
+        self.accept_key(observer, number)
     }
 
     /// Like [`Verifier::verify_mac`], but reports a wrong MAC under the derived key as a bad signature. The sender then
@@ -231,48 +173,15 @@ impl Verifier {
         }
     }
 
-    /// Accepts a host whose MAC in the current format was verified with the key of this number, and removes it from the
-    /// legacy hosts. The derived key is refused if the host must use its own key.
-    fn accept_current_agent(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
-        let proof = match number {
+    /// Accepts a host whose MAC was verified with the key of this number. The derived key is refused if the host must
+    /// use its own key.
+    fn accept_key(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
+        match number {
             keys::SHARED_KEY_NUMBER if self.must_use_host_key(observer) => {
-                return Err(Refusal::SharedProof);
+                Err(Refusal::SharedProof)
             }
-            keys::SHARED_KEY_NUMBER => Proof::SharedSecret,
-            number => Proof::HostKey(number),
-        };
-        self.legacy_hosts.remove(observer);
-        Ok(proof)
-    }
-
-    /// Verifies a MAC in the format of release 0.1, which only issued host keys use.
-    fn verify_legacy_mac<K: AsRef<str>>(
-        &self,
-        observer: &str,
-        claimed: &ClaimedMac,
-        message: &[(K, Value)],
-    ) -> Result<Proof, Refusal> {
-        let Some(key) = self.rules.keys.find(observer, claimed.key_number) else {
-            return Err(Refusal::BadProof);
-        };
-        if !claimed.is_valid_in_legacy_format(&key, message) {
-            return Err(Refusal::BadProof);
-        }
-        self.key_owners.add([observer]);
-        self.accept_legacy_agent(observer)
-    }
-
-    /// Accepts a message from an agent of release 0.1, if this host may still run one.
-    fn accept_legacy_agent(&self, observer: &str) -> Result<Proof, Refusal> {
-        let is_accepted = match self.legacy_policy {
-            LegacyPolicy::AllHosts => true,
-            LegacyPolicy::NoHost => false,
-            LegacyPolicy::KnownHosts => self.legacy_hosts.contains(observer),
-        };
-        if is_accepted {
-            Ok(Authentication::Legacy.into())
-        } else {
-            Err(Refusal::NoProof)
+            keys::SHARED_KEY_NUMBER => Ok(Proof::SharedSecret),
+            number => Ok(Proof::HostKey(number)),
         }
     }
 
@@ -522,62 +431,16 @@ mod tests {
         assert!(verifier.primary.key_cache.read().is_empty());
     }
 
-    /// Builds a message as release 0.1 sends it, with or without host key 1.
-    fn legacy(host: &str, key: Option<[u8; 32]>) -> Vec<(&'static str, Value)> {
-        let observer = Value::from(host);
-        let proof = key.map_or(String::new(), |key| {
-            let mac = HostKey::new(host, 1, key).mac();
-            let mac = crate::legacy::digest(vec![("ha_observer", &observer)], mac);
-            let sum = hmac::Mac::finalize(mac).into_bytes();
-            format!("1:{}", base16ct::lower::encode_string(&sum))
-        });
-        let mut message = vec![("ha_observer", observer), (proof::KEY, proof.into())];
-        let signature = signature::sign(&message, &Secret::new("s"));
-        message.push((signature::KEY, signature.into()));
-        message
-    }
-
     #[test]
-    fn accept_legacy_option_overrides_the_list_of_legacy_hosts() {
-        let hosts = LegacyHosts::default();
-        hosts.load(&["listed".to_owned()]);
-        let accepted = Ok(Proof::from(Authentication::Legacy));
-        let refused = Err(Refusal::NoProof);
-        for (option, expected) in [
-            (None, [accepted, refused]),
-            (Some(true), [accepted, accepted]),
-            (Some(false), [refused, refused]),
-        ] {
-            let verifier = Verifier::new(Secret::new("s")).accepting_legacy(option, &hosts);
-            let found =
-                ["listed", "other"].map(|host| verifier.authenticate_message(&legacy(host, None)));
-            assert_eq!(found, expected, "{option:?}");
+    fn a_signed_message_that_names_a_host_is_refused_without_a_mac() {
+        for mac in [None, Some((proof::KEY, Value::from("")))] {
+            let mut message = vec![("ha_observer", Value::from("a"))];
+            message.extend(mac);
+            let signature = signature::sign(&message, &Secret::new("s"));
+            message.push((signature::KEY, signature.into()));
+            let result = Verifier::new(Secret::new("s")).authenticate_message(&message);
+            assert_eq!(result, Err(Refusal::NoProof));
         }
-    }
-
-    #[test]
-    fn legacy_host_must_use_its_key_and_is_refused_after_it_has_sent_a_current_mac() {
-        let hosts = LegacyHosts::default();
-        let listed = ["a".to_owned()];
-        hosts.load(&listed);
-        let verifier = verifier(&format!("key a 1 {}", hex(1))).accepting_legacy(None, &hosts);
-        verifier.key_owners.load(["a"]);
-        let check = |key| verifier.authenticate_message(&legacy("a", key));
-        assert_eq!(check(None), Err(Refusal::NoProof));
-        assert_eq!(check(Some([2; 32])), Err(Refusal::BadProof));
-        assert_eq!(
-            check(Some([1; 32])),
-            Ok(Proof::from(Authentication::Legacy))
-        );
-
-        assert!(
-            verifier
-                .authenticate_message(&authenticated("a", 1, [1; 32]))
-                .is_ok()
-        );
-        // The database has not recorded the authentication yet.
-        hosts.load(&listed);
-        assert_eq!(check(Some([1; 32])), Err(Refusal::NoProof));
     }
 
     #[test]

@@ -6,7 +6,6 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 
-use ha_model::Authentication;
 use ha_model::{Proof, Received};
 
 use super::fair_queue::Sender;
@@ -30,11 +29,9 @@ impl Senders {
         proof: Proof,
         from: Option<IpAddr>,
     ) -> Sender {
-        match (proof.into(), from) {
-            (Authentication::SharedSecret | Authentication::Legacy, Some(from)) => {
-                self.of_address(from)
-            }
-            (Authentication::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
+        match (proof, from) {
+            (Proof::SharedSecret, Some(from)) => self.of_address(from),
+            (Proof::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
         }
     }
 

@@ -7,8 +7,6 @@
 //!
 //! Until step 3 commits, the database counts as unmigrated and the old rows are untouched.
 
-use std::collections::HashSet;
-
 use ha_model::{INTERVAL, Value, believed_for, declared_interval};
 
 use super::migrations;
@@ -78,29 +76,6 @@ pub(super) async fn clean_up(session: &mut DbSession) -> Result<(), StoreError> 
     let text = drops.concat()
         + "DROP TABLE IF EXISTS ha_legacy_host;\nDELETE FROM ha_schema WHERE version IN (2, 3)";
     session.run_all(OPERATION, &text).await
-}
-
-/// Lists the hosts that were known at the migration, except those that have since authenticated or been removed with
-/// `forget`.
-pub(crate) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
-    if !Installed::read(session).await?.has_table("ha_legacy_host") {
-        return Ok(Vec::new());
-    }
-    let operation = "failed to list hosts with legacy agents";
-    let text = "SELECT observer FROM ha_legacy_host AS legacy \
-         WHERE EXISTS (SELECT 1 FROM ha_state WHERE ha_state.observer = legacy.observer)";
-    let mut hosts: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
-    if !hosts.is_empty() {
-        // `keys_used_until` is the last use of any key before the migration, so a later use means that the host has
-        // authenticated since. Key 0 is the shared secret, whose use is never recorded for a legacy agent.
-        // This is not a join, because on MySQL the two tables have different collations.
-        let text = "SELECT lower(observer) FROM ha_host_key \
-             WHERE number = 0 OR last_used_at > (SELECT max(keys_used_until) FROM ha_legacy_host)";
-        let upgraded: Vec<String> = session.fetch_all(operation, text, vec![]).await?;
-        let upgraded: HashSet<String> = upgraded.into_iter().collect();
-        hosts.retain(|host| !upgraded.contains(&host.to_ascii_lowercase()));
-    }
-    Ok(hosts)
 }
 
 fn legacy_name(table: &str) -> String {

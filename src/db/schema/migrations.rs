@@ -58,6 +58,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/007_notification_events.sql"),
         mysql: include_str!("../sql/007_notification_events.sql"),
     },
+    Migration {
+        description: "drop ha_legacy_host",
+        sqlite: include_str!("../sql/008_drop_legacy_hosts.sql"),
+        mysql: include_str!("../sql/008_drop_legacy_hosts.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
@@ -188,6 +193,7 @@ mod tests {
             "78e6e30414992731",
             "08b8643d3b2f7411",
             "240d32470e80bd93",
+            "319754ad1cacf79d",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -202,6 +208,7 @@ mod tests {
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
             "71163a09012030cb",
+            "e1f5535426ef66b9",
             "e1f5535426ef66b9",
             "e1f5535426ef66b9",
         ];

@@ -11,7 +11,7 @@ mod ceilometer;
 pub mod conditions;
 pub mod host_view;
 mod info;
-pub(super) mod legacy;
+mod legacy;
 mod migrations;
 pub(crate) mod quiet_layout;
 pub(crate) mod quiet_views;

@@ -206,6 +206,7 @@ fn state_columns(engine: Engine) -> String {
     let seq = newest_seq();
     let observed_at = newest_observed_at(engine);
     let poll_repeated_at = repeated_poll_column("received_at");
+    // Releases up to 0.7 stored the weakly authenticated readings of 0.1 agents with this quality.
     let is_not_from_legacy_agent = "state.quality <> 'legacy'";
     // Only the rows that were migrated from release 0.1 have no `tags`.
     let is_not_migrated = "state.tags IS NOT NULL";

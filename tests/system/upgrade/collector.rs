@@ -2,7 +2,6 @@
 
 use ha_model::Secret;
 use ha_wire::{Signing, msgpack, proof, signature};
-use nix::sys::signal::Signal;
 
 use super::{ANY_CLOCK, connection, newer, restore, wait_for_rows};
 use crate::support::loopback::{Loopback, SECRET, signed};
@@ -14,7 +13,7 @@ const REVOKE_DDL: &str =
 const GRANT_DDL: &str = "GRANT ALL ON ceilometer.* TO ceilometer@localhost";
 
 /// A datagram with a signature and an empty `ha_proof`.
-fn legacy(host: &str, seq: u64) -> Vec<u8> {
+fn without_mac(host: &str, seq: u64) -> Vec<u8> {
     let secret = Secret::new(SECRET);
     let signing = Signing::new("openstack", secret.clone());
     let mut message = ha_wire::signed(&newer(host, seq), "udp://test", &signing);
@@ -44,26 +43,17 @@ fn assert_refused(site: &Loopback, datagram: &[u8]) {
 }
 
 on_each_engine! {
-    async fn legacy_messages_are_accepted_until_a_migrated_host_authenticates(scratch: Scratch) {
+    async fn a_stored_reading_without_a_mac_is_unfit_for_fencing_until_its_host_authenticates(scratch: Scratch) {
         let (site, mut scratch) = (Loopback::new(), scratch);
-        restore(&mut scratch, "0.1").await;
-        let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
-        let collector = site.collector_with(&lines);
-        collector.wait_for_log("node-1, node-2");
-        assert_refused(&site, &legacy("node-3", 1));
-        for host in ["node-1", "node-2"] {
-            site.send(&legacy(host, 1));
-            wait_for_state(&scratch, host, "1|legacy|0");
-        }
+        restore(&mut scratch, "0.7").await;
+        scratch.run("UPDATE ha_state_stored SET quality = 'legacy', tags = 1").await;
+        let _collector = site.collector_with(&format!("{ANY_CLOCK}\n{}", connection(&scratch)));
+        assert_refused(&site, &without_mac("node-1", 1));
+        let fitness = "SELECT DISTINCT quality, fit_for_fencing FROM ha_present";
+        assert_eq!(scratch.query_lines(fitness).await, ["legacy|0"]);
+
         site.send(&signed(&newer("node-1", 2)));
         wait_for_state(&scratch, "node-1", "2|shared_secret|1");
-        assert_refused(&site, &legacy("node-1", 3));
-
-        assert!(collector.terminate().success());
-        let _collector = site.collector_with(&lines);
-        assert_refused(&site, &legacy("node-1", 4));
-        site.send(&legacy("node-2", 2));
-        wait_for_state(&scratch, "node-2", "2|legacy|0");
     }
 }
 
@@ -102,26 +92,4 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     wait_for_state(&scratch, "node-3", "1|shared_secret|1");
     scratch.server().sql(GRANT_DDL);
     collector.wait_for_log("applied migration 6");
-}
-
-mod quick {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
-        let (site, scratch) = (Loopback::new(), Scratch::sqlite());
-        let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
-        let collector = site.collector_with(&lines);
-        assert_refused(&site, &legacy("node-1", 1));
-        collector.wait_for_log("set [collector] accept_legacy_agents = true");
-
-        site.collector_config(&format!("accept_legacy_agents = true\n{lines}"));
-        collector.signal(Signal::SIGHUP);
-        wait_for("the reload", || {
-            site.send(&legacy("node-1", 2));
-            (site.readings("stored") > 0).then_some(())
-        });
-        wait_for_state(&scratch, "node-1", "2|legacy|0");
-        collector.wait_for_log("unfit for fencing");
-    }
 }

@@ -71,7 +71,7 @@ impl Content {
         let tables = scratch.query_lines(tables).await;
         let tables = tables.iter().map(|row| row.split_once('|').unwrap());
         let queries: Vec<String> = tables
-            .filter(|(table, _)| !["ha_schema", "ha_migration"].contains(table))
+            .filter(|(table, _)| !["ha_schema", "ha_migration", "ha_legacy_host"].contains(table))
             .map(|(table, columns)| format!("SELECT '{table}', {columns} FROM {table}"))
             .collect();
         let query = queries

@@ -362,13 +362,10 @@ fn new_watermark_id() -> i64 {
 
 /// Each host with the number of the key that authenticated its due frames.
 fn key_uses<'d>(due: &'d [(&str, DueSamples)]) -> Vec<(&'d str, u32)> {
-    let mut uses = Vec::new();
-    for frame in due.iter().flat_map(|(_, samples)| &samples.frames) {
-        if let Some(number) = key_number(frame.proof) {
-            uses.push((frame.observer.as_str(), number));
-        }
-    }
-    uses
+    due.iter()
+        .flat_map(|(_, samples)| &samples.frames)
+        .map(|frame| (frame.observer.as_str(), key_number(frame.proof)))
+        .collect()
 }
 
 /// What this collector does with a host's history samples that are due.

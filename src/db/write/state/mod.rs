@@ -702,13 +702,12 @@ impl Transaction {
     }
 }
 
-/// The host and key number of each new reading that was authenticated and may update current state.
+/// The host and key number of each new reading that may update current state.
 fn key_uses<'a>(deduplicated: &Deduplicated<'a>) -> Vec<(&'a str, u32)> {
     let mut uses = Vec::new();
     for row in &deduplicated.new {
-        if let Some(reading) = row.live()
-            && let Some(number) = key_number(row.received.evidence.proof)
-        {
+        if let Some(reading) = row.live() {
+            let number = key_number(row.received.evidence.proof);
             uses.push((reading.observer, number));
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_model::{Authentication, Proof, Received};
+use ha_model::{Proof, Received};
 
 use crate::json::{self, NonFinite};
 use crate::plan::batch::{KnownState, StateKey};
@@ -38,10 +38,9 @@ pub(crate) fn state_row(
         round_position,
         tags,
     } = state;
-    let quality = match received.evidence.proof.into() {
-        Authentication::Legacy => "legacy",
-        Authentication::SharedSecret => "shared_secret",
-        Authentication::HostKey(_) => "host_key",
+    let quality = match received.evidence.proof {
+        Proof::SharedSecret => "shared_secret",
+        Proof::HostKey(_) => "host_key",
     };
     let metadata = received.metadata.as_map().unwrap_or_default();
     vec![
@@ -121,13 +120,11 @@ pub(crate) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> 
 }
 
 /// The key number to record in `ha_host_key` for a reading with this kind of authentication.
-pub(crate) fn key_number(proof: Proof) -> Option<u32> {
-    match proof.into() {
-        // Record nothing for a legacy agent, because a row in `ha_host_key` would mark the host as upgraded.
-        Authentication::Legacy => None,
+pub(crate) fn key_number(proof: Proof) -> u32 {
+    match proof {
         // Key 0 stands for the key that is derived from the shared secret.
-        Authentication::SharedSecret => Some(0),
-        Authentication::HostKey(number) => Some(number),
+        Proof::SharedSecret => 0,
+        Proof::HostKey(number) => number,
     }
 }
 

@@ -1,0 +1,1 @@
+DROP TABLE IF EXISTS ha_legacy_host;
