@@ -31,7 +31,7 @@ pub const JOINS: &str =
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
 
 /// Joins the host's collector, and that collector's own row in `ha_listener`, which has an empty path. The `listener`
-/// columns are null if the collector runs a release that does not write `ha_liveness`.
+/// columns are null if its latest heartbeat did not write that row.
 pub(super) const COLLECTOR_JOINS: &str =
     "LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector
     LEFT JOIN ha_listener AS listener ON listener.collector = collector.collector AND listener.path = ''
@@ -94,7 +94,8 @@ pub(super) fn overdue_reason(if_host_silent: &str) -> String {
     let is_listening_too_briefly = is_listening_too_briefly("agent.received_at", TIMEOUT);
     let has_misdated_messages = format!("agent.clock_off_at >= clock.now - {TIMEOUT}");
     let has_unusable_messages = has_unusable_messages();
-    // A collector of release 0.2 writes no proofs, so its hosts reach the `ELSE` and count as silent without one.
+    // A host without such a collector, as in data stored by release 0.2, reaches the `ELSE`. It is silent,
+    // but never dead.
     let collector_writes_proofs = "listener.collector IS NOT NULL";
     format!(
         "CASE WHEN {is_silence_proven} THEN {if_host_silent}

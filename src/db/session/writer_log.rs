@@ -1,7 +1,7 @@
 //! Determines from the text in `ha_writer` whether only other collectors have written since a collector's last commit.
 //!
 //! A collector appends an entry for its transaction, and removes the earlier one with its name. Every other writer,
-//! including a collector of an earlier release, replaces the whole text. A collector's entry is therefore gone after
+//! such as an operator's command, replaces the whole text. A collector's entry is therefore gone after
 //! such a write, after a write by a collector with the same name, and after a restore.
 //!
 //! For example, `ca9700000002,3e2300000007` shows that the collector whose name hashes to `ca97` committed its

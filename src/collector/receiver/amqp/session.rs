@@ -10,7 +10,7 @@
 //! when all of its receipts are settled.
 
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ha_model::{Received, Standing, UtcTime, Value};
 use ha_support::clock;
@@ -36,10 +36,6 @@ use super::subscription::{Subscription, send_ack};
 const LIVE_BYTES_AT_ONCE: usize = 1 << 20;
 /// Maximum number of messages of one body that are processed before yielding to other tasks.
 const CHUNK_MAX: usize = 256;
-
-/// The minimum time between two checks for the shared exchange. The checks are rate-limited because old messages in a
-/// backlog may name an exchange that no longer exists.
-const REBIND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A topic consumer and its current connection.
 pub(super) struct Session<'a> {
@@ -155,7 +151,6 @@ impl Session<'_> {
         inlet: &Inlet,
         quarantine: &mut Quarantine<'_>,
     ) -> ConsumeError {
-        let mut next_rebind_at = clock::now();
         loop {
             // Yield while no delivery is in progress, so that other tasks run and shutdown can cancel this loop safely.
             tokio::task::yield_now().await;
@@ -170,33 +165,7 @@ impl Session<'_> {
                 Some(reason) => quarantine.copy_and_settle(&delivery, reason, ticket).await,
                 None => ticket.settle(),
             }
-            let rebinding = self.rebind_if_exchange_appeared(&delivery, &mut next_rebind_at);
-            if let Err(error) = rebinding.await {
-                return error.into();
-            }
         }
-    }
-
-    /// Binds both queues to the configured exchange once it has appeared. This connection uses a fallback exchange
-    /// until then, and a delivery that came through the configured one shows that it exists. `not_before` limits how
-    /// often this is tried.
-    ///
-    /// Older agents bind only the history queue to the configured exchange. Without this step, their readings would
-    /// never reach the live queue, and so would never update the current state.
-    async fn rebind_if_exchange_appeared(
-        &self,
-        delivery: &Delivery,
-        not_before: &mut Instant,
-    ) -> Result<(), BrokerError> {
-        let declared = &self.consumer.settings.declared;
-        let uses_fallback = self.link.exchange(declared) != declared.exchange;
-        let configured_exists = delivery.exchange.as_str() == declared.exchange;
-        if uses_fallback && configured_exists && clock::now() >= *not_before {
-            let queues = queues::of_topic(&self.consumer.topic);
-            self.link.declare(declared, &queues).await?;
-            *not_before = clock::now() + REBIND_INTERVAL;
-        }
-        Ok(())
     }
 
     /// Verifies a delivery's messages and queues them for the writer, waiting for space. Returns the first reason for a

@@ -1,4 +1,4 @@
-//! Tests sharing a broker with Ceilometer and with older releases, and running with RabbitMQ 4's defaults.
+//! Tests sharing a broker with Ceilometer, and running with RabbitMQ 4's defaults.
 
 use std::io;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::ceilometer::run_script;
-use crate::support::broker::{Client, EXCHANGE, TOPIC, body};
-use crate::support::loopback::{Daemon, Loopback, reading};
+use crate::support::broker::{Client, EXCHANGE, TOPIC};
+use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
 use crate::support::publishing::{self, Publishing, QUEUE};
 use crate::support::rabbitmq::{Server, USER, VHOST};
@@ -107,17 +107,9 @@ fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
     wait_for("the current state", || has_state(&site, "n").then_some(()));
     assert!(!server.delete_exchange(EXCHANGE), "we must not create it");
 
-    // Like an older agent, this sender knows only the shared exchange.
-    client.declare(durable());
-    let mut seq = 0;
-    wait_for("the older sender's current state", || {
-        seq += 1;
-        client.publish(&[body(&[reading("older", seq)])]);
-        has_state(&site, "older").then_some(())
-    });
     assert!(collector.terminate().success());
 
-    // Bind the queue only to the shared exchange, as an older collector does.
+    // Bind the queue only to the shared exchange, as a collector does that starts after Ceilometer.
     server.delete_queue(QUEUE);
     client.declare(durable());
     early.push(1);
@@ -211,13 +203,7 @@ fn database_outage_does_not_exhaust_the_queues_delivery_limit() {
 }
 
 mod long {
-    use std::fs;
-    use std::path::PathBuf;
-    use std::process::Command;
-
     use super::*;
-    use crate::support::loopback::HOST;
-    use crate::support::program;
 
     #[test]
     fn rabbitmq_4_3_defaults_need_no_configuration() {
@@ -257,82 +243,6 @@ mod long {
                 notify(&server);
             }
             listener.wait_for_attempts(1);
-        }
-    }
-
-    fn released(name: &str) -> PathBuf {
-        let path = crate::support::releases::build_directory("0.2")
-            .join("bin")
-            .join(name);
-        assert!(path.exists(), "run `scripts/build-release 0.2`");
-        path
-    }
-
-    /// A function that returns the path of a program, by name, in one particular version.
-    type Version = fn(&str) -> PathBuf;
-
-    fn start_collector(site: &Loopback, version: Version, lines: &str) -> Process {
-        let mut command = Command::new(version("ceilometer-collector-ha"));
-        command
-            .arg("--config-file")
-            .arg(site.collector_config(lines));
-        let process = Process::start(&mut command, &site.path("collector.log"));
-        site.wait_for_health(Daemon::Collector);
-        wait_until_consuming(site, &process);
-        process
-    }
-
-    fn start_agent(site: &Loopback, version: Version, lines: &str) -> Process {
-        let (config, pipeline) = (site.agent_config(), site.path("pipeline_ha.yaml"));
-        let text = fs::read_to_string(&pipeline).unwrap();
-        fs::write(pipeline, text.replace(&site.url(), "notifier://")).unwrap();
-        fs::write(&config, fs::read_to_string(&config).unwrap() + lines).unwrap();
-        let mut command = Command::new(version("ceilometer-polling-ha"));
-        Process::start(
-            command.arg("--config-file").arg(config),
-            &site.path("agent.log"),
-        )
-    }
-
-    #[test]
-    fn release_0_2_and_this_build_share_a_broker_in_either_start_order() {
-        let server = Server::start_version_4(&[]);
-        let client = Client::of(&server);
-        client.declare_at("nova", "notifications.info", durable());
-        let pairs: [(Version, Version); 2] = [(released, program), (program, released)];
-        for (options, is_agent_first) in [("", true), ("", false), (QUORUM, true), (QUORUM, false)]
-        {
-            let lines = broker_lines(&server.url(), options);
-            let with_nova = format!("notification_topics = notifications\n{lines}");
-            let mut pairs = pairs;
-            // The second collector reuses the notification queue that the first collector declared. Alternate which
-            // version goes first.
-            pairs.rotate_left(is_agent_first.into());
-            for (agent_version, collector_version) in pairs {
-                let site = Loopback::new();
-                let early = is_agent_first.then(|| {
-                    let agent = start_agent(&site, agent_version, &lines);
-                    site.wait_for_health(Daemon::Agent);
-                    let series =
-                        format!("publisher_connected{{publisher=\"{}\"}}", publishing::PATH);
-                    wait_for("the agent to declare", || {
-                        (site.metric(Daemon::Agent, &series) == 1).then_some(())
-                    });
-                    agent
-                });
-                let collector = start_collector(&site, collector_version, &with_nova);
-                let agent = early.unwrap_or_else(|| start_agent(&site, agent_version, &lines));
-                wait_until("current state and history", || {
-                    let works = has_state(&site, HOST) && site.samples_of(HOST) > 0;
-                    works
-                        .then_some(())
-                        .ok_or_else(|| agent.log() + &collector.log())
-                });
-                collector.wait_for_log("listening to Nova's notifications");
-                assert!(agent.terminate().success() && collector.terminate().success());
-                reset(&server);
-            }
-            server.delete_queue(NOTIFICATIONS);
         }
     }
 }
