@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use ha_model::meter_properties::{self, Resource};
+use ha_model::meters::{self, Resource};
 use ha_model::{Received, Value};
 
 use super::entry;
@@ -34,7 +34,7 @@ pub(super) fn may_report(observer: &str, received: &Received, probers: &BTreeSet
     let meter = received.meter.name.to_ascii_lowercase();
     let resource = received.resource_id.as_str();
     let metadata = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
-    match meter_properties::of(&meter).resource {
+    match meters::properties(&meter).resource {
         // For example, `node-1` or `node-1/10.0.0.1`.
         Resource::OwnHost => belongs_to(observer, resource, '/'),
         // For example, `node-1-fan_1`.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use ha_model::{meter_properties, meters};
+use ha_model::meters;
 
 use super::batch::{KnownState, ReceivePaths, RoundPosition};
 use super::rows::{AgentReading, ReadingOrder};
@@ -204,12 +204,12 @@ const SEQ_MAX: i64 = i64::MAX / 2;
 
 /// Whether states of this meter may share a round.
 pub(crate) fn may_share(meter: &str) -> bool {
-    !meter_properties::of(meter).is_unshared
+    !meters::properties(meter).is_unshared
 }
 
 /// [`may_share`] as an SQL condition on the column `meter`.
 pub(crate) fn may_share_condition() -> String {
-    let unshared = meter_properties::sql_list(|meter| meter.is_unshared);
+    let unshared = meters::sql_list(|meter| meter.is_unshared);
     format!("meter NOT IN ({unshared})")
 }
 

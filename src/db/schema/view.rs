@@ -17,7 +17,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_model::meter_properties::{self, Resource};
+use ha_model::meters::{self, Resource};
 
 use super::conditions::{
     self, COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_listening_too_briefly,
@@ -237,7 +237,7 @@ fn state_columns(engine: Engine) -> String {
 
 /// The host that a state is about: the probed host if the observer probes another one, and otherwise the observer.
 fn subject_host() -> String {
-    let host_probes = meter_properties::sql_list(|meter| meter.resource == Resource::ProbedHost);
+    let host_probes = meters::sql_list(|meter| meter.resource == Resource::ProbedHost);
     format!(
         "CASE WHEN state.meter IN ({host_probes}) THEN state.resource_id
             WHEN {IS_NETWORK_PROBE}
@@ -274,7 +274,7 @@ fn polls_with_this_value(engine: Engine) -> String {
     // poll even if its frame counts as unchanged.
     let counted = quiet_views::max_over_state_repeats(engine, REPEAT_COUNT);
     let unstored_polls = greatest(engine, "0", &counted);
-    let volatile = meter_properties::sql_list(|meter| meter.is_volatile);
+    let volatile = meters::sql_list(|meter| meter.is_volatile);
     format!(
         "{stored_polls}
             + CASE WHEN state.meter IN ({volatile}) THEN 0 ELSE {unstored_polls} END"
@@ -358,7 +358,7 @@ fn loss_may_come_from_clone() -> String {
 
 /// The SQL condition that the meter's only valid values are 1 for up and 0 for down.
 fn is_boolean_meter() -> String {
-    let boolean_meters = meter_properties::sql_list(|meter| meter.is_boolean);
+    let boolean_meters = meters::sql_list(|meter| meter.is_boolean);
     format!("state.meter IN ({boolean_meters})")
 }
 

@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use ha_model::meter_properties::{self, History};
+use ha_model::meters::{self, History};
 
 use crate::plan::rows::AgentReading;
 
@@ -78,7 +78,7 @@ impl Downsampling {
 
     /// Whether an unchanged reading of this meter is only offered to history, and does not update current state.
     pub(crate) fn is_history_only(self, meter: &str) -> bool {
-        self.is_sparse && meter_properties::of(meter).history == History::Only
+        self.is_sparse && meters::properties(meter).history == History::Only
     }
 
     /// Whether history omits some readings that have this polling interval.
@@ -157,7 +157,7 @@ impl Downsampling {
     /// Like [`Self::select_and_record`], but decides by the timestamp alone. Used when the state's newest sample is
     /// unknown.
     pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
-        let may_be_change = meter_properties::of(meter).history == History::OnChange;
+        let may_be_change = meters::properties(meter).history == History::OnChange;
         match self.for_meter(meter).period(reading.interval) {
             Some(period) => may_be_change || is_first_of_period(period, reading),
             // The meter is not downsampled.
@@ -179,7 +179,7 @@ impl Downsampling {
 
     /// The downsampling that applies to a meter. Instance states and sparse meters use a longer period.
     fn for_meter(self, meter: &str) -> Self {
-        let has_long_period = match meter_properties::of(meter).history {
+        let has_long_period = match meters::properties(meter).history {
             History::OnChange => true,
             History::Sparse => self.is_sparse,
             History::Regular | History::Only => false,
@@ -216,7 +216,7 @@ fn is_instance_change(
     };
     let is_late = reading.observed_at.unix_micros() < newest.at;
     let has_other_value = newest.volume.total_cmp(&reading.volume).is_ne();
-    (is_late || has_other_value) && meter_properties::of(meter).history == History::OnChange
+    (is_late || has_other_value) && meters::properties(meter).history == History::OnChange
 }
 
 /// The number of the period in which a host's timestamp lies.

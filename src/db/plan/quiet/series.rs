@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::vec::Drain;
 
-use ha_model::{Received, meter_properties, meters};
+use ha_model::{Received, meters};
 use ha_wire::RepeatedFrame;
 
 use super::state_set::{Interruption, StateSet};
@@ -111,7 +111,7 @@ impl Shape {
             },
             is_volatile: readings
                 .iter()
-                .map(|reading| meter_properties::of(&reading.meter.name).is_volatile)
+                .map(|reading| meters::properties(&reading.meter.name).is_volatile)
                 .collect(),
         })
     }

@@ -5,12 +5,11 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_model::meter_properties::{self, Resource};
-use ha_model::meters;
+use ha_model::meters::{self, Resource};
 
 /// The SQL condition that `meter` is an external probe, or reports a failed one.
 pub(crate) fn meter_condition() -> String {
-    let probes = meter_properties::sql_list(|meter| {
+    let probes = meters::sql_list(|meter| {
         matches!(
             meter.resource,
             Resource::ProbedHost | Resource::ProbedNetwork
@@ -25,7 +24,7 @@ pub(crate) fn meter_condition() -> String {
 /// - `HOST/NETWORK` for a probe of one of its networks;
 /// - `OBSERVER/host_network/HOST/NETWORK` if the observer failed to run such a network probe.
 pub(crate) fn host_of<'r>(observer: &str, meter: &str, resource_id: &'r str) -> Option<&'r str> {
-    match meter_properties::listed(meter)?.resource {
+    match meters::built_in(meter)?.resource {
         Resource::ProbedHost => Some(resource_id),
         Resource::ProbedNetwork => host_of_network(resource_id),
         _ if meter == meters::POLLSTER_FAILED.name => {

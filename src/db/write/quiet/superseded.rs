@@ -12,7 +12,7 @@
 use std::ops::RangeInclusive;
 
 use foldhash::{HashMap, HashSet};
-use ha_model::meter_properties::{self, History};
+use ha_model::meters::{self, History};
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
@@ -205,7 +205,7 @@ impl Transaction {
                     window.seen.insert(seq.unsigned_abs());
                 }
             }
-            let policy = meter_properties::of(&row.received.meter.name).history;
+            let policy = meters::properties(&row.received.meter.name).history;
             let is_periodic = matches!(policy, History::Regular | History::Sparse);
             let is_redundant = is_frame_recorded && is_periodic;
             !is_redundant
@@ -265,7 +265,7 @@ fn repeats_state(reading: &AgentReading<'_>, meter: &str, state: &KnownState) ->
         return false;
     }
     // A volatile meter has another value in every poll, without that meaning a change.
-    !state.run.differs_from(reading) || meter_properties::of(meter).is_volatile
+    !state.run.differs_from(reading) || meters::properties(meter).is_volatile
 }
 
 /// The row's reading, if it may update a state that a registration can cover.
