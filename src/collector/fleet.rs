@@ -2,8 +2,8 @@
 //!
 //! The label values come from the network, so their number is limited and unused series are removed.
 //!
-//! The values come from a *snapshot* of all hosts, which `polling` reads from the database. A host is *silent* if its
-//! readings have stopped arriving, and *excused* if maintenance or an announced shutdown explains that.
+//! The values come from a snapshot of all hosts, which `polling` reads from the database. A silent host is *excused* if
+//! maintenance or an announced shutdown explains its silence.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

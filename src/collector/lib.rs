@@ -5,7 +5,7 @@
 //! ```
 //!
 //! [`Collector::start`] connects these parts and starts the background tasks. One of those sends the collector's
-//! *heartbeat* along the same path, which shows that the collector was able to receive while a host was silent.
+//! heartbeat along the same path, which shows that the collector was able to receive while a host was silent.
 //!
 //! The collector may not act on a host, or depend on another daemon.
 #![warn(clippy::from_iter_instead_of_collect)]

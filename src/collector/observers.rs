@@ -29,7 +29,7 @@ metrics! {
         "Host names used by two agents in the last minute");
 }
 
-/// The observers that were seen in the last minute. An *observer* is a host whose agent sends readings.
+/// The observers that were seen in the last minute.
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     /// How far each observer's clock is behind the collector's. Negative if it is ahead.

@@ -3,9 +3,8 @@
 //!
 //! The file remains when the collector or the database is down, so probing continues during an outage.
 //!
-//! An agent on a controller, called an *observer*, pings the hosts in the file. When an operator *forgets* a host
-//! (removes it from the database), observers keep probing it until their files are updated. Those late probe results
-//! are removed here, shortly afterwards.
+//! An observer pings the hosts in the file. When an operator forgets a host, observers keep probing it until their
+//! files are updated. Those late probe results are removed here, shortly afterwards.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -8,8 +8,7 @@
 //!
 //! A [`Sweep`] holds the progress of one pass.
 //!
-//! A database is *taken over* if Ceilometer or release 0.1 started its history. That history expires only if the
-//! operator configures a retention period.
+//! The history of an adopted database expires only if the operator configures a retention period.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

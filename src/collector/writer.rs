@@ -1,13 +1,10 @@
 //! Writes queued readings to the database in batches.
 //!
-//! A reading is stored in two ways: as *history*, which is a list of samples, and as *current state*, which is the
-//! latest value of each meter and resource. Failover depends on the current state, so when the writer falls behind, it
-//! updates the current state first and writes the history later.
+//! A reading is stored both as history and as current state. Failover depends on the current state, so when the writer
+//! falls behind, it updates the current state first and writes the history later.
 //!
-//! Most readings never pass through the queue. An agent sends its readings in *frames* (compact datagrams), and most
-//! frames report the same states as the frame before. The database's *quiet route* keeps these repeated frames in
-//! memory. The writer records their arrival by advancing a *watermark*: one row that holds the time at which the
-//! unchanged frames of many hosts last arrived.
+//! Most readings never pass through the queue. Most frames repeat the one before, and the database's quiet route keeps
+//! these in memory. The writer records their arrival by advancing the watermarks.
 //!
 //! The collector also sends numbered heartbeats to itself through the queue (see `heartbeat`). A heartbeat is complete
 //! once the work that carries it is stored.

@@ -1,8 +1,7 @@
 //! Creates the database and its three accounts on a MariaDB or MySQL server, and reads what an account may write.
 //!
-//! The three accounts are a shared one that only reads, the collectors' and the decider's. The decider is the service
-//! that fences and evacuates failed hosts. In this module, its *journal* means all of its tables, including the queue
-//! of operators' commands.
+//! The three accounts are a shared one that only reads, the collectors' and the decider's. In this module, the
+//! decider's *journal* means all of its tables, including the queue of operators' commands.
 //!
 //! The decider trusts its journal and the commands in it, so no other account may write those tables.
 

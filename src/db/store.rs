@@ -1,7 +1,4 @@
 //! The [`Database`] methods that write readings, collector heartbeats and Nova notifications.
-//!
-//! A *frame* is a datagram with the readings of one poll. The *quiet route* keeps unchanged frames in memory, and
-//! records only their arrival, in rows called *watermarks*.
 
 use std::borrow::Borrow;
 use std::sync::Arc;

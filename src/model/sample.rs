@@ -1,7 +1,6 @@
 //! Defines meters and samples, the output of pollsters.
 //!
-//! The terms are Ceilometer's. A *meter* is a kind of measurement, and a *pollster* is the code that takes it. A
-//! *sample* is one measured value, its *volume*, of one *resource*, such as a host or an instance.
+//! The terms are Ceilometer's. A sample's value is its *volume*.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,9 +1,8 @@
 //! Converts readings to signed datagrams, and datagrams to verified messages.
 //!
-//! A *message* is a map in Ceilometer's metering format, with additional `ha_*` entries. It is authenticated twice:
-//! by Ceilometer's *signature*, which uses the secret that the fleet shares, and by a MAC (named `proof` in
-//! identifiers), which uses the key of the *observer*, the host that took the reading. A *path* is the URL of the
-//! publisher that sends the message.
+//! A *message* is a map in Ceilometer's metering format, with additional `ha_*` entries. It is authenticated twice: by
+//! Ceilometer's *signature*, which uses the secret that the fleet shares, and by a MAC (named `proof` in identifiers),
+//! which uses the key of the host that took the reading.
 //!
 //! Sending is [`encode`] and then [`pack`]. Receiving is [`accept`].
 //!

@@ -1,7 +1,7 @@
 //! Authorises a message: which hosts its sender may report on, and over which transport.
 //!
-//! The *observer* is the host that sent the message. The message's *path* (`ha_path`) is the URL that it was published
-//! to, such as `udp://collector:4953` or `notifier://?topic=metering_ha`.
+//! A message's path (`ha_path`) is the URL that it was published to, such as `udp://collector:4953` or
+//! `notifier://?topic=metering_ha`.
 //!
 //! Pure: no I/O and no clock.
 

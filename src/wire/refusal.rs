@@ -1,7 +1,6 @@
 //! Lists the reasons for rejecting a message, with their metric labels and log messages.
 //!
-//! A message's *observer* is the host that sent it. Its *signature* uses the secret that all hosts share, and its *MAC*
-//! (`Proof` in variant names) uses the observer's key.
+//! `Proof` in variant names refers to the MAC.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,8 +1,7 @@
 //! Tracks hosts whose timestamps show clock skew, and reports when the skew starts and ends.
 //!
-//! An *observer* is a host that sends readings. A reading's [`Standing`] is the result of its timestamp check: `Live`
-//! is within the tolerance, `Ancient` is too far in the past, and `Future` is too far ahead. A clock is *off* if its
-//! readings are ancient or future.
+//! A reading's [`Standing`] is the result of its timestamp check: `Live` is within the tolerance, `Ancient` is too far
+//! in the past, and `Future` is too far ahead. A clock is *off* if its readings are ancient or future.
 //!
 //! Pure: no I/O and no clock.
 
@@ -29,7 +28,7 @@ const AHEAD_MESSAGE: &str = "the host's readings are dated in the future and do 
 /// Tracks the observers with clock skew.
 #[derive(Debug, Default)]
 pub struct Clocks {
-    /// For each skewed observer, the direction of the skew and the *epoch*, which identifies one run of its agent.
+    /// For each skewed observer, the direction of the skew and the epoch.
     skewed: TtlMap<(Standing, u64), CLOCKS_MAX>,
 }
 

@@ -6,9 +6,9 @@
 //! transit time. For example, if an agent's readings arrive 2 s after their timestamps at best, a reading that arrives
 //! 7 s after its timestamp was delayed by 5 s.
 //!
-//! An offset is kept for each *observer* (the host that reports) and *epoch* (one run of its agent). To *backdate*
-//! a message means to set its arrival time to when it would have arrived without the delay. The monotonic clock is used
-//! throughout, so a jump of the collector's wall clock does not make readings appear older.
+//! An offset is kept for each host and epoch. To *backdate* a message means to set its arrival time to when it would
+//! have arrived without the delay. The monotonic clock is used throughout, so a jump of the collector's wall clock does
+//! not make readings appear older.
 //!
 //! Pure: no I/O and no clock.
 
@@ -70,8 +70,7 @@ impl ClockSource {
     }
 }
 
-/// The parts of a reading that the estimate needs. Only *live* readings are used: those that were not replayed from a
-/// backlog, and whose timestamp is within the allowed clock skew.
+/// The parts of a reading that the estimate needs. Only live readings are used.
 #[derive(Clone, Copy)]
 pub(super) struct LiveReading<'a> {
     pub(super) identity: &'a Identity,

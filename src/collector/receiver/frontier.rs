@@ -6,7 +6,7 @@
 //! of state. The writer therefore computes the batch's *frontier*, which is the position of each host's newest reading
 //! in it, and adds all queued readings that come before that position.
 //!
-//! Only *live* readings count: those that arrived in time to update the current state.
+//! Only live readings count.
 //!
 //! Pure: no I/O and no clock.
 

@@ -4,12 +4,11 @@
 //! batch or a state update is due.
 //!
 //! It consists of two queues. The *ordinary queue* holds decoded messages. The *repeat queue* holds repeated frames,
-//! which are compact datagrams that report the same states as an earlier datagram, and stay undecoded to save memory.
-//! Most repeated frames enter neither queue: the database's *quiet route* keeps them in memory and records only their
-//! arrival.
+//! which stay undecoded to save memory. Most repeated frames enter neither queue: the database's quiet route keeps them
+//! in memory and records only their arrival.
 //!
-//! Repeated frames normally wait for the collector's next heartbeat, so that one transaction stores many. A frame is
-//! *urgent*, and ends that wait, if its host has just changed state or missed a frame.
+//! Repeated frames normally wait for the collector's next heartbeat, so that one transaction stores many. An urgent
+//! frame ends that wait.
 
 use std::net::IpAddr;
 use std::pin::pin;

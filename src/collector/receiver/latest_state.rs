@@ -1,8 +1,7 @@
 //! Selects the newest reading per meter and resource. When a full queue cannot accept a reading as history, the newest
 //! reading is still kept to update the current state.
 //!
-//! A *state* is the latest value that one observer (reporting host) has sent for one meter and resource. Readings are
-//! ordered by their epoch, which identifies one run of the agent, and then by their sequence number.
+//! Readings are ordered by their epoch, and then by their sequence number.
 //!
 //! Pure: no I/O and no clock.
 
@@ -235,7 +234,7 @@ fn observer_of(message: &Received) -> Option<&str> {
 }
 
 /// The identity of a reading that can update a state. `None` for messages without an identity, and for those that are
-/// not *live*: replayed from a backlog, or with a timestamp outside the allowed clock skew.
+/// not live.
 pub(super) fn live_identity(message: &Received) -> Option<&Identity> {
     if message.evidence.standing != Standing::Live {
         return None;

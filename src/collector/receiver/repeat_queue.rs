@@ -1,13 +1,12 @@
 //! Queues repeated frames until the writer stores them.
 //!
-//! A *frame* is a compact datagram with one host's readings. It is *repeated* if it reports the same states as the
-//! previous frame of its kind. Such frames stay undecoded while they wait, which takes a thirtieth of the memory.
+//! Repeated frames stay undecoded while they wait, which takes a thirtieth of the memory.
 //!
 //! A repeated frame holds no change of state, so it can wait for the next collector heartbeat, and one transaction then
 //! stores many frames. The heartbeat is a numbered message that the collector sends to itself. It leaves this queue
 //! only after the frames that came before it, because its completion declares that all earlier messages are stored.
 //!
-//! The receiver marks a host's frames as *urgent* if the host has just changed state or missed a frame. An urgent frame
+//! The receiver marks a host's frames as urgent if the host has just changed state or missed a frame. An urgent frame
 //! ends the wait early.
 //!
 //! Pure: no I/O and no clock.

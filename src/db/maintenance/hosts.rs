@@ -3,9 +3,8 @@
 //! `forget` removes a host from current state, for example after it was decommissioned. `reset-identity` accepts an
 //! agent whose epoch is lower than the stored one.
 //!
-//! An *observer* is a host whose agent reports readings, about itself or about hosts that it *probes*. Each start of
-//! the agent begins an *epoch*, in which its readings have increasing sequence numbers. Normally the highest epoch is
-//! the current one. To *retire* readings is to record in `ha_seen` that they may never update current state again.
+//! Normally a host's highest epoch is the current one. To *retire* readings is to record in `ha_seen` that they may
+//! never update current state again.
 //!
 //! Both keep history and deduplication records, so a replayed reading cannot restore removed state.
 

@@ -13,10 +13,7 @@
 //!                        state ── value changed? ──yes──► change
 //! ```
 //!
-//! An *observer* is a host whose agent reports readings. Each start of the agent begins an *epoch*, in which its
-//! readings have increasing sequence numbers. A *state* is the newest reading of one meter and resource from one
-//! observer, and a *path* is the publisher URL over which a reading arrived. *History* is the table of past samples;
-//! frequent meters are downsampled for it, see [`Downsampling`].
+//! Frequent meters are downsampled for history; see [`Downsampling`].
 //!
 //! The writer calls [`deduplicate`], groups the result with [`ByState::of`], and then calls [`Readings::change`] for
 //! each state.

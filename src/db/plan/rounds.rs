@@ -1,8 +1,8 @@
 //! Reduces writes by letting the states that are polled together share one row.
 //!
-//! A *state* is the newest reading of one meter and resource from one host, and has its own row in `ha_state`. Most
-//! polls repeat the previous values. Instead of rewriting each state's row, the collector then updates one shared row
-//! in `ha_round`, called a *round*. Readers use whichever of the two rows is newer.
+//! Each state has its own row in `ha_state_stored`. Most polls repeat the previous values. Instead of rewriting each
+//! state's row, the collector then updates one shared row in `ha_round`, called a *round*. Readers use whichever of the
+//! two rows is newer.
 //!
 //! For example, one poll yields the sequence numbers 10, 11 and 12, and the next one 13, 14 and 15. Each state keeps
 //! the same *offset* from the round's base sequence number, so the second poll only has to add 3 to the base.

@@ -1,9 +1,8 @@
 //! Validates a received message and converts it to table rows.
 //!
-//! A message is either a *reading* from the agent of a host, its *observer*, or a sample from a plain Ceilometer
-//! sender. Both become *history*, for which `meter`, `resource`, `sample` and `metadata_*` are filled as Ceilometer's
-//! collector would. A reading also updates *current state*, the newest value of each meter and resource, unless it is
-//! *held back*. [`rows_of`] is the entry point.
+//! Readings and plain samples both become history, for which `meter`, `resource`, `sample` and `metadata_*` are filled
+//! as Ceilometer's collector would. A reading also updates current state, unless it is *held back*. [`rows_of`] is the
+//! entry point.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,7 +1,6 @@
 //! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
 //!
-//! An *observer* is a host whose agent reports readings, and a *state* is its newest reading of one meter and resource.
-//! A *path* is a publisher URL over which its readings arrive. A *round* is one poll of its instances.
+//! In this module, a round is one poll of a host's instances.
 //!
 //! [`read`] takes a full snapshot. A caller can keep that current with [`changes_since`], which reads only the hosts
 //! that have changed or fallen silent since a [`ChangeCursor`].
@@ -389,7 +388,7 @@ impl FromRow for RoundRow {
     }
 }
 
-/// The query for every agent's record. Its *rival* is a second agent that uses the same host name.
+/// The query for every agent's record.
 fn observers_query() -> SqlStr {
     let has_name_conflict = is_shared();
     AssertSqlSafe(format!(

@@ -5,8 +5,8 @@
 //!
 //! - `ha_watermark` (alias `mark`) has a row for many hosts at once. It says that the last repeat from each of them
 //!   arrived between the times `oldest` and `newest`.
-//! - `ha_steady` (alias `steady`) has the *registrations*. Each links a range of a host's stored readings to a
-//!   watermark. If the repeats are late or have ended, it has its own `received_at`, which overrides the watermark.
+//! - `ha_steady` (alias `steady`) has the registrations. Each links a range of a host's stored readings to a watermark.
+//!   If the repeats are late or have ended, it has its own `received_at`, which overrides the watermark.
 //!
 //! For example, a reading was stored at 10:00, and is registered with a watermark whose `oldest` is 10:05. The view
 //! then shows that it was received at 10:05.

@@ -1,14 +1,12 @@
 //! Defines the views `ha_clock` and `ha_present`. Only `ha_present` decides whether a reading is current.
 //!
-//! A *state* is the newest reading of one meter and resource from one *observer*, the host whose agent reports it. Each
-//! start of an agent begins an *epoch*, and `(epoch, seq)` orders its readings. `believed_for` is how long a reading
-//! stays valid. Stored times are in microseconds.
+//! `believed_for` is how long a reading stays valid. Stored times are in microseconds.
 //!
 //! `ha_present` has one row per state. To save writes, a reading that repeats the previous one usually leaves the
 //! state's own row alone, so the view must also look in three other places:
 //!
-//! - A *shared round* is a row of `ha_round` that records the latest poll of several states; see `plan::rounds`.
-//! - A *repeated instance poll* found the same instances as the stored one. It is recorded only in the host's
+//! - A shared round is a row of `ha_round` that records the latest poll of several states; see `plan::rounds`.
+//! - A repeated instance poll found the same instances as the stored one. It is recorded only in the host's
 //!   `instance.round` state; see `plan::instance_lists`.
 //! - A watermark records when the unchanged frames of many hosts last arrived; see `plan::quiet`.
 //!

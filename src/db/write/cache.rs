@@ -1,9 +1,5 @@
 //! Caches IDs and states between batches to save database round trips.
 //!
-//! An *observer* is a host whose agent reports readings, and its *owner* is the collector that last changed its rows. A
-//! *round* is a row of `ha_round` that records the latest poll of several unchanged states. A *window* holds the
-//! sequence numbers that are already stored for one epoch, which is one run of the agent.
-//!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;

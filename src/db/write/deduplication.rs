@@ -1,12 +1,10 @@
 //! Reads and writes the records by which duplicates are recognised.
 //!
-//! An *observer* is a host whose agent reports readings. Each start of the agent begins an *epoch*, in which its
-//! readings have increasing sequence numbers. A *window* is the deduplication record of one epoch: a row of `ha_seen`
-//! with the sequence numbers that are already stored. A transaction loads the windows of its batch, adds the new
-//! numbers in memory, and writes back the windows that have changed.
+//! A *window* is the deduplication record of one epoch: a row of `ha_seen` with the sequence numbers that are already
+//! stored. A transaction loads the windows of its batch, adds the new numbers in memory, and writes back the windows
+//! that have changed.
 //!
-//! A *plain* sample comes from a Ceilometer sender instead of an agent. It has no sequence number, so its message ID is
-//! recorded in `ha_seen_message`.
+//! A plain sample has no sequence number, so its message ID is recorded in `ha_seen_message`.
 
 use std::collections::HashSet;
 

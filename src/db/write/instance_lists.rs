@@ -1,9 +1,7 @@
 //! Records repeated instance polls. Before a host's instances change, copies the recorded repeats into their rows.
 //!
-//! An *instance poll* is one `instance.state` reading for each instance of a host, followed by an `instance.round`
-//! reading that counts them. A *repeat* is a poll that found the same as the stored one. It updates only the host's
-//! `instance.round` row, where `round_before` counts the repeats and `round_place` holds how far the sequence numbers
-//! have advanced. See [`crate::plan::instance_lists`].
+//! A repeat of the stored instance poll updates only the host's `instance.round` row, where `round_before` counts the
+//! repeats and `round_place` holds how far the sequence numbers have advanced. See [`crate::plan::instance_lists`].
 //!
 //! In the SQL fragments, `wanted` is the table of the values that are passed with each update.
 

@@ -1,13 +1,10 @@
 //! The write transaction, and the steps by which it stores a batch of messages.
 //!
-//! A message is a *reading* from the agent of a compute host, or a *plain* sample from a Ceilometer sender. Both can
-//! become rows of *history*, in Ceilometer's `sample` table. A reading also updates *current state*, which has the
-//! newest value of each meter and resource. [`Transaction::store`] validates the messages, separates the duplicates,
-//! computes the changes, and writes them.
+//! [`Transaction::store`] validates the messages, separates the duplicates, computes the changes, and writes them.
 //!
-//! Most readings never get here. On the *quiet route*, a collector keeps a datagram that merely repeats stored readings
-//! in memory, and a *registration* in the database records that such repeats keep arriving. A state's own row is then
-//! out of date, so some steps first consult the registrations; see [`crate::plan::quiet`].
+//! Most readings never get here. The quiet route keeps repeated frames in memory, and a registration records that they
+//! keep arriving. A state's own row is then out of date, so some steps first consult the registrations; see
+//! [`crate::plan::quiet`].
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -5,12 +5,8 @@
 //! written. Several collectors can share a database, so each transaction first finds out who else has written, and
 //! drops what may be stale.
 //!
-//! A *frame* is a datagram with the readings of one poll. On the *quiet route*, a frame that repeats its host's stored
-//! readings is not stored again. It stays in memory, and one *watermark* row records the arrival of such frames for
-//! many hosts; see [`crate::plan::quiet`].
-//!
-//! An *overload* is a lasting backlog while several collectors write. Each host is then left to its *owner*, the
-//! collector that last changed its rows; see [`crate::plan::ownership`].
+//! An *overload* is a lasting backlog while several collectors write. Each host is then left to its owner; see
+//! [`crate::plan::ownership`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,13 +1,11 @@
 //! Consumes a topic over one RabbitMQ connection, until it fails or the collector stops.
 //!
-//! A topic has two queues that receive the same messages. The *history queue* is stored completely, however far behind
-//! it is, and each delivery is acknowledged only once it is stored. The *live queue* holds only recent messages, which
-//! update the current state and are acknowledged at once. A *delivery* is one AMQP message, whose body may contain many
-//! metering messages.
+//! A topic has two queues that receive the same messages. The history queue is stored completely, however far behind it
+//! is, and each delivery is acknowledged only once it is stored. The live queue holds only recent messages, which
+//! update the current state and are acknowledged at once.
 //!
-//! Each message of a history delivery is queued with a *receipt*, which the writer settles once the message is stored.
-//! The consumer holds one more receipt, the *ticket*, until it has unpacked the delivery. A delivery is acknowledged
-//! when all of its receipts are settled.
+//! Each message of a history delivery is queued with a [`Receipt`], which the writer settles once the message is
+//! stored. A delivery is acknowledged when all of its receipts are settled.
 
 use std::pin::pin;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Receives and acknowledges the deliveries of one RabbitMQ queue. A *delivery* is one AMQP message.
+//! Receives and acknowledges the deliveries of one RabbitMQ queue.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Subscription {
         Self::start_with_arguments(link, queue, prefetch, FieldTable::default()).await
     }
 
-    /// Starts consuming from the *live queue*, whose messages update the current state, with a priority that no other
+    /// Starts consuming from the live queue, whose messages update the current state, with a priority that no other
     /// collector is likely to have.
     ///
     /// With distinct priorities, one collector receives the messages of all hosts until it falls behind. With

@@ -1,9 +1,9 @@
 //! Remembers accepted frames, so that later frames with the same states can be recognised without decoding them.
 //!
-//! A *frame* is a compact datagram with one host's readings. Its *layout* is everything except the measurements and the
-//! delivery path: which meters, resources and metadata it reports. Some meters report a *state*, such as whether
-//! storage is reachable, while others, such as a round-trip time, vary all the time. A frame *repeats* the previous
-//! frame of its kind if it is newer and all of its states have the same values.
+//! A frame's *layout* is everything except the measurements and the delivery path: which meters, resources and metadata
+//! it reports. Some meters report a state, such as whether storage is reachable, while others, such as a round-trip
+//! time, vary all the time. A frame *repeats* the previous frame of its kind if it is newer and all of its states have
+//! the same values.
 //!
 //! A repeat normally waits to be stored together with others. It is *urgent*, and is stored without that wait, shortly
 //! after a change of state or a missed frame.

@@ -1,11 +1,10 @@
 //! Decodes and authenticates datagrams, checks their timestamps, and queues the accepted messages for storage.
 //!
-//! There are two paths. A *frame* (a compact datagram) that reports the same states as an earlier accepted frame is a
-//! *repeat*: it is authenticated, but queued without decoding its readings. Every other datagram is decoded in full. A
-//! reading is *live* if it may update the current state, which requires a timestamp within the allowed clock skew.
+//! There are two paths. A frame that repeats an earlier accepted one is authenticated, but queued without decoding its
+//! readings. Every other datagram is decoded in full.
 //!
-//! Each accepted reading is *backdated* to the time at which it would have arrived without any delay in transit, so
-//! that a delayed reading does not make its host look recently alive.
+//! Each accepted reading is backdated to the time at which it would have arrived without any delay in transit, so that
+//! a delayed reading does not make its host look recently alive.
 
 use std::sync::Arc;
 use std::time::Instant;

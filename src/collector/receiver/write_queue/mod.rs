@@ -12,9 +12,9 @@
 //!            dropped
 //! ```
 //!
-//! *History* is the stored list of samples. *Current state* is the latest value of each meter and resource, on which
-//! failover depends. The writer takes two kinds of work from this queue. A [`Batch`] stores both history and current
-//! state. A state update, [`States`], stores only current state, so that it stays fresh while history is delayed.
+//! The writer takes two kinds of work from this queue. A [`Batch`] stores both history and current state. A state
+//! update, [`States`], stores only current state, on which failover depends, so that it stays fresh while history is
+//! delayed.
 //!
 //! Messages from RabbitMQ's history queue wait separately, in the *backlog*. Collector heartbeats wait here too. They
 //! are numbered messages that the collector sends to itself, and each is handed to the writer after the senders that
@@ -64,7 +64,7 @@ pub const STATES_MAX: usize = 65_536;
 /// Maximum memory in bytes for the overflow states. At the limit, new states are lost.
 pub const STATES_BYTES_MAX: usize = 48 << 20;
 
-/// The length of a sender's *turn*. Senders are served round-robin, and up to this many messages are taken from one
+/// The length of a sender's turn. Senders are served round-robin, and up to this many messages are taken from one
 /// sender before the next sender's turn begins. The value keeps a typical polling round in one batch.
 const TURN_LENGTH: usize = 64;
 
@@ -121,7 +121,7 @@ struct Bounds {
 pub(super) struct WriteQueue {
     bounds: Bounds,
     /// UDP messages to be stored as history and current state. A message whose state has been written ahead stays here
-    /// for its history, and is marked as *peeked* so that its state is not handed out again.
+    /// for its history, and is marked as peeked so that its state is not handed out again.
     udp: FairQueue<Arrived>,
     /// Readings that only update the current state. Either `udp` had no room for them, or they come from RabbitMQ's
     /// live queue and their history arrives separately.

@@ -1,7 +1,7 @@
 //! The two kinds of work that the database writer takes from the write queue.
 //!
-//! A [`Batch`] stores messages both as *history*, the list of samples, and as *current state*, the latest value of each
-//! meter and resource. [`States`] stores only current state, which keeps it fresh while history is delayed.
+//! A [`Batch`] stores messages both as history and as current state. [`States`] stores only current state, which keeps
+//! it fresh while history is delayed.
 //!
 //! Either kind can carry a collector heartbeat, a numbered message that the collector sends to itself. Its field is
 //! named `sign` in the released API.

@@ -1,11 +1,10 @@
 //! Selects which readings of frequent meters are stored as history.
 //!
 //! An agent polls about once a second, but existing consumers that count samples expect one every 30 s. Time is
-//! therefore divided into *periods*, and the first reading of each period becomes a *sample*. Its value does not
-//! matter, because extra samples during a failure would bias averages. A *state* is one meter and resource of one
-//! *observer*, the reporting host, and each state has its own samples.
+//! therefore divided into *periods*, and the first reading of each period becomes a sample. Its value does not matter,
+//! because extra samples during a failure would bias averages. Each state has its own samples.
 //!
-//! Some meters have a longer period: instance states, which are also stored whenever they change, and, with *sparse*
+//! Some meters have a longer period: instance states, which are also stored whenever they change, and, with sparse
 //! history, the meters that are marked for it.
 //!
 //! Pure: no I/O and no clock.

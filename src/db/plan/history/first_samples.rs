@@ -1,10 +1,9 @@
 //! Limits the rate at which new states write their first history sample, based on the writer's idle time. The limit
 //! applies only to large fleets.
 //!
-//! A *state* is the newest reading of one host, meter and resource, and a *sample* is a reading that is kept as
-//! history. A state's first sample usually needs a new resource with its metadata, which costs as much as fifty
-//! unchanged readings. A newly deployed fleet has up to half a million such states. If a first sample is deferred, the
-//! state still appears in current state and `ha_change` at once, and a later poll writes the sample.
+//! A state's first sample usually needs a new resource with its metadata, which costs as much as fifty unchanged
+//! readings. A newly deployed fleet has up to half a million such states. If a first sample is deferred, the state
+//! still appears in current state and `ha_change` at once, and a later poll writes the sample.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,13 +1,7 @@
 //! Holds what a collector keeps in memory about one host whose readings do not change.
 //!
-//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives. A
-//! *series* is one kind of frame on one path. Its *base* is a frame that the database holds as the current state. A
-//! *registration* records in the database that the base keeps being repeated, so that the repeats need not be stored.
-//! It follows a *watermark*, one row with the last arrival time of many registrations.
-//!
-//! The receiver hands each frame to [`Host::keep_or_forward`]. A frame that stays in memory is *pending*. About once a
-//! second, a transaction called a *publication* records the arrival of the pending frames, and then discards them. Its
-//! steps are listed in [`super::QuietFrames`].
+//! The receiver hands each frame to [`Host::keep_or_forward`]. About once a second, a publication records the arrival
+//! of the pending frames, and then discards them. Its steps are listed in [`super::QuietFrames`].
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,8 +1,5 @@
 //! Keeps unchanged frames in memory, and decides which few rows account for them.
 //!
-//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives. The
-//! *current state* is the newest stored reading of each meter and resource.
-//!
 //! A *series* is one kind of frame of one host, on one path. Once it has repeated itself for a few seconds, the
 //! collector looks for a frame of the series that is the stored current state, its *base*. It registers the base's
 //! sequence numbers in `ha_steady`, and stops storing the series. One row of `ha_watermark` then records when all

@@ -1,13 +1,11 @@
 //! Follows one series of frames, and decides for each frame whether to keep it in memory or to have it stored.
 //!
-//! A *frame* is a datagram with readings of one poll, and a *path* is the publisher URL over which it arrives. A
-//! *series* consists of one host's frames that have the same layout (the same list of readings) and use the same path.
+//! A series consists of one host's frames that have the same layout (the same list of readings) and use the same path.
 //! A *run* is a stretch of a series in which the values stay the same and every frame arrives in time.
 //!
-//! The first frames of a run are stored as usual. The series then looks for a *base*: one of its frames that the
-//! database holds as the current state. It records the base in `ha_steady`, which is called a *registration*, and keeps
-//! later frames in memory. A periodic transaction, the *publication*, records only that those frames arrived. At each
-//! *checkpoint*, every ten minutes, the registration ends and a frame is stored again, to become the next base.
+//! The first frames of a run are stored as usual. The series then looks for a base, registers it in `ha_steady`, and
+//! keeps later frames in memory. Each publication records only that those frames arrived. At each *checkpoint*, every
+//! ten minutes, the registration ends and a frame is stored again, to become the next base.
 //!
 //! Pure: no I/O and no clock.
 

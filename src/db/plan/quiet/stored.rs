@@ -3,12 +3,7 @@
 //! They answer three questions: until when a stored reading was repeated ([`repeats_of`]), whether a new reading is a
 //! replay of such a repeat ([`StoredHost::original_arrival_of_replay`]), and which registrations can be deleted.
 //!
-//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives. An
-//! *epoch* is one run of a host's agent, in which its readings have increasing sequence numbers.
-//!
-//! A *registration* is a collector's record that it keeps receiving repeats of a stored frame, without storing them. It
-//! names the frame by its range of sequence numbers. A *watermark* records when the repeats of many registrations last
-//! arrived, and such a repeat is then *accounted for*. See [`crate::plan::quiet`].
+//! A registration names its frame by the range of sequence numbers. See [`crate::plan::quiet`].
 //!
 //! Pure: no I/O and no clock.
 

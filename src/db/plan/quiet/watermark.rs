@@ -1,11 +1,9 @@
 //! Computes the watermarks, and which registrations follow them.
 //!
-//! A *registration* is a collector's record in `ha_steady` that it keeps receiving repeats of a stored frame (its
-//! *base*), or anything at all from a host on a path. A *watermark* is a row of `ha_watermark` that holds the last
-//! arrival time for all registrations with the same path and timeout. A registration whose frames arrive on time
-//! *follows* the watermark: its rows have no arrival time of their own, so one write per *publication* (the transaction
-//! that advances the watermarks) keeps all such hosts current. A late registration gets its own arrival time until it
-//! is on time again.
+//! A registration covers either the repeats of a base, or anything at all from a host on a path. One row of
+//! `ha_watermark` holds the last arrival time for all registrations with the same path and timeout. A registration
+//! whose frames arrive on time *follows* the watermark: its rows have no arrival time of their own, so one write per
+//! publication keeps all such hosts current. A late registration gets its own arrival time until it is on time again.
 //!
 //! Pure: no I/O and no clock.
 

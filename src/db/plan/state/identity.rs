@@ -1,7 +1,5 @@
 //! Tracks each agent's current epoch and detects two agents that use the same host name.
 //!
-//! Each start of an agent begins an *epoch* with a higher number. An *observer* is the name under which it reports.
-//!
 //! After a normal restart, the older epoch falls silent. If it keeps reporting, it must belong to a second agent, the
 //! *rival*. Only arrival times are compared, because either agent's clock may be wrong.
 //!

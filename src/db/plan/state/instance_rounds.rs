@@ -1,8 +1,8 @@
 //! Tracks which instance polling rounds have been received completely.
 //!
-//! In each round, a host's agent (the *observer*) sends one reading per instance, and then an `instance.round` reading
-//! with their number. For example, if that reading has sequence number 10 and reports 3 instances, the round is
-//! complete once readings 7, 8 and 9 of the same agent run (*epoch*) are stored. They may arrive in any order.
+//! In each round, an agent sends one reading per instance, and then an `instance.round` reading with their number. For
+//! example, if that reading has sequence number 10 and reports 3 instances, the round is complete once readings 7, 8
+//! and 9 of the same epoch are stored. They may arrive in any order.
 //!
 //! Only a complete round shows that an instance that it does not list has left the host.
 //!

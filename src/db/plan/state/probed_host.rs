@@ -1,7 +1,7 @@
 //! Determines which host an external probe's state refers to.
 //!
-//! In an external probe, one host (the *observer*) checks another, for example by pinging it. The result is stored
-//! under the observer's name, and the probed host appears only in the resource ID.
+//! The result of an external probe is stored under the observer's name, and the probed host appears only in the
+//! resource ID.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,9 +1,9 @@
 //! Corrects plain samples that are dated after a host's first authenticated reading.
 //!
-//! A *plain* sample comes from a Ceilometer sender instead of the host's agent. Such samples are rejected once the
-//! agent has authenticated, but those that were stored earlier can have timestamps in the future. The documented "last
-//! six" query, which reads a host's six newest samples, would then return them instead of the host's own readings.
-//! Their timestamps are therefore moved to just before the first authenticated reading.
+//! Plain samples about a host are rejected once its agent has authenticated, but those that were stored earlier can
+//! have timestamps in the future. The documented "last six" query, which reads a host's six newest samples, would then
+//! return them instead of the host's own readings. Their timestamps are therefore moved to just before the first
+//! authenticated reading.
 
 use std::collections::{BTreeMap, HashSet};
 

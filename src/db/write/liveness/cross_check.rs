@@ -1,7 +1,7 @@
 //! Compares external probe results with what the agents report, for the `ha_host` view.
 //!
-//! An *external probe* is a ping of one host by another, reported as the meter `host.connectivity`. [`find`] reads the
-//! results without the write lock, and [`Transaction::correct`] stores what must change.
+//! External probes are reported as the meter `host.connectivity`. [`find`] reads the results without the write lock,
+//! and [`Transaction::correct`] stores what must change.
 //!
 //! Two things are stored:
 //!

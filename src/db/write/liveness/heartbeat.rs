@@ -1,9 +1,9 @@
 //! Stores collector heartbeats, and with each one the periods in which the collector was listening.
 //!
 //! Missing readings do not prove that a host has failed, because the collector or its network may have failed instead.
-//! A collector therefore sends heartbeats to itself, and records for each *path* (a publisher URL) the *listening
-//! period* in which it could receive without interruption. A host whose readings have expired is *overdue*. It is
-//! proven *silent* only for a time in which a collector was listening on a path that the host used.
+//! A collector therefore sends heartbeats to itself, and records for each path the *listening period* in which it could
+//! receive without interruption. An overdue host is proven silent only for a time in which a collector was listening on
+//! a path that the host used.
 //!
 //! A heartbeat is stored in two steps. [`read_inputs`] does the expensive reads without the write lock, and
 //! [`Transaction::prove_listening`] then writes the results.

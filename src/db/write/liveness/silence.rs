@@ -1,8 +1,7 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
 //!
-//! A host is *overdue* if none of its readings has arrived within its timeout. A *path* is a publisher URL over which
-//! it reports. Its silence is *proven* if a collector was listening for that long on one of its paths, and no collector
-//! received anything; see [`crate::plan::liveness::silence`].
+//! An overdue host's silence is proven if a collector was listening for its timeout on one of its paths, and no
+//! collector received anything; see [`crate::plan::liveness::silence`].
 
 use crate::error::StoreError;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};

@@ -1,10 +1,10 @@
 //! Lets several collectors share a database without storing an unchanged host more than once.
 //!
-//! Each host has an *owner*, the collector named in `ha_observer.collector`. A collector *claims* a host, that is,
-//! makes itself the owner, before it changes any row that collectors cache. What it has cached about its own hosts
-//! therefore stays valid. A *foreign* host is one that another collector owns.
+//! A host's owner is named in `ha_observer.collector`. A collector *claims* a host, that is, makes itself the owner,
+//! before it changes any row that collectors cache. What it has cached about its own hosts therefore stays valid. A
+//! *foreign* host is one that another collector owns.
 //!
-//! Several collectors can receive the same reading. If the owner has stored it, the others discard their *copies*, and
+//! Several collectors can receive the same reading. If the owner has stored it, the others discard their copies, and
 //! record only that they arrived. See also [`crate::plan::ownership`].
 
 #[cfg(test)]

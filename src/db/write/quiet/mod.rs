@@ -1,12 +1,6 @@
 //! Accounts for the unchanged frames that a collector keeps in memory; see [`crate::plan::quiet`].
 //!
-//! A *frame* is a datagram with the readings of one poll, and a *path* is the publisher URL over which it arrives.
 //! [`Transaction::advance_watermarks`] is the main flow.
-//!
-//! A *series* is one kind of frame that a host keeps sending on one path. Its *base* is the frame of the series that is
-//! stored as current state. A *registration* in `ha_steady` records that this collector keeps receiving the base, and a
-//! *watermark* records when the frames of many registrations last arrived. A *publication* is the transaction that
-//! writes both, about once a second. A host's *owner* is the collector that last changed its rows.
 
 mod superseded;
 mod tables;

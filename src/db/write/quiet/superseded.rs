@@ -2,8 +2,7 @@
 //!
 //! A collector keeps unchanged frames in memory, and records their arrival only through a registration (rows of
 //! `ha_steady`) and a watermark; see [`crate::plan::quiet`]. Before a new reading updates such a state, the state must
-//! catch up with those repeats, and its registrations must be closed. A *frame* is a datagram with the readings of one
-//! poll, and a *state* is the newest reading of one host, meter and resource.
+//! catch up with those repeats, and its registrations must be closed.
 //!
 //! For example, a host's row says that its storage was up at 10:00, and a watermark shows that this was repeated until
 //! 10:05. When a loss arrives at 10:05, the previous value must count as valid until then, or the change would seem to

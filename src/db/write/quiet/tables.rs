@@ -1,11 +1,10 @@
 //! Reads and writes the rows of `ha_steady` and `ha_watermark`.
 //!
-//! A *watermark* records when the unchanged frames of many hosts last arrived. A *registration* in `ha_steady` ties a
-//! stored frame of one host, its *base*, to a watermark. It is *open* while its collector keeps receiving that frame,
-//! and is *closed* when a newer reading replaces one of the frame's readings. See [`crate::plan::quiet`].
+//! A registration is *open* while its collector keeps receiving its base, and is *closed* when a newer reading replaces
+//! one of the base's readings. See [`crate::plan::quiet`].
 //!
-//! A *frame* is a datagram with the readings of one poll, numbered `first_seq` to `last_seq`. Sequence numbers are
-//! divided into *blocks* of [`BLOCK_READINGS`], and a registration has one row for each block that its frame touches.
+//! A frame's readings are numbered `first_seq` to `last_seq`. Sequence numbers are divided into *blocks* of
+//! [`BLOCK_READINGS`], and a registration has one row for each block that its frame touches.
 
 use foldhash::HashMap;
 use sqlx::AssertSqlSafe;

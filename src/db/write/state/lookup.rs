@@ -1,8 +1,7 @@
 //! Loads the stored states and polling rounds that a batch is about to update.
 //!
-//! A state is the newest reading of one meter and resource. States that are polled together can *share a round*: one
-//! row of `ha_round` then records their latest poll, and their own rows in `ha_state` are not rewritten while they stay
-//! unchanged. See [`crate::plan::rounds`].
+//! States that are polled together can share a round: one row of `ha_round` then records their latest poll, and their
+//! own rows in `ha_state` are not rewritten while they stay unchanged. See [`crate::plan::rounds`].
 
 use foldhash::HashMap;
 

@@ -2,12 +2,9 @@
 //!
 //! [`Transaction::plan_state_changes`] computes what a batch changes, and [`Transaction::put_current_state`] writes it.
 //!
-//! A *state* is the newest reading of one meter and resource from one *observer*, the reporting host. A *path* is the
-//! publisher URL over which a reading arrived, and an *epoch* is one run of the observer's agent.
-//!
-//! Two kinds of round appear here. A *shared round* is a row of `ha_round` that records the latest poll for a group of
-//! unchanged states, so that their own rows need not be rewritten. An *instance round* is one poll of a host's
-//! instances; once all its readings have arrived, it is complete and confirms that those instances are still there.
+//! Two kinds of round appear here. A shared round is a row of `ha_round`; see [`crate::plan::rounds`]. An *instance
+//! round* is one poll of a host's instances; once all its readings have arrived, it is complete and confirms that those
+//! instances are still there.
 
 mod lookup;
 mod lost_storage;
@@ -17,7 +14,6 @@ use std::collections::BTreeMap;
 
 use foldhash::HashSet;
 use ha_model::{UtcTime, meters};
-use sqlx::AssertSqlSafe;
 
 use self::state_rows::{
     change_row, confirmation_row, instance_round_row, key_number, key_use_row, observer_key,
@@ -434,8 +430,8 @@ impl Transaction {
             tags: _,
         } = state;
         let round = self.current_round(observer, state);
-        let text = "UPDATE ha_state_stored SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
-             rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
+        let text = "UPDATE ha_state_stored SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, \
+             since_seq = ?, rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
              observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
              WHERE observer = ? AND meter = ? AND resource_id = ?";
         let values = values![

@@ -1,11 +1,6 @@
 //! Builds the rows of the current-state tables.
 //!
-//! An *observer* is a host whose agent reports readings, and `(epoch, seq)` orders them. A *state* is its newest
-//! reading of one meter and resource. `volume` is a reading's value, and `believed_for` how long it stays valid. A
-//! *path* is the publisher URL over which it arrived. Times are Unix microseconds.
-//!
-//! A *shared round* records the latest poll of several unchanged states in one row. An *instance round* is one poll of
-//! a host's instances.
+//! `believed_for` is how long a reading stays valid. Times are Unix microseconds.
 //!
 //! Pure: no I/O and no clock.
 
