@@ -13,7 +13,6 @@ use ha_model::{Received, UtcTime, Value};
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
-use super::quiet::RegisteredHosts;
 use super::report::StoreReport;
 use crate::error::StoreError;
 use crate::plan::batch::{self, Deduplicated, HistorySelection, Windows, distinct};
@@ -22,7 +21,7 @@ use crate::plan::history::first_samples::FirstSampleAllowance;
 use crate::plan::instance_lists::RepeatDetection;
 use crate::plan::liveness::listening::Receptions;
 use crate::plan::quarantine::bisect::BatchPart;
-use crate::plan::quiet::QuietFrames;
+use crate::plan::quiet::{QuietFrames, RegisteredHosts};
 use crate::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::session::{DbSession, Engine, values};
 

@@ -59,6 +59,9 @@ pub(crate) const BLOCK_READINGS: i64 = 64;
 /// anything last arrived from the host on that path.
 pub(crate) const PATH_BLOCK: i64 = -1;
 
+/// The registrations of the hosts in a batch.
+pub(crate) type RegisteredHosts = HashMap<String, StoredHost>;
+
 /// The first and last sequence number in the row of such a registration. No frame with this number is registered.
 const WHOLE_PATH_SEQ: i64 = 0;
 

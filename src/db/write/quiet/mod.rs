@@ -15,7 +15,6 @@ use ha_model::Received;
 use ha_wire::RepeatedFrame;
 use parking_lot::Mutex;
 
-pub(super) use self::superseded::RegisteredHosts;
 use super::report::StoreReport;
 use super::state::state_rows::key_number;
 use super::transaction::Transaction;

@@ -10,19 +10,16 @@
 
 use std::ops::RangeInclusive;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 use ha_model::meters::{self, History};
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
-use crate::plan::quiet::{Repeated, StoredHost, StoredRegistration, repeats_of};
+use crate::plan::quiet::{RegisteredHosts, Repeated, StoredHost, StoredRegistration, repeats_of};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::session::values;
 use crate::write::transaction::Transaction;
-
-/// The registrations of the hosts in a batch.
-pub(crate) type RegisteredHosts = HashMap<String, StoredHost>;
 
 impl Transaction {
     /// Reads the registrations that the rows may affect, and backdates the rows that replay a registered frame.
