@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     let args: Args = ha_app::arguments();
     ha_app::exit(match args.command {
         None => ha_collector::run(&args.config),
-        Some(Command::Dbsync { widen, force }) => ha_collector::migrate(&args.config, widen, force),
+        Some(Command::Dbsync { widen, force }) => ha_collector::dbsync(&args.config, widen, force),
         Some(Command::Expire { dry_run }) => expire::run(&args.config, dry_run),
     })
 }

@@ -122,14 +122,9 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
-pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
-    let force = false;
-    migrate(args, widen, force)
-}
-
-/// Like [`dbsync`]. With `force`, it also widens the IDs on Galera.
-pub fn migrate(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), DaemonError> {
+/// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits, which on Galera
+/// needs `force`.
+pub fn dbsync(args: &ConfigArgs, widen: bool, force: bool) -> Result<(), DaemonError> {
     let Some(Loaded { settings, .. }) = ha_app::check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
@@ -509,7 +504,7 @@ fn spawn_nova_listeners(
             let database = Arc::clone(&database);
             async move { database.store_notifications(&notifications).await }
         };
-        tokio::spawn(listener.run_on(
+        tokio::spawn(listener.run(
             configuration.settings.nova_control_exchange.clone(),
             store,
             stopped.clone(),

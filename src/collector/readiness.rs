@@ -95,7 +95,7 @@ impl Readiness {
     }
 
     /// Returns a liveness failure if a write has hung for so long that a restart may help.
-    pub fn stuck(&self, now: Instant) -> Option<String> {
+    pub(crate) fn stuck(&self, now: Instant) -> Option<String> {
         let waited = now.saturating_duration_since(self.pending_since?);
         if waited < STUCK_AFTER {
             return None;

@@ -219,8 +219,7 @@ impl BatchWriter {
             return Ok(());
         }
         let report = self.commit_in_host_order(batch, frames, queue).await?;
-        // `thins` means that the database omits some readings from history.
-        state.is_downsampled = report.thins;
+        state.is_downsampled = report.is_downsampled;
         queue.record_commit(clock::now());
         Ok(())
     }
@@ -306,7 +305,7 @@ impl BatchWriter {
             record_shutdown_loss(batch.count_without_receipt());
             return Err(Abandoned);
         };
-        let heartbeat = batch.heartbeat();
+        let heartbeat = batch.heartbeat;
         let Batch {
             messages, receipts, ..
         } = batch;
@@ -360,7 +359,7 @@ impl BatchWriter {
     async fn store_or_requeue_states(&self, states: States, queue: &Outlet, pause: &mut Duration) {
         let (newest, older) = newest_of(states.readings());
         if newest.is_empty() {
-            self.heartbeat.mark_completed(states.heartbeat());
+            self.heartbeat.mark_completed(states.heartbeat);
             return;
         }
         self.health.readiness().record_write_start(clock::now());
@@ -370,7 +369,7 @@ impl BatchWriter {
         match result {
             Ok(moved) => {
                 *pause = RETRY_FIRST;
-                self.heartbeat.mark_completed(states.heartbeat());
+                self.heartbeat.mark_completed(states.heartbeat);
                 tracing::debug!(
                     readings = newest.len(),
                     moved,
@@ -519,8 +518,8 @@ fn count_lost_if_abandoned(work: &Work) -> usize {
 fn needs_watermarks_first(work: &Work) -> bool {
     let is_shutdown = |message: &Arc<Received>| message.meter.name == meters::SHUTDOWN.name;
     match work {
-        Work::Batch(batch) => batch.heartbeat().is_some() || batch.messages.iter().any(is_shutdown),
-        Work::States(states) => states.heartbeat().is_some() || states.readings().any(is_shutdown),
+        Work::Batch(batch) => batch.heartbeat.is_some() || batch.messages.iter().any(is_shutdown),
+        Work::States(states) => states.heartbeat.is_some() || states.readings().any(is_shutdown),
     }
 }
 

@@ -50,9 +50,7 @@ pub use state::{
 pub use subnet::Subnet;
 pub use time::as_text;
 pub use time::{ParseTimeError, UtcTime};
-pub use time_input::{
-    Direction, TimeRangeError, parse_absolute_time, parse_time, parse_time_range,
-};
+pub use time_input::{Direction, TimeRangeError, parse_time, parse_time_range};
 pub use uuid::uuid;
 pub use uuid::{hyphenated, is_placeholder};
 pub use value::{Value, as_count};

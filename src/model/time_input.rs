@@ -111,7 +111,7 @@ pub fn parse_time(text: &str, now: UtcTime, direction: Direction) -> Result<UtcT
 }
 
 /// Parses a time that does not depend on the current time.
-pub fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
+pub(crate) fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
     parse_any_form(text, None, Direction::Past)
 }
 

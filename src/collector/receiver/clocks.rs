@@ -27,7 +27,7 @@ const AHEAD_MESSAGE: &str = "the host's readings are dated in the future and do 
 
 /// Tracks the observers with clock skew.
 #[derive(Debug, Default)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     /// For each skewed observer, the direction of the skew and the epoch.
     skewed: TtlMap<(Standing, u64), CLOCKS_MAX>,
 }

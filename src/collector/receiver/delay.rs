@@ -95,7 +95,7 @@ impl<'a> LiveReading<'a> {
 
 /// The estimated clock offsets of all senders.
 #[derive(Debug, Default)]
-pub struct Delays {
+pub(crate) struct Delays {
     /// The zero point of all monotonic times in this module: when the first message was processed.
     origin: Option<Instant>,
     /// Each observer's clock estimates, sorted by epoch. An observer usually has only one.
@@ -122,7 +122,7 @@ struct ClockEstimate {
 
 impl Delays {
     /// Returns true if no clock offset is known yet for any sender. Readings are then dated by their arrival time.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.clocks.is_empty()
     }
 

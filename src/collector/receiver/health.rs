@@ -97,7 +97,7 @@ impl ReceiverHealth {
     }
 
     /// Whether every topic is being consumed.
-    pub fn consumes_all(&self) -> bool {
+    pub(crate) fn consumes_all(&self) -> bool {
         self.0.lock().outages.is_empty()
     }
 
@@ -157,7 +157,7 @@ impl ReceiverHealth {
     }
 
     /// The observers that sent a reading with a skewed timestamp in the last few seconds.
-    pub fn clocks_off(&self, now: Instant) -> Vec<ClockOff> {
+    pub(crate) fn clocks_off(&self, now: Instant) -> Vec<ClockOff> {
         self.0.lock().clocks.recently_skewed(now)
     }
 

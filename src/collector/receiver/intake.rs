@@ -48,7 +48,7 @@ metrics! {
 const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Creates the queue and returns its two ends.
-pub fn intake() -> (Inlet, Outlet) {
+pub(crate) fn intake() -> (Inlet, Outlet) {
     let shared = Arc::new(Intake::default());
     shared.state.lock().inlets = 1;
     (Inlet(Arc::clone(&shared)), Outlet(shared))
@@ -56,19 +56,19 @@ pub fn intake() -> (Inlet, Outlet) {
 
 /// The receivers' end of the queue. Dropping the last clone closes the queue.
 #[derive(Debug)]
-pub struct Inlet(Arc<Intake>);
+pub(crate) struct Inlet(Arc<Intake>);
 
 /// The writer's end of the queue, also used to report its length.
 #[derive(Debug, Clone)]
-pub struct Outlet(Arc<Intake>);
+pub(crate) struct Outlet(Arc<Intake>);
 
 /// The number of messages dropped because the queue was full.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lost {
+pub(crate) struct Lost {
     /// Messages that were lost as history, but caused no loss of current state.
-    pub history: usize,
+    pub(crate) history: usize,
     /// Readings whose current-state update was lost as well.
-    pub states: usize,
+    pub(crate) states: usize,
 }
 
 impl Lost {
@@ -91,7 +91,7 @@ impl Lost {
 
 /// A unit of work for the writer.
 #[derive(Debug)]
-pub enum Work {
+pub(crate) enum Work {
     /// Store these messages as history and as current state.
     Batch(Batch),
     /// Store only the current state of these readings.
@@ -244,7 +244,7 @@ impl Inlet {
     }
 
     /// Queues the messages of one datagram, up to the sender's share of the capacity. Returns what was dropped.
-    pub fn push(
+    pub(crate) fn push(
         &self,
         messages: impl IntoIterator<Item = Received>,
         from: Option<IpAddr>,
@@ -408,7 +408,7 @@ impl Drop for Inlet {
 impl Outlet {
     /// Waits for the next unit of work. Calls `limits` each time it checks the queue. Returns `None` once the queue is
     /// closed and empty.
-    pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
+    pub(crate) async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
         loop {
             let deadline = match self.take_due_work(limits(), clock::now()) {
                 NextStep::Store(work) => return Some(work),
@@ -545,13 +545,13 @@ impl Outlet {
     }
 
     /// The number of queued messages.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         let state = self.0.state.lock();
         state.ordinary.len() + state.repeats.len()
     }
 
     /// Updates the queue length gauge.
-    pub fn measure(&self) {
+    pub(crate) fn measure(&self) {
         QUEUED.set(&[], self.waiting());
     }
 }

@@ -16,15 +16,15 @@ use super::receipt::Receipt;
 
 /// A queued message with its arrival time.
 #[derive(Debug)]
-pub struct Arrived {
+pub(crate) struct Arrived {
     /// The verified message.
-    pub message: Arc<Received>,
+    pub(crate) message: Arc<Received>,
     /// When the datagram or delivery was read.
-    pub at: Instant,
+    pub(crate) at: Instant,
     /// The sender whose sub-queue holds the message.
-    pub sender: Sender,
+    pub(crate) sender: Sender,
     /// The receipt to settle once the message is stored. `None` if RabbitMQ retains no copy.
-    pub receipt: Option<Receipt>,
+    pub(crate) receipt: Option<Receipt>,
 }
 
 /// Identifies a state: observer, meter and resource.
@@ -190,7 +190,7 @@ impl OverflowStates {
 /// Splits readings into two lists: the newest reading of each state, and the older readings. The first list includes
 /// copies of the newest reading that arrived by other paths. It is grouped by observer, so that the results of one poll
 /// are stored together. Messages that can't update a state are omitted.
-pub fn newest_of<'m>(
+pub(crate) fn newest_of<'m>(
     messages: impl IntoIterator<Item = &'m Arc<Received>>,
 ) -> (Vec<Arc<Received>>, Vec<Arc<Received>>) {
     let mut states: HashMap<(&str, &str, &str), Vec<&'m Arc<Received>>> = HashMap::new();

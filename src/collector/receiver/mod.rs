@@ -3,21 +3,21 @@
 //! Invalid input cannot stop a receiver, and a slow database never blocks the UDP socket.
 
 pub mod amqp;
-pub mod clocks;
-pub mod delay;
+pub(crate) mod clocks;
+pub(crate) mod delay;
 mod fair_queue;
 pub(crate) mod frontier;
 pub mod health;
-pub mod intake;
-pub mod latest_state;
-pub mod receipt;
+pub(crate) mod intake;
+pub(crate) mod latest_state;
+pub(crate) mod receipt;
 mod refused;
 pub(crate) mod repeat_queue;
 mod senders;
-pub mod ttl_map;
-pub mod udp;
-pub mod verdicts;
-pub mod write_queue;
+pub(crate) mod ttl_map;
+pub(crate) mod udp;
+pub(crate) mod verdicts;
+pub(crate) mod write_queue;
 
 use std::time::Instant;
 

@@ -20,20 +20,20 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 /// Tracks one message of a delivery until it is stored. It is not `Clone`, because each receipt is settled exactly
 /// once.
 #[derive(Debug)]
-pub struct Receipt(Arc<PendingDelivery>);
+pub(crate) struct Receipt(Arc<PendingDelivery>);
 
 /// The outcome of a whole delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settled {
+pub(crate) struct Settled {
     /// The AMQP delivery tag.
-    pub delivery: u64,
+    pub(crate) delivery: u64,
     /// Whether any part of the delivery is permanently lost.
-    pub is_lost: bool,
+    pub(crate) is_lost: bool,
 }
 
 /// Creates a [`Tickets`] and the channel that reports settled deliveries. The channel is unbounded, but it holds at
 /// most one entry per tracked delivery.
-pub fn receipts() -> (Tickets, UnboundedReceiver<Settled>) {
+pub(crate) fn receipts() -> (Tickets, UnboundedReceiver<Settled>) {
     let (settled, outcomes) = unbounded_channel();
     (Tickets(settled), outcomes)
 }
@@ -41,7 +41,7 @@ pub fn receipts() -> (Tickets, UnboundedReceiver<Settled>) {
 /// Issues the first receipt of each delivery. The channel of settled deliveries closes once this value and all receipts
 /// have been dropped.
 #[derive(Debug)]
-pub struct Tickets(UnboundedSender<Settled>);
+pub(crate) struct Tickets(UnboundedSender<Settled>);
 
 /// The state that all receipts of one delivery share.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ struct PendingDelivery {
 impl Tickets {
     /// Starts tracking a delivery and returns its first receipt. The delivery stays unsettled at least until this
     /// receipt is settled, so the caller can safely add more receipts.
-    pub fn open(&self, delivery: u64) -> Receipt {
+    pub(crate) fn open(&self, delivery: u64) -> Receipt {
         Receipt(Arc::new(PendingDelivery {
             delivery,
             unsettled: AtomicUsize::new(1),
@@ -68,13 +68,13 @@ impl Tickets {
 
 impl Receipt {
     /// Creates another receipt for the same delivery.
-    pub fn another(&self) -> Receipt {
+    pub(crate) fn another(&self) -> Receipt {
         self.0.unsettled.fetch_add(1, Ordering::Relaxed);
         Receipt(Arc::clone(&self.0))
     }
 
     /// Marks this part of the delivery as done.
-    pub fn settle(self) {
+    pub(crate) fn settle(self) {
         // `AcqRel` makes all earlier writes to `is_lost` visible to the last receipt.
         if self.0.unsettled.fetch_sub(1, Ordering::AcqRel) == 1 {
             let settled = Settled {
@@ -87,7 +87,7 @@ impl Receipt {
     }
 
     /// Settles this part of the delivery as permanently lost.
-    pub fn lose(self) {
+    pub(crate) fn lose(self) {
         self.0.is_lost.store(true, Ordering::Relaxed);
         self.settle();
     }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 /// How long an entry is kept after its last update. This covers four scrapes at a typical Prometheus interval, and a
 /// dead node still disappears from the counts within a minute.
-pub const TTL: Duration = Duration::from_secs(60);
+pub(crate) const TTL: Duration = Duration::from_secs(60);
 
 /// Maps up to `CAPACITY` names to their latest values.
 #[derive(Debug, Default)]
-pub struct TtlMap<T, const CAPACITY: usize>(HashMap<String, Entry<T>>);
+pub(crate) struct TtlMap<T, const CAPACITY: usize>(HashMap<String, Entry<T>>);
 
 #[derive(Debug)]
 struct Entry<T> {
@@ -32,7 +32,7 @@ impl<T> Entry<T> {
 impl<T: PartialEq, const CAPACITY: usize> TtlMap<T, CAPACITY> {
     /// Inserts or refreshes an entry. Returns true if the entry is new, had expired or now has a different value.
     /// Returns false if the value is unchanged or the map is full.
-    pub fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
+    pub(crate) fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
         let new = Entry {
             value,
             updated_at: now,
@@ -54,17 +54,17 @@ impl<T: PartialEq, const CAPACITY: usize> TtlMap<T, CAPACITY> {
     }
 
     /// Removes an entry. Returns false if there was none.
-    pub fn forget(&mut self, name: &str) -> bool {
+    pub(crate) fn forget(&mut self, name: &str) -> bool {
         self.0.remove(name).is_some()
     }
 
     /// Whether the map has an entry for this name, which may have expired.
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
     /// Iterates over the unexpired entries: name, value and time since the last update.
-    pub fn all(&self, now: Instant) -> impl Iterator<Item = (&str, &T, Duration)> {
+    pub(crate) fn all(&self, now: Instant) -> impl Iterator<Item = (&str, &T, Duration)> {
         self.0
             .iter()
             .filter(move |(_, entry)| !entry.is_expired(now))

@@ -23,7 +23,7 @@ static REFUSED_TOTALS: [AtomicU64; Refusal::ALL.len()] =
     [const { AtomicU64::new(0) }; Refusal::ALL.len()];
 
 /// The number of messages refused since startup, by reason.
-pub fn refused_so_far() -> BTreeMap<String, u64> {
+pub(crate) fn refused_so_far() -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for (refusal, counter) in Refusal::ALL.iter().zip(&REFUSED_TOTALS) {
         let count = counter.load(Ordering::Relaxed);

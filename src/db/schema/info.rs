@@ -6,7 +6,7 @@ use super::versions::{SCHEMA_VERSION, TAKEN_OVER};
 use crate::error::StoreError;
 use crate::session::{DbSession, values};
 
-/// A description of a reachable database with a compatible schema.
+/// A description of a reachable database whose schema this build can use.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DatabaseInfo {
     /// The engine's name and version, as it reports them.

@@ -47,7 +47,7 @@ const STATE_TIMEOUT: &str =
 
 /// Returns the SQL that creates or replaces all views. Readers never find one missing: MySQL replaces a view
 /// atomically, and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
-pub fn views(engine: Engine) -> String {
+pub(super) fn views(engine: Engine) -> String {
     // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view keeps working if the user who created it
     // is dropped.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");

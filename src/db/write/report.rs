@@ -13,7 +13,7 @@ pub struct StoreReport {
     /// Stored rows that downsampling omitted from history.
     pub thinned: usize,
     /// Whether downsampling is enabled.
-    pub thins: bool,
+    pub is_downsampled: bool,
     /// Rows that were already stored, or left to another collector under overload. Only their paths were recorded.
     pub duplicates: usize,
     /// Stored rows that arrived after a newer reading of their meter and resource, and so updated no state.

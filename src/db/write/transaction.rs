@@ -114,7 +114,7 @@ impl Transaction {
             &registered,
             &mut windows,
         );
-        report.thins = !self.downsampling.keeps_every_reading();
+        report.is_downsampled = !self.downsampling.keeps_every_reading();
         report.thinned += deduplicated.new.len() - samples.len();
         self.put_history(&samples).await?;
         self.put_current_state(&deduplicated, changes, &windows, report)

@@ -4,7 +4,7 @@
 
 mod parse;
 
-pub use parse::{CONDITIONS_MAX, QueryError};
+pub use parse::QueryError;
 
 use crate::UtcTime;
 

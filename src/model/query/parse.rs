@@ -8,11 +8,12 @@
 use std::str::FromStr;
 
 use super::{Comparison, Condition, Field, Filter, Literal};
-use crate::{Direction, UtcTime, parse_absolute_time, parse_time};
+use crate::time_input::parse_absolute_time;
+use crate::{Direction, UtcTime, parse_time};
 
 /// Maximum number of conditions per query. All conditions go into one SQL statement. A query with more conditions is
 /// rejected; only a script is likely to generate that many.
-pub const CONDITIONS_MAX: usize = 32;
+const CONDITIONS_MAX: usize = 32;
 
 /// Maximum length of an invalid condition quoted in an error message.
 const SHOWN_CHARS_MAX: usize = 60;

@@ -15,19 +15,19 @@ use super::events::ConsumerEvents;
 pub(super) const PAUSE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Consumes one topic.
-pub struct Consumer {
+pub(crate) struct Consumer {
     /// The topic name.
-    pub topic: String,
+    pub(crate) topic: String,
     /// The RabbitMQ connection settings.
-    pub settings: Arc<BrokerSettings>,
+    pub(crate) settings: Arc<BrokerSettings>,
     /// The connection name shown in RabbitMQ's management tools.
-    pub name: String,
+    pub(crate) name: String,
     /// Maximum number of unacknowledged deliveries.
-    pub prefetch: u16,
+    pub(crate) prefetch: u16,
     /// Authenticates the messages.
-    pub verifier: Shared<Verifier>,
+    pub(crate) verifier: Shared<Verifier>,
     /// Logs and counts the consumer's events.
-    pub events: Arc<ConsumerEvents>,
+    pub(crate) events: Arc<ConsumerEvents>,
 }
 
 /// Why consuming ended unexpectedly.

@@ -32,7 +32,7 @@ metrics! {
 }
 
 /// Logs and counts the events of one topic's consumer.
-pub struct ConsumerEvents {
+pub(crate) struct ConsumerEvents {
     topic: String,
     pub(super) verdicts: Verdicts,
     pub(super) health: Arc<ReceiverHealth>,
@@ -40,7 +40,7 @@ pub struct ConsumerEvents {
 
 impl ConsumerEvents {
     /// Initializes the metrics and health state of a topic that is not being consumed yet.
-    pub fn new(topic: &str, health: &Arc<ReceiverHealth>, now: Instant) -> Self {
+    pub(crate) fn new(topic: &str, health: &Arc<ReceiverHealth>, now: Instant) -> Self {
         metrics::begin(&[METRICS], &[("topic", topic)]);
         health.expect_topic(topic, now);
         let events = ConsumerEvents {
@@ -53,7 +53,7 @@ impl ConsumerEvents {
     }
 
     /// Records that the topic is being consumed from this cluster node.
-    pub fn connected(&self, member: &str) {
+    pub(crate) fn connected(&self, member: &str) {
         CONNECTED.set(&[&self.topic], true);
         self.health.record_topic_consumed(&self.topic);
         tracing::info!(
@@ -80,13 +80,13 @@ impl ConsumerEvents {
     }
 
     /// Records that the connection is closed. RabbitMQ will redeliver its unacknowledged messages.
-    pub fn disconnected(&self) {
+    pub(crate) fn disconnected(&self) {
         CONNECTED.set(&[&self.topic], false);
         UNACKNOWLEDGED.set(&[&self.topic], 0_u32);
     }
 
     /// Counts a delivery of this size in bytes.
-    pub fn delivered(&self, bytes: usize, is_redelivered: bool) {
+    pub(crate) fn delivered(&self, bytes: usize, is_redelivered: bool) {
         DELIVERIES.inc(&[&self.topic]);
         // Adding a `bool` counts one if it is true.
         REDELIVERED.add(&[&self.topic], is_redelivered);
@@ -95,7 +95,7 @@ impl ConsumerEvents {
     }
 
     /// Logs and counts the refused messages of a delivery.
-    pub fn refused(&self, refusal: Refusal, messages: usize, now: Instant) {
+    pub(crate) fn refused(&self, refusal: Refusal, messages: usize, now: Instant) {
         self.verdicts.count_refused(refusal, messages);
         // Any sender can cause refusals at any rate, so the log is rate-limited. `kept_back` counts suppressed lines.
         if let Some(kept_back) = now_and_then(refusal.as_str(), "", now) {
@@ -117,12 +117,12 @@ impl ConsumerEvents {
     }
 
     /// Counts a message body that was copied to the quarantine queue.
-    pub fn quarantined(&self, reason: Refusal) {
+    pub(crate) fn quarantined(&self, reason: Refusal) {
         QUARANTINED.inc(&[&self.topic, reason.as_str()]);
     }
 
     /// Logs and counts an invalid message body that was discarded because it could not be quarantined.
-    pub fn lost(&self, reason: Refusal, error: &dyn Error, now: Instant) {
+    pub(crate) fn lost(&self, reason: Refusal, error: &dyn Error, now: Instant) {
         LOST.inc(&[&self.topic]);
         // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
         if let Some(kept_back) = now_and_then("delivery_lost", "", now) {

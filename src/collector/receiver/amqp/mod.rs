@@ -13,7 +13,7 @@
 
 mod acks;
 mod consumer;
-pub mod events;
+pub(crate) mod events;
 pub mod nova_events;
 mod quarantine;
 mod queues;
@@ -26,7 +26,7 @@ use ha_support::clock;
 use ha_transport::broker::{Backoff, Broker};
 use tokio::sync::watch;
 
-pub use self::consumer::Consumer;
+pub(crate) use self::consumer::Consumer;
 use self::consumer::{ConsumeError, PAUSE_LIMIT, stopped};
 use self::quarantine::Quarantine;
 use self::session::{ConsumerState, Session};
@@ -36,7 +36,7 @@ use super::intake::Inlet;
 impl Consumer {
     /// Consumes until `stop` is set, reconnecting whenever RabbitMQ is unavailable. Returns once all received
     /// deliveries have been stored and acknowledged, or abandoned by the writer.
-    pub async fn run(self, inlet: Inlet, stop: watch::Receiver<bool>) {
+    pub(crate) async fn run(self, inlet: Inlet, stop: watch::Receiver<bool>) {
         let mut quarantine = Quarantine::new(&self);
         self.consume(inlet, &mut quarantine, stop).await;
         quarantine.close().await;

@@ -52,21 +52,9 @@ pub struct NotificationListener {
 type ListenError = Box<dyn Error + Send + Sync>;
 
 impl NotificationListener {
-    /// Listens until `stop` is set. A failed call to `store` is retried, and the notifications stay in RabbitMQ until
-    /// it succeeds.
+    /// Listens on Nova's `exchange` until `stop` is set. A failed call to `store` is retried, and the notifications
+    /// stay in RabbitMQ until it succeeds.
     pub async fn run<E, F>(
-        self,
-        store: impl Fn(Vec<NovaNotification>) -> F,
-        stop: watch::Receiver<bool>,
-    ) where
-        E: Error + Send + Sync + 'static,
-        F: Future<Output = Result<(), E>>,
-    {
-        self.run_on("nova".to_owned(), store, stop).await;
-    }
-
-    /// Like [`Self::run`], for an exchange other than Nova's default.
-    pub(crate) async fn run_on<E, F>(
         self,
         exchange: String,
         store: impl Fn(Vec<NovaNotification>) -> F,

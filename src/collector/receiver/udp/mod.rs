@@ -10,7 +10,7 @@ mod socket;
 mod verification;
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use super::health::ReceiverHealth;
 use super::intake::Inlet;
 
 /// The value of the `transport` metric label.
-pub const TRANSPORT: &str = "udp";
+pub(crate) const TRANSPORT: &str = "udp";
 
 metrics! {
     /// Metrics of the UDP socket.
@@ -59,25 +59,20 @@ const PAUSE_PER_REPEAT: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(25);
 
 /// The UDP receiver of a collector.
-pub struct UdpReceiver {
+pub(crate) struct UdpReceiver {
     socket: Socket,
 }
 
 impl UdpReceiver {
     /// Wraps a bound socket and requests a large receive buffer. Without `CAP_NET_ADMIN`, the kernel limits it to
     /// `net.core.rmem_max`.
-    pub fn new(socket: UdpSocket) -> io::Result<Self> {
+    pub(crate) fn new(socket: UdpSocket) -> io::Result<Self> {
         Socket::new(socket).map(|socket| UdpReceiver { socket })
     }
 
     /// A non-blocking socket for sending collector heartbeats to this receiver.
-    pub fn own_sender(&mut self) -> io::Result<UdpSocket> {
+    pub(crate) fn own_sender(&mut self) -> io::Result<UdpSocket> {
         self.socket.open_heartbeat_socket()
-    }
-
-    /// The listening address.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
     }
 
     /// Logs the listening address and the size of the receive buffer.
@@ -87,7 +82,7 @@ impl UdpReceiver {
 
     /// Blocks the thread and receives until `stop` is set, then drains the socket buffer. Each datagram is verified
     /// with the configuration in effect when it is processed.
-    pub fn run(
+    pub(crate) fn run(
         self,
         verifier: &Shared<Verifier>,
         inlet: &Inlet,

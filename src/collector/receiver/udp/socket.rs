@@ -81,10 +81,6 @@ impl Socket {
         Ok(socket)
     }
 
-    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
     pub(super) fn log_listening(&self) {
         let address = self.local;
         let wanted_bytes = RECEIVE_BUFFER;

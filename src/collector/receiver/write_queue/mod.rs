@@ -18,7 +18,7 @@
 //!
 //! Messages from RabbitMQ's history queue wait separately, in the *backlog*. Collector heartbeats wait here too. They
 //! are numbered messages that the collector sends to itself, and each is handed to the writer after the senders that
-//! were queued before it have been served. The field `sign` of a batch or state update holds its number.
+//! were queued before it have been served.
 //!
 //! Pure: no I/O and no clock.
 
@@ -30,8 +30,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::size::bytes_of;
-pub use self::size::{BATCH_BYTES_MAX, portions};
-pub use self::work::{Batch, States};
+pub(crate) use self::size::{BATCH_BYTES_MAX, portions};
+pub(crate) use self::work::{Batch, States};
 use super::earliest;
 use super::fair_queue::{FairQueue, Load};
 use super::frontier::Frontier;
@@ -39,18 +39,18 @@ use super::latest_state::{Arrived, OverflowStates};
 
 /// Maximum number of UDP messages queued for history: a few seconds of traffic from 1,000 hosts. At the limit, new
 /// messages are lost as history, because UDP has no backpressure.
-pub const WAITING_MAX: usize = 20_000;
+pub(crate) const WAITING_MAX: usize = 20_000;
 
 /// Maximum memory in bytes for the queued UDP messages. A typical message takes 2 kB. A message that fills a whole
 /// datagram can take up to a thousand times as much. At the limit, new messages are lost as history.
-pub const WAITING_BYTES_MAX: usize = 40 << 20;
+pub(crate) const WAITING_BYTES_MAX: usize = 40 << 20;
 
 /// Maximum number of queued messages from RabbitMQ, which retains them until they are stored. The limit equals the
 /// largest batch size. At the limit the consumer waits, so nothing is lost.
-pub const BACKLOG_MAX: usize = 10_000;
+pub(crate) const BACKLOG_MAX: usize = 10_000;
 
 /// Maximum memory in bytes for the queued RabbitMQ messages. At the limit the consumer waits, so nothing is lost.
-pub const BACKLOG_BYTES_MAX: usize = 32 << 20;
+pub(crate) const BACKLOG_BYTES_MAX: usize = 32 << 20;
 
 /// The RabbitMQ backlog may fill at least `1 / BACKLOG_SHARE` of each batch, regardless of how many UDP messages are
 /// queued.
@@ -59,10 +59,10 @@ const BACKLOG_SHARE: usize = 4;
 /// Maximum number of overflow states, which are current-state updates queued without their history. This is enough for
 /// 10,000 hosts with six states each. At the limit, updates for additional states are lost until there is room for a
 /// later reading.
-pub const STATES_MAX: usize = 65_536;
+pub(crate) const STATES_MAX: usize = 65_536;
 
 /// Maximum memory in bytes for the overflow states. At the limit, new states are lost.
-pub const STATES_BYTES_MAX: usize = 48 << 20;
+pub(crate) const STATES_BYTES_MAX: usize = 48 << 20;
 
 /// The length of a sender's turn. Senders are served round-robin, and up to this many messages are taken from one
 /// sender before the next sender's turn begins. The value keeps a typical polling round in one batch.
@@ -79,19 +79,19 @@ const HEARTBEATS_MAX: usize = 64;
 /// How long a message may wait before its current-state update is written ahead of its history. Writing ahead costs a
 /// second transaction, so this delay is longer than the normal wait. It is still short enough to report a storage loss
 /// in time.
-pub const STATE_AFTER: Duration = Duration::from_millis(500);
+pub(crate) const STATE_AFTER: Duration = Duration::from_millis(500);
 
 /// The size and timeout of batches, and whether current state may be written ahead of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Maximum number of messages in a batch.
-    pub size: usize,
+    pub(crate) size: usize,
     /// Maximum wait after a batch's first message arrived.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// Whether the current state of queued readings is written ahead, in a separate transaction, when their batch is
     /// delayed. This has no benefit if history is downsampled (only some readings are kept as history), because writing
     /// a batch then costs no more than writing only its current state.
-    pub states_first: bool,
+    pub(crate) states_first: bool,
 }
 
 /// The writer's next action.
@@ -328,7 +328,7 @@ impl WriteQueue {
         };
         // A heartbeat must not overtake overflow states, which are not part of a batch.
         if !self.has_overflow() {
-            batch.sign = self.take_completed_heartbeat();
+            batch.heartbeat = self.take_completed_heartbeat();
         }
         Some(batch)
     }
@@ -383,7 +383,7 @@ impl WriteQueue {
             return Some(batch);
         }
         Some(Batch {
-            sign: self.take_completed_heartbeat(),
+            heartbeat: self.take_completed_heartbeat(),
             ..Batch::empty(now)
         })
     }
@@ -410,7 +410,7 @@ impl WriteQueue {
         States {
             waiting: still_queued,
             alone: overflow,
-            sign: newest_heartbeat.map(|heartbeat| heartbeat.number),
+            heartbeat: newest_heartbeat.map(|heartbeat| heartbeat.number),
             peeked_per_sender,
         }
     }
@@ -423,14 +423,14 @@ impl WriteQueue {
         self.batch_credit = overflow.len().max(1);
         States {
             alone: overflow,
-            sign: self.take_completed_heartbeat(),
+            heartbeat: self.take_completed_heartbeat(),
             ..States::default()
         }
     }
 
     /// Requeues states that could not be stored. Returns the number dropped for lack of space.
     pub(super) fn requeue_states(&mut self, states: States) -> usize {
-        if let Some(number) = states.heartbeat() {
+        if let Some(number) = states.heartbeat {
             // The heartbeat was already complete, so it waits for no further turn.
             self.heartbeats.push_front(QueuedHeartbeat {
                 number,

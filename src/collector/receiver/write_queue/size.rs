@@ -8,10 +8,10 @@ use ha_model::{Received, ReceivedMeter, Value};
 
 /// Maximum memory in bytes for the messages of one transaction. This is about 10,000 typical messages. Their database
 /// rows need several times as much memory. The remaining messages go into the next transaction.
-pub const BATCH_BYTES_MAX: usize = 16 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 
 /// Splits messages into slices of at most [`BATCH_BYTES_MAX`] bytes. An oversized message forms its own slice.
-pub fn portions(messages: &[Arc<Received>]) -> impl Iterator<Item = &[Arc<Received>]> {
+pub(crate) fn portions(messages: &[Arc<Received>]) -> impl Iterator<Item = &[Arc<Received>]> {
     let mut rest = messages;
     std::iter::from_fn(move || {
         if rest.is_empty() {

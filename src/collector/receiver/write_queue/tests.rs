@@ -186,7 +186,7 @@ fn heartbeat_completes_after_each_sender_is_served_and_does_not_count_as_queued(
         Due::States,
         "no message is ahead of the heartbeat"
     );
-    assert_eq!(waiting.take_states(LIMITS).sign, Some(1));
+    assert_eq!(waiting.take_states(LIMITS).heartbeat, Some(1));
     assert_eq!(waiting.due(LIMITS, false, now), Due::Nothing);
     for observer in 0..2 {
         let message = arrived(message(0, Some((observer, 0, 1)), 0), now);
@@ -194,11 +194,11 @@ fn heartbeat_completes_after_each_sender_is_served_and_does_not_count_as_queued(
     }
     waiting.push_heartbeat(2);
     let first = waiting.take_batch(1).unwrap();
-    assert_eq!(first.sign, None, "the second sender is still queued");
+    assert_eq!(first.heartbeat, None, "the second sender is still queued");
     let states = waiting.take_states(LIMITS);
-    assert_eq!(states.sign, Some(2));
+    assert_eq!(states.heartbeat, Some(2));
     waiting.requeue_states(states);
-    assert_eq!(waiting.take_batch(1).unwrap().sign, Some(2));
+    assert_eq!(waiting.take_batch(1).unwrap().heartbeat, Some(2));
     assert!(waiting.take_batch(1).is_none());
 }
 
@@ -375,7 +375,7 @@ fn with_downsampling_states_are_not_written_ahead_and_heartbeat_waits_for_sender
     waiting.push_heartbeat(1);
     assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::Batch);
     assert_eq!(
-        waiting.take_batch(4).unwrap().sign,
+        waiting.take_batch(4).unwrap().heartbeat,
         None,
         "two messages are ahead of the heartbeat"
     );
@@ -386,8 +386,8 @@ fn with_downsampling_states_are_not_written_ahead_and_heartbeat_waits_for_sender
     assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
     let states = waiting.take_states(DOWNSAMPLED);
     assert_eq!((states.waiting.len(), states.alone.len()), (0, 1));
-    assert_eq!(states.sign, None);
-    assert_eq!(waiting.take_batch(2).unwrap().sign, Some(1));
+    assert_eq!(states.heartbeat, None);
+    assert_eq!(waiting.take_batch(2).unwrap().heartbeat, Some(1));
     assert_eq!(waiting.len(), 1);
 }
 

@@ -3,8 +3,7 @@
 //! A [`Batch`] stores messages both as history and as current state. [`States`] stores only current state, which keeps
 //! it fresh while history is delayed.
 //!
-//! Either kind can carry a collector heartbeat, a numbered message that the collector sends to itself. Its field is
-//! named `sign` in the released API.
+//! Either kind can carry a collector heartbeat.
 //!
 //! Pure: no I/O and no clock.
 
@@ -20,15 +19,15 @@ use crate::receiver::receipt::Receipt;
 
 /// Messages to be stored together.
 #[derive(Debug)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// The messages in order of arrival.
-    pub messages: Vec<Arc<Received>>,
+    pub(crate) messages: Vec<Arc<Received>>,
     /// One receipt for each message from RabbitMQ. Settling it, once the batch is stored, acknowledges the message.
-    pub receipts: Vec<Receipt>,
+    pub(crate) receipts: Vec<Receipt>,
     /// When the first message arrived.
-    pub since: Instant,
+    pub(crate) since: Instant,
     /// The number of the collector heartbeat, if any, to mark as completed once these messages are stored.
-    pub sign: Option<u64>,
+    pub(crate) heartbeat: Option<u64>,
 }
 
 impl Batch {
@@ -38,7 +37,7 @@ impl Batch {
             messages: Vec::new(),
             receipts: Vec::new(),
             since,
-            sign: None,
+            heartbeat: None,
         }
     }
 
@@ -57,13 +56,8 @@ impl Batch {
         self.receipts.extend(other.receipts);
         self.since = self.since.min(other.since);
         // Heartbeat numbers grow with time, and completing a heartbeat also covers all earlier ones.
-        self.sign = self.sign.max(other.sign);
+        self.heartbeat = self.heartbeat.max(other.heartbeat);
         self
-    }
-
-    /// The number of the collector heartbeat that this batch carries.
-    pub(crate) fn heartbeat(&self) -> Option<u64> {
-        self.sign
     }
 
     /// The number of messages that are lost if this batch is not stored. RabbitMQ redelivers those with a receipt.
@@ -74,24 +68,19 @@ impl Batch {
 
 /// Readings whose states are to be stored immediately.
 #[derive(Debug, Default)]
-pub struct States {
+pub(crate) struct States {
     /// Readings whose history is still queued, in order of arrival for each sender.
-    pub waiting: Vec<Arc<Received>>,
+    pub(crate) waiting: Vec<Arc<Received>>,
     /// Readings whose history is not queued: it was dropped, or arrives separately.
-    pub alone: Vec<Arrived>,
+    pub(crate) alone: Vec<Arrived>,
     /// The number of the collector heartbeat, if any, to mark as completed once these states are stored.
-    pub sign: Option<u64>,
+    pub(crate) heartbeat: Option<u64>,
     /// The number of readings in `waiting` from each sender. If the write fails, the queue uses these counts to mark
     /// the readings as pending again.
     pub(super) peeked_per_sender: Vec<(Sender, usize)>,
 }
 
 impl States {
-    /// The number of the collector heartbeat that this update carries.
-    pub(crate) fn heartbeat(&self) -> Option<u64> {
-        self.sign
-    }
-
     /// All readings of the update, whether or not their history is queued.
     pub(crate) fn readings(&self) -> impl Iterator<Item = &Arc<Received>> {
         let without_history = self.alone.iter().map(|arrived| &arrived.message);

@@ -2,7 +2,7 @@
 //!
 //! DDL commits implicitly, so the migrating connection cannot hold a row lock and uses `GET_LOCK`.
 //! Where a cluster prohibits that, a second connection holds a row lock instead. Either lock is
-//! released when its connection closes, and covers one server, not a whole cluster.
+//! freed when its connection closes, and covers one server, not a whole cluster.
 
 use std::io;
 

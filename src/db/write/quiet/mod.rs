@@ -331,7 +331,7 @@ impl Transaction {
 /// Counts a publication's readings as stored, or as duplicates if they have also arrived on another path.
 fn count_readings(publication: &Publication) -> StoreReport {
     let mut report = StoreReport {
-        thins: true,
+        is_downsampled: true,
         stored: publication.dropped.repeats,
         duplicates: publication.dropped.copies,
         ..StoreReport::default()

@@ -109,7 +109,7 @@ fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
 
     assert!(collector.terminate().success());
 
-    // Bind the queue only to the shared exchange, as a collector does that starts after Ceilometer.
+    // The fallback exchange also reaches a queue that is bound only to the shared one.
     server.delete_queue(QUEUE);
     client.declare(durable());
     early.push(1);
@@ -151,7 +151,7 @@ impl Listener {
             std::future::ready(works.then_some(()).ok_or(io::Error::other("read-only")))
         };
         let (runtime, (stop, stopped)) = (Runtime::new().unwrap(), watch::channel(false));
-        runtime.spawn(listener.run(store, stopped));
+        runtime.spawn(listener.run("nova".to_owned(), store, stopped));
         Listener {
             attempts,
             _runtime: runtime,
