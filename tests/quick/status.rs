@@ -97,8 +97,8 @@ impl TestDatabase {
     /// Replaces the tables' contents with `rows` and reads the fleet back.
     fn view(&mut self, rows: &Rows) -> FleetView {
         let mut texts = vec![
-            "BEGIN; DELETE FROM ha_state; DELETE FROM ha_round; DELETE FROM ha_path; DELETE FROM ha_instance_round; \
-             DELETE FROM ha_observer; DELETE FROM ha_collector"
+            "BEGIN; DELETE FROM ha_state_stored; DELETE FROM ha_round; DELETE FROM ha_path_stored; DELETE FROM ha_instance_round; \
+             DELETE FROM ha_observer_stored; DELETE FROM ha_collector"
                 .to_owned(),
         ];
         texts.extend(rows.texts());
@@ -129,7 +129,7 @@ impl Rows {
         for (observer, path, received_at) in &self.paths {
             let (observer, path) = (quoted(observer), quoted(path));
             texts.push(format!(
-                "INSERT INTO ha_path VALUES ({observer}, {path}, 1, 1, {received_at})"
+                "INSERT INTO ha_path_stored VALUES ({observer}, {path}, 1, 1, {received_at})"
             ));
         }
         let rounds = self.states.iter().filter_map(|row| self.round_of(row));
@@ -190,7 +190,7 @@ impl Rows {
             let rival =
                 rival_at.map_or("NULL, NULL".to_owned(), |at| format!("{}, {at}", EPOCH - 1));
             format!(
-                "INSERT INTO ha_observer VALUES ({}, {}, {}, 0, {observed_at}, {}, 0, 'c:1', {rival}, NULL)",
+                "INSERT INTO ha_observer_stored VALUES ({}, {}, {}, 0, {observed_at}, {}, 0, 'c:1', {rival}, NULL)",
                 quoted(observer),
                 newest.epoch,
                 newest.seq,
@@ -221,7 +221,7 @@ impl StateRow {
             .map(|(key, value)| (key.clone(), json(value)))
             .collect();
         format!(
-            "INSERT OR REPLACE INTO ha_state (observer, meter, resource_id, epoch, seq, volume, since, \
+            "INSERT OR REPLACE INTO ha_state_stored (observer, meter, resource_id, epoch, seq, volume, since, \
              since_epoch, since_seq, rounds, observed_at, received_at, believed_for, confirmed_at, quality, cluster, \
              metadata, paths) VALUES ({}, {}, {}, {}, {}, {:?}, {}, 1, 1, 3, {at}, {at}, {}, {}, 'shared_secret', {}, {}, '[]')",
             quoted(&self.observer),

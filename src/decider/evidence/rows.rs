@@ -303,25 +303,18 @@ impl FromRow for Reading {
 
 #[cfg(test)]
 mod tests {
-    use ha_db::schema::layout::Layout;
-    use ha_db::schema::view::views;
-    use ha_db::session::Engine;
     use sqlx::AssertSqlSafe;
-    use sqlx::{Connection, Row, raw_sql};
+    use sqlx::{Connection, Row};
 
     use super::*;
 
     #[tokio::test]
     async fn queries_use_indexes_without_table_scans_or_grouping() {
-        let connection = sqlx::SqliteConnection::connect("sqlite::memory:");
-        let mut connection = connection.await.unwrap();
-        let liveness = include_str!("../../db/sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
-        let tables = include_str!("../../db/sql/ha_sqlite.sql");
-        let schema = AssertSqlSafe(format!(
-            "{tables}{liveness}{}",
-            views(Engine::Sqlite, Layout::Plain)
-        ));
-        raw_sql(schema).execute(&mut connection).await.unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let file = format!("{}/ha.sqlite", directory.path().display());
+        let url = ha_model::Secret::new(format!("sqlite:///{file}"));
+        ha_db::Database::dbsync(&url).await.unwrap();
+        let mut connection = sqlx::SqliteConnection::connect(&file).await.unwrap();
         let select = |rest| format!("SELECT {COLUMNS}, {rest}");
         for (text, first) in [
             (AGENTS.to_owned(), "(observer=?)"),

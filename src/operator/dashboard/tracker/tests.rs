@@ -149,7 +149,7 @@ async fn only_changed_hosts_are_read_and_the_status_equals_a_full_read() {
     );
 
     // Corrupt a row of the unchanged host `a`, so that the next step fails if it reads that host.
-    let damage = "UPDATE ha_state SET metadata = '?' WHERE observer = 'a'";
+    let damage = "UPDATE ha_state_stored SET metadata = '?' WHERE observer = 'a'";
     fixture.run(damage).await;
     fixture.report("b", "storage_connectivity", "b", 1.0).await;
     let later = fixture.tracker.times.unwrap().stepped_at + STEP;
@@ -187,7 +187,7 @@ async fn silent_host_is_detected_by_the_change_poll() {
     let since = fixture.now() - 40_000_000;
     let until = fixture.now() + 5_000_000;
     let silence = format!(
-        "UPDATE ha_observer SET received_at = {since} WHERE observer = 'c'; \
+        "UPDATE ha_observer_stored SET received_at = {since} WHERE observer = 'c'; \
          INSERT INTO ha_liveness (observer, silent_since, silent_until) VALUES ('c', {since}, {until})"
     );
     fixture.run(&silence).await;
@@ -202,7 +202,12 @@ async fn silent_host_is_detected_by_the_change_poll() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_readings_and_removed_hosts_are_found_by_the_roster() {
     let mut fixture = Fixture::start().await;
-    for table in ["ha_state", "ha_path", "ha_round", "ha_observer"] {
+    for table in [
+        "ha_state_stored",
+        "ha_path_stored",
+        "ha_round",
+        "ha_observer_stored",
+    ] {
         fixture
             .run(&format!("DELETE FROM {table} WHERE observer = 'c'"))
             .await;

@@ -7,7 +7,7 @@ use ha_config::{ConfigText, Scope};
 use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
 use ha_decider::daemon::{Evidence, Topology};
 use ha_decider_core::Host;
-use ha_model::{Proof, Received, UtcTime, Value};
+use ha_model::{Received, UtcTime, Value};
 use serde_json::{Value as Json, json};
 
 use crate::support::store::{Scratch, about, by_path, reading_of};
@@ -21,7 +21,6 @@ const START: i64 = 1_800_000_000;
 #[derive(Default)]
 pub(crate) struct Agent {
     pub(crate) epoch: u64,
-    pub(crate) proof: Proof,
     seq: u64,
     readings: BTreeMap<(String, String), (f64, Json)>,
 }
@@ -68,7 +67,6 @@ impl Agent {
                 let mut metadata = metadata.clone();
                 metadata["interval"] = json!(1.0);
                 let mut reading = reading_of(name, self.epoch, self.seq);
-                reading.evidence.proof = self.proof;
                 (reading.timestamp, reading.metadata) = (Some(at), value(&metadata).into());
                 by_path(PATH, about(meter, resource, *volume, reading))
             };

@@ -6,7 +6,6 @@ mod storage_probes;
 
 use ha_decider::evidence;
 use ha_decider_core::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
-use ha_model::Proof;
 use serde_json::json;
 
 use self::fleet::{Fleet, GATEWAY, PATH, at};
@@ -86,10 +85,13 @@ async fn assert_agrees_with_ha_host(fleet: &Fleet) {
 async fn silence_requires_a_non_legacy_agent_and_a_listening_collector(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     fleet.node("dies");
-    fleet.node("legacy").proof = Proof::HostKey(0);
+    fleet.node("legacy");
     fleet.node("mute").unset("compute.heartbeat");
     fleet.node("send-sample@ctl");
     fleet.run(5).await;
+    let stored_by_0_7 = "UPDATE ha_state_stored SET quality = 'legacy' WHERE observer = 'legacy'";
+    fleet.scratch.change(stored_by_0_7).await;
+    fleet.read(&["legacy"]).await;
     assert_eq!(fleet.hosts["dies"].heartbeat, Heartbeat::Alive);
     assert_eq!(fleet.hosts["legacy"].heartbeat, unusable("legacy_agent"));
     assert_eq!(fleet.hosts["mute"].heartbeat, unusable("no_heartbeat"));
@@ -291,7 +293,7 @@ async fn host_identity_comes_from_the_current_run_and_similar_names_are_a_confli
     fleet.agents.remove("TWIN.example");
     fleet
         .scratch
-        .run("DELETE FROM ha_observer WHERE observer = 'TWIN.example'")
+        .run("DELETE FROM ha_observer_stored WHERE observer = 'TWIN.example'")
         .await;
     fleet.read(&[]).await;
     assert_eq!(fleet.hosts["twin"].heartbeat, Heartbeat::Alive);
@@ -364,7 +366,7 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     assert_eq!(fleet.hosts["node-2"].domains, [""; 0]);
 
     // Extend the readings' validity, so that no reading expires and nothing is written to `ha_change`.
-    let extend = "UPDATE ha_round SET believed_for = 100000000; UPDATE ha_observer SET believed_for = 100000000";
+    let extend = "UPDATE ha_round SET believed_for = 100000000; UPDATE ha_observer_stored SET believed_for = 100000000";
     fleet.scratch.run(extend).await;
     fleet.has_collector = false;
     for _ in 0..10 {
