@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ha_model::UtcTime;
-use ha_status::{FleetStatus, HostState, ProblemKind};
+use ha_status::{FleetView, HostState, ProblemKind};
 use ha_support::metrics::{self, Age, metrics};
 
 /// Maximum number of hosts with their own series. Additional hosts are only counted. One host is enough to raise an
@@ -95,7 +95,7 @@ pub(super) fn mark_fresh(now: Instant) {
 }
 
 /// Updates the metrics from a new fleet snapshot.
-pub(super) fn export(fleet: &FleetStatus, now: Instant) {
+pub(super) fn export(fleet: &FleetView, now: Instant) {
     let clusters = limit_clusters(count_by_cluster(fleet));
     let host_series = collect_host_series(fleet, now);
     let excused = fleet.hosts.iter().filter(|host| {
@@ -134,7 +134,7 @@ fn export_host_series(host_series: &[HostSeries<'_>]) {
 }
 
 /// Counts the hosts of each cluster by state. A host in maintenance counts only as such.
-fn count_by_cluster(fleet: &FleetStatus) -> BTreeMap<String, StateCounts> {
+fn count_by_cluster(fleet: &FleetView) -> BTreeMap<String, StateCounts> {
     let mut clusters: BTreeMap<String, StateCounts> = BTreeMap::new();
     for host in &fleet.hosts {
         let Some(state) = host.state() else { continue };
@@ -156,7 +156,7 @@ fn count_by_cluster(fleet: &FleetStatus) -> BTreeMap<String, StateCounts> {
 }
 
 /// Returns a series for each urgent problem of a host that lost storage or is silent.
-fn collect_host_series(fleet: &FleetStatus, now: Instant) -> Vec<HostSeries<'_>> {
+fn collect_host_series(fleet: &FleetView, now: Instant) -> Vec<HostSeries<'_>> {
     let last_seen = last_seen_of_silent_hosts(fleet);
     let mut series = Vec::new();
     for problem in fleet.problems.iter().filter(|problem| problem.urgent) {
@@ -185,7 +185,7 @@ fn collect_host_series(fleet: &FleetStatus, now: Instant) -> Vec<HostSeries<'_>>
 }
 
 /// When the last reading of each silent host was received, by host name.
-fn last_seen_of_silent_hosts(fleet: &FleetStatus) -> BTreeMap<&str, UtcTime> {
+fn last_seen_of_silent_hosts(fleet: &FleetView) -> BTreeMap<&str, UtcTime> {
     let mut last_seen = BTreeMap::new();
     for host in &fleet.hosts {
         if host.state() == Some(HostState::Silent)
@@ -198,7 +198,7 @@ fn last_seen_of_silent_hosts(fleet: &FleetStatus) -> BTreeMap<&str, UtcTime> {
 }
 
 /// Converts a time in the snapshot, which comes from the database's clock, to the instant with the same age.
-fn to_local_clock(time: UtcTime, fleet: &FleetStatus, now: Instant) -> Instant {
+fn to_local_clock(time: UtcTime, fleet: &FleetView, now: Instant) -> Instant {
     let age_seconds = fleet.now.seconds_since(time).max(0.0);
     let age = Duration::from_secs_f64(age_seconds);
     now.checked_sub(age).unwrap_or(now)
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     /// Builds a fleet from (host, cluster, storage verdict) tuples. Each verdict has held for 7 s.
-    fn fleet(hosts: impl Iterator<Item = (String, String, ReadingStatus)>) -> FleetStatus {
+    fn fleet(hosts: impl Iterator<Item = (String, String, ReadingStatus)>) -> FleetView {
         let state = |(host, cluster, verdict): (String, String, ReadingStatus)| StateRow {
             resource_id: host.clone(),
             observer: host,
@@ -247,7 +247,7 @@ mod tests {
             paths: [].into(),
             confirmed_age_seconds: None,
         };
-        FleetStatus::new(
+        FleetView::new(
             &Fleet {
                 now: UtcTime::from_unix_micros(0),
                 states: hosts.map(state).collect(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ha_db::{ChangeFeed, Database};
-use ha_status::FleetStatus;
+use ha_status::FleetView;
 use ha_support::clock;
 use ha_support::metrics::metrics;
 use ha_wire::KeyOwners;
@@ -140,11 +140,11 @@ async fn export_snapshot(database: &Database) -> Snapshot {
     }
 }
 
-async fn read_snapshot(database: &Database) -> Option<FleetStatus> {
+async fn read_snapshot(database: &Database) -> Option<FleetView> {
     let rows = database.fleet_in_brief().await.ok()?;
     let liveness = database.liveness().await.ok()?;
     // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
-    let status = tokio::task::spawn_blocking(move || FleetStatus::new(&rows, liveness));
+    let status = tokio::task::spawn_blocking(move || FleetView::new(&rows, liveness));
     status.await.ok()
 }
 

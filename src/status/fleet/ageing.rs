@@ -2,30 +2,10 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::snapshot::FleetView;
 use super::view::{
     ConflictView, FailureView, HeartbeatView, HostView, InstancesView, ObserverView, OutsideView,
     PathView, PlacedInstanceView,
 };
-
-impl FleetView {
-    /// Advances all ages by `seconds`. Already formatted texts are not updated.
-    pub(super) fn advance_ages(&mut self, seconds: f64) {
-        for collector in &mut self.collectors {
-            collector.age_seconds += seconds;
-            advance_if_known(&mut collector.heard_seconds, seconds);
-        }
-        for host in &mut self.hosts {
-            host.advance_ages(seconds);
-        }
-        for observer in &mut self.observers {
-            observer.advance_ages(seconds);
-        }
-        for instance in &mut self.instances {
-            instance.advance_ages(seconds);
-        }
-    }
-}
 
 impl PlacedInstanceView {
     pub(super) fn advance_ages(&mut self, seconds: f64) {

@@ -6,19 +6,19 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use ha_model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, meters};
+use ha_model::{Fleet, HostNames, LivenessRows, Resolved, UtcTime};
 use ha_support::text::printable;
 
 use super::agent::AgentStatus;
 use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
-use super::details::{Details, HostDetails, set_liveness};
+use super::details::{Details, set_liveness};
 use super::identity::{AmbiguousHost, match_names};
 use super::rows::{HostRows, group_by_observer};
 use super::snapshot::FleetView;
-use super::view::{CollectorView, HostView, OutsideView, PlacedInstanceView};
+use super::view::{CollectorView, OutsideView, PlacedInstanceView};
 use crate::problems::detection::problems;
 use crate::text::i18n::Language;
 
@@ -26,7 +26,7 @@ impl FleetView {
     /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`. It is `None` while
     /// that view awaits its migration, and no host then counts as dead.
     pub fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
-        build_without_problems(fleet, &[]).with_problems(liveness)
+        build_without_problems(fleet).with_problems(liveness)
     }
 
     /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
@@ -63,16 +63,9 @@ impl FleetView {
     }
 }
 
-/// Builds the fleet view as of `fleet.now`. That time and the rows' receipt times all come from the database's clock.
-pub fn view(fleet: &Fleet) -> FleetView {
-    FleetView::new(fleet, None)
-}
-
-/// Builds the status without liveness and problems. `known_duplicates` lists the host and UUID of each instance that is
-/// already known to run on two hosts.
-fn build_without_problems(fleet: &Fleet, known_duplicates: &[(&str, &str)]) -> FleetView {
-    let mut hosts = group_by_observer(fleet);
-    mark_known_duplicates(&mut hosts, fleet, known_duplicates);
+/// Builds the status without liveness and problems.
+fn build_without_problems(fleet: &Fleet) -> FleetView {
+    let hosts = group_by_observer(fleet);
     // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at once.
     let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
     let contested = Duplicates::among(claims.iter()).contested;
@@ -82,27 +75,6 @@ fn build_without_problems(fleet: &Fleet, known_duplicates: &[(&str, &str)]) -> F
     });
     let collectors = collector_views(&fleet.collectors, Contact::all_in_fleet(fleet).iter());
     assemble(fleet.now, agents, collectors)
-}
-
-/// Marks each known duplicate that its host still reports. In a partial update, `fleet` may lack the instance's second
-/// host, so the duplicate could not be detected again.
-fn mark_known_duplicates<'a>(
-    hosts: &mut BTreeMap<&'a str, HostRows<'a>>,
-    fleet: &'a Fleet,
-    known_duplicates: &[(&str, &str)],
-) {
-    for row in &fleet.states {
-        let host = row.observer.as_str();
-        let uuid = row.resource_id.as_str();
-        let is_instance_on_host =
-            row.meter == meters::INSTANCE_STATE.name && row.place == Some(Place::There);
-        if is_instance_on_host
-            && known_duplicates.contains(&(host, uuid))
-            && let Some(rows) = hosts.get_mut(host)
-        {
-            rows.on_two_hosts.insert(uuid);
-        }
-    }
 }
 
 /// Combines the agents' statuses into a fleet status without liveness and problems. `agents` must be sorted by name.
@@ -201,88 +173,4 @@ fn sort_by_urgency(fleet: &mut FleetView) {
     fleet
         .observers
         .sort_by_cached_key(|view| (rank_of(&view.observer), view.observer.clone()));
-}
-
-/// Updates an earlier view with the current rows of some hosts. `updates` must hold all rows of those hosts. Results
-/// that can only be computed from the whole fleet are copied from `before`: external probes, instances on two hosts,
-/// and each collector's count of unknown hosts.
-pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
-    let mut fleet = before.clone();
-    fleet.advance_ages(updates.now.seconds_since(before.now));
-    fleet.now = updates.now;
-    update_collector_ages(&mut fleet, updates);
-
-    let updated_hosts: BTreeSet<String> = updates
-        .states
-        .iter()
-        .map(|row| printable(&row.observer))
-        .collect();
-    let duplicates: Vec<(&str, &str)> = before
-        .instances
-        .iter()
-        .filter(|instance| instance.two_hosts)
-        .map(|instance| (instance.host.as_str(), instance.uuid.as_str()))
-        .collect();
-    let updated = build_without_problems(updates, &duplicates);
-
-    fleet
-        .instances
-        .retain(|instance| !updated_hosts.contains(&instance.host));
-    fleet.instances.extend(updated.instances);
-    sort_by_uuid(&mut fleet.instances);
-
-    replace_hosts(&mut fleet, updated.hosts, &updated_hosts);
-
-    fleet.host_details = renewed_details(before, updated.host_details);
-    fleet.with_problems(None)
-}
-
-fn update_collector_ages(fleet: &mut FleetView, updates: &Fleet) {
-    for collector in &mut fleet.collectors {
-        let update = updates
-            .collectors
-            .iter()
-            .find(|row| printable(&row.collector) == collector.collector);
-        if let Some(row) = update {
-            collector.age_seconds = row.age_seconds;
-        }
-    }
-}
-
-/// Replaces the views of the named hosts, but keeps the results of the external probes of them.
-fn replace_hosts(fleet: &mut FleetView, views: Vec<HostView>, names: &BTreeSet<String>) {
-    let mut new_views: BTreeMap<String, HostView> = views
-        .into_iter()
-        .filter(|host| names.contains(&host.host))
-        .map(|host| (host.host.clone(), host))
-        .collect();
-    for host in &mut fleet.hosts {
-        if let Some(new_view) = new_views.remove(&host.host) {
-            let outside = std::mem::take(&mut host.outside);
-            *host = HostView {
-                outside,
-                ..new_view
-            };
-        }
-    }
-    // The remaining hosts were not in the earlier view.
-    fleet.hosts.extend(new_views.into_values());
-}
-
-/// Returns the details for [`renewed`]. Agents that were not updated get the defaults.
-fn renewed_details(before: &FleetView, updated: Details) -> Details {
-    let hosts = before.hosts.iter().map(|view| &view.host);
-    let observers = before.observers.iter().map(|view| &view.observer);
-    let mut details: Details = hosts
-        .chain(observers)
-        .map(|name| (name.clone(), HostDetails::default()))
-        .collect();
-    for (host, mut host_details) in updated {
-        // Aliases and ambiguous names are found by comparing the names of all hosts. The update covers only some hosts,
-        // so its results could be wrong and are discarded.
-        host_details.aliases.clear();
-        host_details.ambiguous_names.clear();
-        details.insert(host, host_details);
-    }
-    details
 }
