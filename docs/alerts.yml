@@ -228,6 +228,16 @@ groups:
           summary: '{{ $labels.instance }} needs a restart'
           description: 'Some changed options take effect only after a restart. The log names them.'
           runbook: 'docs/guide/alerts.md#configuration-not-applied'
+      # Delete this rule if you only monitor, and run no decider.
+      - alert: CeilometerHaDeciderAbsent
+        expr: 'absent(ceilometer_ha_decider_leader)'
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'No decider runs'
+          description: 'Failed hosts are not fenced or evacuated, and no mail or webhook is sent. Start `compute-ha-decider`, or check that Prometheus scrapes it.'
+          runbook: 'docs/guide/alerts.md#no-decider'
       - alert: CeilometerHaDeciderNoLeader
         expr: 'max(ceilometer_ha_decider_leader) == 0'
         for: 1m
