@@ -129,7 +129,7 @@ impl Deployment {
 fn edit(host: &Host, options: &[(&str, &str)]) {
     for (name, value) in options {
         host.run(&format!(
-            "sed --in-place 's|^#\\?{name} = .*|{name} = {value}|' {CONFIG}; grep --quiet '^{name} = ' {CONFIG}"
+            "sed --in-place 's|^#\\?{name} =.*|{name} = {value}|' {CONFIG}; grep --quiet '^{name} = ' {CONFIG}"
         ));
     }
 }

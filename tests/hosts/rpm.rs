@@ -133,6 +133,10 @@ fn installed_services_store_readings_and_removal_keeps_the_database() {
         "compute-ha-decider\n"
     );
 
+    // This host has no storage that the agent could discover.
+    host.run(&format!(
+        "sed --in-place 's|^#storage_server_address =.*|storage_server_address = 127.0.0.1|' {CONFIG}"
+    ));
     let units = format!("{} {DECIDER}", PROGRAMS.join(" "));
     host.run(&format!(
         "systemctl daemon-reload; systemctl enable --now {units}"

@@ -214,10 +214,6 @@ fn assert_installation_is_clean(lab: &Lab) {
         assert_no_secret(lab, &lab.run(&["ssh", host, traces]));
         assert_contains(&installed(lab, host, "ceilometer_ha.conf"), &[COLLECTORS]);
     }
-    assert_contains(
-        &installed(lab, "ctl-1", "ceilometer_ha.conf"),
-        &["host_tags = control:true"],
-    );
     assert!(lab.kolla("config/prometheus/ceilometer-ha.rules").exists());
     let status = query(lab, "status");
     let rejected = Vec::from_iter(items(&status["collectors"]).map(|it| &it["refused"]));

@@ -60,8 +60,8 @@ ceilometer_ha_ceph_ignore_addresses: []
 # Compute nodes that are fenced by the Ceph blocklist alone. Read its limits in docs/guide/fence-devices.md first.
 ceilometer_ha_hosts_without_bmc: []
 
-# The inventory groups whose hosts get the tags control:true and storage:true, for the gate converged_role. A host with
-# a Ceph monitor or OSD gets storage:true in any case.
+# The inventory groups whose compute nodes get the tags control:true and storage:true, for the gate converged_role. A
+# node with a Ceph monitor or OSD gets storage:true in any case.
 ceilometer_ha_control_groups: [controllers, control, mariadb, rabbitmq]
 ceilometer_ha_storage_groups: [storage, mons, osds, ceph-mon, ceph-osd]
 

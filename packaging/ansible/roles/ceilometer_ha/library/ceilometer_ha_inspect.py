@@ -79,8 +79,6 @@ def main() -> None:
         has_decider=any(Path(it, "systemd/system/compute-ha-decider.service").exists() for it in ("/lib", "/usr/lib")),
         files={it: (ETC / it).stat().st_mtime for it in SHARED if (ETC / it).exists()},
         settings={"mode": options.get("decider.mode", "observe").lower(),
-                  "restarts_guests": options.get("decider.crash_restarts_per_hour", "0") != "0",
-                  "returns_hosts": options.get("decider.return_fenced_after", "0") != "0",
                   "collectors": items(options.get("publisher.collectors", "")),
                   "observers": items(options.get("collector.observers", "")),
                   "brokers": brokers(ETC / "decider/nova_transport_url"),

@@ -143,7 +143,8 @@ ceilometer_ha_may_act: >-
 
 ceilometer_ha_roles: >-
   {{ (['control'] if group_names | intersect(ceilometer_ha_control_groups) else [])
-     + (['storage'] if group_names | intersect(ceilometer_ha_storage_groups) or ceilometer_ha_own.runs_ceph else []) }}
+     + (['storage'] if group_names | intersect(ceilometer_ha_storage_groups) or ceilometer_ha_own.runs_ceph else [])
+     if ceilometer_ha_has_own_agent else [] }}
 
 # A controller that is also a compute node is checked in its second pass, when all collectors run.
 ceilometer_ha_checks_node: >-
