@@ -125,6 +125,31 @@ def role_tasks(name: str, **variables: object) -> dict[str, object]:
     return {"include_role": {"name": "ceilometer_ha", "tasks_from": name}, "vars": variables}
 
 
+class Listener(PlayTest):
+    def test_someone_must_be_told_outside_observe_mode(self) -> None:
+        self.write("hosts", "[control]\non ansible_connection=local ansible_python_interpreter=/usr/bin/python3\n")
+        self.write("ceilometer-ha-common_1_all.deb", "")
+        cases: list[tuple[str, dict[str, object], bool]] = [
+            ("observe", {}, True), ("auto", {}, False), ("observe", {"cluster_modes": "east:approve"}, False),
+            ("approve", {"mail_to": None, "webhook_url_file": "", "prometheus_alerts": "False"}, False),
+            ("auto", {"mail_to": "oncall@example.org"}, True), ("auto", {"webhook_url_file": "decider/url"}, True),
+            ("auto", {"prometheus_alerts": True}, True)]
+        tasks = [{"block": [role_tasks("check_present", ceilometer_ha_mode=mode,
+                                       ceilometer_ha_options={"decider": options})],
+                  "rescue": [{"copy": {"content": "{{ ansible_failed_result.msg }}", "dest": f"refusal-{number}"}}]}
+                 for number, (mode, options, _) in enumerate(cases)]
+        self.write("deploy.yml", json.dumps([{"hosts": "on", "gather_facts": False,
+                                              "tasks": [role_tasks("inspect"), *tasks]}]))
+        self.play({"kolla_action": "deploy", "CONFIG_DIR": str(self.directory), "api_interface": "lo",
+                   "enable_prometheus": "yes", "ceilometer_ha_packages": str(self.directory),
+                   "ceilometer_ha_decider_files": ["clouds.yaml", "fence_devices.yaml"]})
+        for number, (mode, options, is_accepted) in enumerate(cases):
+            refusal = self.directory / f"refusal-{number}"
+            self.assertEqual(not refusal.exists(), is_accepted, (mode, options))
+            if not is_accepted:
+                self.assertIn("nobody would be told", refusal.read_text())
+
+
 class Boot(PlayTest):
     DROP_IN = "etc/systemd/system/kolla-nova_compute-container.service.d/ceilometer-ha.conf"
     RULES = "etc/tmpfiles.d/ceilometer-polling-ha.conf"

@@ -76,7 +76,14 @@ fn assert_contains(text: &str, words: &[&str]) {
     }
 }
 
+/// Writes these variables, and declares Prometheus as the channel to the operator.
 fn set_globals(lab: &Lab, variables: &Json) {
+    let mut variables = variables.clone();
+    variables["ceilometer_ha_options"]["decider"]["prometheus_alerts"] = Json::Bool(true);
+    write_globals(lab, &variables);
+}
+
+fn write_globals(lab: &Lab, variables: &Json) {
     fs::create_dir_all(lab.kolla("globals.d")).unwrap();
     fs::write(lab.kolla("globals.d/ha.json"), variables.to_string()).unwrap();
 }

@@ -86,7 +86,7 @@ fn assert_fenced_and_scraped(lab: &Lab, nodes: &[&str]) {
 
 fn install_latest_release(lab: &Lab) {
     let packages = releases::build_directory(releases::latest()).join("packages");
-    set_globals(
+    write_globals(
         lab,
         &json!({"ceilometer_ha_mode": "auto", "ceilometer_ha_packages": packages}),
     );
@@ -96,6 +96,9 @@ fn install_latest_release(lab: &Lab) {
 
 fn upgrade(lab: &Lab) {
     let credential = installed(lab, "ctl-2", "decider/clouds.yaml");
+    write_globals(lab, &json!({}));
+    let refusal = play(lab, PLAYBOOK, "").unwrap_err();
+    assert_contains(&refusal, &["nobody would be told"]);
     // The probation only shortens the test.
     let options = json!({"decider": {"recovery_probation": 5}});
     set_globals(lab, &json!({"ceilometer_ha_options": options}));

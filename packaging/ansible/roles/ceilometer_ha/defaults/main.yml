@@ -1,7 +1,8 @@
 ---
 # Under kolla-ansible, set these in globals.yml. Their defaults then come from its variables; see vars/main.yml.
 
-# observe, approve or auto. A run that does not set it keeps the installed mode.
+# observe, approve or auto. A run that does not set it keeps the installed mode. Outside observe mode,
+# ceilometer_ha_options.decider needs mail_to, webhook_url_file or prometheus_alerts.
 ceilometer_ha_mode: "{{ ceilometer_ha_fleet.settings.mode | default('observe') }}"
 
 # Options for ceilometer_ha.conf, by section. They override what the role derives.

@@ -29,6 +29,10 @@
           or 'decider/fence_devices.yaml' in ceilometer_ha_fleet.newest or ceilometer_ha_options.decider.fence_devices_file is defined
           or not (ceilometer_ha_has_decider and ceilometer_ha_may_act) }}"
         otherwise: "no host could be fenced; list the BMCs in {{ ceilometer_ha_directory }}/bmcs.csv, or stay in observe mode"
+      - holds: "{{ ceilometer_ha_has_listener or not (ceilometer_ha_has_decider and ceilometer_ha_may_act) }}"
+        otherwise: >-
+          nobody would be told when a failover needs a person; set mail_to, webhook_url_file or prometheus_alerts in
+          ceilometer_ha_options.decider as docs/guide/get-protected.md describes, or stay in observe mode
       - holds: "{{ ceilometer_ha_ceph_fence | string | lower in ['auto', 'true', 'false', 'yes', 'no'] }}"
         otherwise: ceilometer_ha_ceph_fence must be auto, true or false
       - holds: "{{ ceilometer_ha_has_ceph_login or ceilometer_ha_ceph_level != 'yes' and ceilometer_ha_hosts_without_bmc | length == 0 }}"

@@ -141,6 +141,12 @@ ceilometer_ha_may_act: >-
   {{ (ceilometer_ha_options.decider.mode | default(ceilometer_ha_mode) ~ ceilometer_ha_options.decider.cluster_modes | default(''))
      is search('approve|auto') }}
 
+# kolla-ansible's Alertmanager tells nobody until it is given a receiver, so enable_prometheus does not count.
+ceilometer_ha_has_listener: >-
+  {{ ceilometer_ha_options.decider.mail_to | default('', true) | trim | length > 0
+     or ceilometer_ha_options.decider.webhook_url_file | default('', true) | trim | length > 0
+     or ceilometer_ha_options.decider.prometheus_alerts | default(false) | bool }}
+
 ceilometer_ha_roles: >-
   {{ (['control'] if group_names | intersect(ceilometer_ha_control_groups) else [])
      + (['storage'] if group_names | intersect(ceilometer_ha_storage_groups) or ceilometer_ha_own.runs_ceph else [])
