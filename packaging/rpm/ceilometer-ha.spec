@@ -126,7 +126,7 @@ install -D -m 644 %{name}-common.sysusers "$root/usr/lib/sysusers.d/%{name}.conf
 install -D -m 644 -t "$root/usr/lib/sysctl.d" 20-%{name}.conf
 install -D -m 644 -t "$root/usr/lib/tmpfiles.d" ceilometer-polling-ha.conf
 install -D -m 755 -t "$root/usr/lib/ocf/resource.d/%{name}" ocf/*
-install -D -m 644 -t "$root%{unitdir}" systemd/*.service
+install -D -m 644 -t "$root%{unitdir}" systemd/*.service systemd/*.socket
 install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" observer/ha_observer.conf
 install -D -m 644 -t "$root%{unitdir}/ceilometer-polling-ha.service.d" observer/10-observer.conf
 install -d "$root%{_sysconfdir}/ceilometer/decider"
@@ -162,6 +162,10 @@ fi
 
 %preun -n ceilometer-polling-ha
 %service_preun ceilometer-polling-ha
+if [ "$1" -eq 0 ]; then
+    systemctl --no-reload disable %{name}-libvirt.socket || :
+    [ ! -d /run/systemd/system ] || systemctl stop %{name}-libvirt.socket || :
+fi
 
 %postun -n ceilometer-polling-ha
 %service_postun ceilometer-polling-ha
@@ -220,6 +224,7 @@ END
 
 %files -n ceilometer-polling-ha
 %program_files ceilometer-polling-ha
+%{unitdir}/%{name}-libvirt.*
 /usr/lib/tmpfiles.d/ceilometer-polling-ha.conf
 
 %files -n ceilometer-collector-ha

@@ -23,7 +23,7 @@ def host(name, interfaces, **variables):
         v6 = [{"address": str(it.ip), "prefix": it.network.prefixlen, "scope": "host" if it.is_loopback else "global"}
               for it in found if it.version == 6]
         facts[device.replace("-", "_")] = {"ipv4": [*v4, {}][0], "ipv4_secondaries": v4[1:], "ipv6": v6}
-    return network({"ansible_facts": facts, **variables}, True, name.startswith("ctl"), name.startswith("node"))
+    return network({"ansible_facts": facts, **variables}, True, name.startswith("ctl"))
 
 
 def machine(name, number, **variables):
@@ -47,11 +47,8 @@ class Addresses(unittest.TestCase):
         found = host("ctl", {"eth0": "2001:db8::250/128 2001:db8::1/64"}, network_address_family="ipv6")
         self.assertEqual(found["api"], "[2001:db8::1]")
 
-    def test_libvirt_has_its_own_interface_and_family(self):
-        interfaces = {"eth0": "192.0.2.21/24", "eth1": "2001:db8::21/64"}
-        self.assertEqual(host("node", interfaces, migration_interface="eth1")["missing"], ["eth1"])
-        found = host("node", interfaces, migration_interface="eth1", migration_address_family="ipv6")
-        self.assertEqual((found["api"], found["libvirt"]), ("192.0.2.21", "[2001:db8::21]"))
+    def test_an_interface_without_an_address_is_missing(self):
+        self.assertEqual(host("node", {"eth1": "2001:db8::21/64"}, api_interface="eth1")["missing"], ["eth1"])
 
     def test_readings_take_one_more_shared_network(self):
         for storage, variables, second in [

@@ -123,6 +123,12 @@ fn assert_no_secret(lab: &Lab, text: &str) {
     }
 }
 
+#[track_caller]
+fn assert_has_no_libvirt_password(lab: &Lab, node: &str) {
+    let search = "grep -rl libvirt_sasl_password-s3cret /etc/ceilometer; true";
+    assert_eq!(lab.run(&["ssh", node, search]), "");
+}
+
 /// Runs `compute-ha` on the second controller, which the tests never stop.
 #[track_caller]
 fn command(lab: &Lab, line: &str) -> String {

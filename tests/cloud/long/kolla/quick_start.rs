@@ -95,7 +95,7 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     let (lab, web) = prepare();
     assert_refused(
         &lab,
-        "-e enable_masakari=yes -e migration_interface=eth7",
+        "-e enable_masakari=yes -e api_interface=eth7",
         &["Masakari is enabled", "have no address: eth7"],
     );
     assert_refused(
@@ -214,6 +214,7 @@ fn assert_installation_is_clean(lab: &Lab) {
         assert_no_secret(lab, &lab.run(&["ssh", host, traces]));
         assert_contains(&installed(lab, host, "ceilometer_ha.conf"), &[COLLECTORS]);
     }
+    assert_has_no_libvirt_password(lab, "node-1");
     assert!(lab.kolla("config/prometheus/ceilometer-ha.rules").exists());
     let status = query(lab, "status");
     let rejected = Vec::from_iter(items(&status["collectors"]).map(|it| &it["refused"]));

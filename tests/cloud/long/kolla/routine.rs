@@ -125,6 +125,7 @@ fn upgrade(lab: &Lab) {
             "@192.0.2.11:3306/",
         ],
     );
+    assert_has_no_libvirt_password(lab, "node-1");
     assert_fenced_and_scraped(lab, &["node-1", "node-2"]);
 }
 

@@ -34,7 +34,7 @@ def in_url(address: IPv4Interface | IPv6Interface) -> str:
     return f"[{address.ip}]" if address.version == 6 else str(address.ip)
 
 
-def network(host: Record, is_kolla: bool, is_controller: bool, is_compute: bool) -> dict[str, Any]:
+def network(host: Record, is_kolla: bool, is_controller: bool) -> dict[str, Any]:
     """Describes one host from its variables and facts. `missing` names the interfaces that lack an address."""
     facts, missing = host["ansible_facts"], []
     family = host.get("api_address_family", host.get("network_address_family", "ipv4")).lower()
@@ -49,9 +49,6 @@ def network(host: Record, is_kolla: bool, is_controller: bool, is_compute: bool)
     else:
         api_name = facts.get(f"default_{family}", {}).get("interface", "")
     api = address(api_name, family) if api_name else [*facts.get("all_ipv4_addresses", []), "127.0.0.1"][0]
-    libvirt = api
-    if is_compute and (migration_name := host.get("migration_interface", api_name)):
-        libvirt = address(migration_name, host.get("migration_address_family", family).lower())
 
     chosen = host.get("ceilometer_ha_further_interfaces", "auto")
     further = [address(name, family) for name in chosen] if is_controller and chosen != "auto" else []
@@ -63,7 +60,7 @@ def network(host: Record, is_kolla: bool, is_controller: bool, is_compute: bool)
     others = [str(it) for name in names for it in addresses_on(host, name, family)[:1]
               if not it.ip.is_loopback and not it.ip.is_link_local and (it.ip.is_private or name in named)]
     name = host.get("ceilometer_ha_options", {}).get("DEFAULT", {}).get("host", facts["nodename"])
-    return {"name": name, "api": api, "libvirt": libvirt, "further": further,
+    return {"name": name, "api": api, "further": further,
             "others": others if chosen == "auto" else [], "missing": sorted(set(missing))}
 
 

@@ -12,8 +12,7 @@ from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-
 ETC = Path("/etc/ceilometer")
 SHARED = ["ceilometer_ha.conf", "collector/host_keys", "decider/clouds.yaml", "decider/ceph_login.conf",
           "decider/fence_devices.yaml", "decider/ca.pem", "decider/nova_transport_url", "decider/broker_ca.pem"]
-PACKAGES = ["ceilometer-*", "compute-ha*", "ceph-common", "fence-agents*", "ipmitool", "libsasl2-*", "openssh-client",
-            "snmp"]
+PACKAGES = ["ceilometer-*", "compute-ha*", "ceph-common", "fence-agents*", "ipmitool", "openssh-client", "snmp"]
 # The data directories of monitors and OSDs, as the packages and as cephadm lay them out.
 CEPH_DAEMONS = ["mon/*", "osd/*", "*-*/mon.*", "*-*/osd.*"]
 

@@ -39,8 +39,6 @@
         otherwise: "the Ceph fence needs a key. {{ ceilometer_ha_ceph_advice }}"
       - holds: "{{ ceilometer_ha_ceph_keyring is not file or ceilometer_ha_ceph_monitors | length == 1 }}"
         otherwise: "copy a ceph.conf with the mon_host of the key's cluster to {{ ceilometer_ha_own_ceph_conf }}"
-      - holds: "{{ not (ceilometer_ha_uses_sasl and libvirt_tls | default(false) | bool) }}"
-        otherwise: with libvirt_tls, open libvirt's read-only socket and set ceilometer_ha_options.compute.libvirt_uri
 
 - name: Check that the repositories have the further packages; ceph-common needs one of Ceph's
   ansible.builtin.dnf:

@@ -36,20 +36,18 @@
     mode: "0644"
   when: ceilometer_ha_pipeline is defined and 'ceilometer-polling-ha' in ceilometer_ha_units
 
-- name: Write libvirt's login
-  ansible.builtin.copy:
-    content: |
-      [credentials-default]
-      authname={{ libvirt_sasl_authname | default('nova') }}
-      password={{ libvirt_sasl_password | default('') }}
+- name: Give the agent read-only access to libvirt
+  ansible.builtin.systemd:
+    name: ceilometer-ha-libvirt.socket
+    enabled: true
+    state: started
+  when: ceilometer_ha_uses_libvirt_socket
 
-      [auth-libvirt-default]
-      credentials=default
-    dest: /etc/ceilometer/libvirt-auth.conf
-    group: ceilometer-ha
-    mode: "0640"
-  no_log: true
-  when: ceilometer_ha_uses_sasl
+- name: Remove the copy of libvirt's password that release 0.7 kept
+  ansible.builtin.file:
+    path: /etc/ceilometer/libvirt-auth.conf
+    state: absent
+  when: ceilometer_ha_uses_libvirt_socket
 
 - name: Create the directory of the Ceph clusters
   ansible.builtin.file:

@@ -78,10 +78,9 @@
     ceilometer_ha_network: "{{ found }}"
     ceilometer_ha_address: "{{ found.api }}"
     ceilometer_ha_addresses: "{{ [found.api] + found.further }}"
-    ceilometer_ha_libvirt_address: "{{ found.libvirt }}"
     ceilometer_ha_is_in_default_shard: "{{ hostvars[item].mariadb_shard_id | default(shard) | int == shard | int }}"
   vars:
-    found: "{{ hostvars[item] | ceilometer_ha_network(ceilometer_ha_is_kolla, item in ceilometer_ha_controllers, item in ceilometer_ha_computes) }}"
+    found: "{{ hostvars[item] | ceilometer_ha_network(ceilometer_ha_is_kolla, item in ceilometer_ha_controllers) }}"
     shard: "{{ mariadb_default_database_shard_id | default(0) }}"
   delegate_to: "{{ item }}"
   delegate_facts: true

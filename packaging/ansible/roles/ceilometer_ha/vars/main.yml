@@ -131,7 +131,7 @@ ceilometer_ha_makes_database: >-
 ceilometer_ha_makes_credential: "{{ ceilometer_ha_admin_file is file and 'clouds.yaml' not in ceilometer_ha_given_files }}"
 ceilometer_ha_makes_devices: >-
   {{ (ceilometer_ha_bmcs | length > 0 or ceilometer_ha_hosts_without_bmc | length > 0) and 'fence_devices.yaml' not in ceilometer_ha_given_files }}
-ceilometer_ha_uses_sasl: >-
+ceilometer_ha_uses_libvirt_socket: >-
   {{ ceilometer_ha_is_kolla and ceilometer_ha_has_own_agent and ceilometer_ha_options.compute.libvirt_uri is not defined }}
 
 # The address on which the daemons serve their metrics.
@@ -159,8 +159,7 @@ ceilometer_ha_checks_node: >-
 
 ceilometer_ha_further_packages: >-
   {{ (ceilometer_ha_fence_packages if ceilometer_ha_has_decider and (ceilometer_ha_makes_devices or ceilometer_ha_decider_files) else [])
-     + (['ceph-common'] if ceilometer_ha_has_decider and ceilometer_ha_has_ceph_login else [])
-     + (['libsasl2-modules' if ansible_facts.os_family == 'Debian' else 'cyrus-sasl-md5'] if ceilometer_ha_uses_sasl else []) }}
+     + (['ceph-common'] if ceilometer_ha_has_decider and ceilometer_ha_has_ceph_login else []) }}
 
 ceilometer_ha_clouds: "{{ (lookup('ansible.builtin.unvault', ceilometer_ha_admin_file) | from_yaml).clouds | default({}) }}"
 ceilometer_ha_admin: "{{ ceilometer_ha_clouds[ceilometer_ha_admin_cloud or ceilometer_ha_clouds | first] }}"
