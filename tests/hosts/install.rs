@@ -460,13 +460,12 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
         })
     };
 
-    // An installation without keys stays as it is.
-    ansible
-        .play(&older, &json!({"ceilometer_ha_host_keys": false}))
-        .unwrap();
+    // An installation without keys gets them, unless the operator declines.
+    let keyless = json!({"ceilometer_ha_host_keys": false});
+    ansible.play(&older, &keyless).unwrap();
     let first = deployment.wait_for_epoch_after(0);
     deployment.wait_for_external_probes();
-    let recap = ansible.play(&older, &json!({})).unwrap();
+    let recap = ansible.play(&older, &keyless).unwrap();
     assert_eq!(recap.matches("changed=0 ").count(), 2, "{recap}");
     let pipeline = fs::read_to_string(deployment.node.file("/etc/ceilometer/pipeline_ha.yaml"));
     assert!(pipeline.unwrap().ends_with(PIPELINE_MARKER));
@@ -484,8 +483,8 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     // A collector that cannot receive fails the readiness check, so the node is not upgraded.
     let mut no_listener = options();
     no_listener["collector"] = json!({"udp_address": ""});
-    let refusal = ansible.play(&newer, &json!({"ceilometer_ha_options": no_listener}));
-    let refusal = refusal.unwrap_err();
+    let variables = json!({"ceilometer_ha_host_keys": false, "ceilometer_ha_options": no_listener});
+    let refusal = ansible.play(&newer, &variables).unwrap_err();
     assert!(refusal.contains("nothing is received"), "{refusal}");
     let [controller, node] = versions();
     assert!(controller != "0.0.9-1" && node == "0.0.9-1", "{node}");
@@ -497,7 +496,6 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     )
     .unwrap();
     let variables = json!({
-        "ceilometer_ha_host_keys": true,
         "ceilometer_ha_bmcs": bmcs,
         "ceilometer_ha_decider_files": [],
         "ceilometer_ha_prometheus_directory": deployment.lab.path("prometheus"),
@@ -508,6 +506,11 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     assert_eq!(versions(), ["0.0.9-1"; 2], "the playbook downgrades");
     deployment.wait_for_epoch_after(first);
     assert_eq!(deployment.node_status().unwrap()["quality"], "host_key");
+    let config = deployment.controller.run(&format!("cat {CONFIG}"));
+    assert!(
+        !config.contains("require_proof"),
+        "--limit has left out compute-2, which may still use the shared secret"
+    );
 
     ansible
         .play(&older, &json!({"ceilometer_ha_state": "absent"}))

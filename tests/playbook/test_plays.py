@@ -150,6 +150,44 @@ class Listener(PlayTest):
                 self.assertIn("nobody would be told", refusal.read_text())
 
 
+class Keys(PlayTest):
+    """All hosts share one /etc, which holds an installation without keys."""
+    CONFIG = "etc/ceilometer/ceilometer_ha.conf"
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.write(self.CONFIG, "[publisher]\ntelemetry_secret = old\n")
+        self.write("etc/group", Path("/etc/group").read_text() + "ceilometer-ha:x:64101:\n")
+
+    def deploy(self, controllers: str, computes: str) -> tuple[str, str]:
+        """Returns the controller's configuration while the nodes are deployed, and at the end of the run."""
+        self.write("hosts", f"[control]\n{controllers}\n[compute]\n{computes}\n")
+        self.write("host_vars/off", "{ansible_connection: ssh, ansible_host: 127.0.0.1}")
+        self.write("group_vars/all", "{ansible_connection: local, ansible_python_interpreter: /usr/bin/python3}")
+        save = {"copy": {"src": f"/{self.CONFIG}", "dest": "meanwhile"}}
+        self.write("deploy.yml", json.dumps([
+            {"hosts": "all", "gather_facts": False, "tasks": [role_tasks("inspect")]},
+            {"hosts": "ctl", "gather_facts": False,
+             "tasks": [role_tasks("options"), save, role_tasks("main", ceilometer_ha_stage="finish")]}]))
+        self.play({})
+        return (self.directory / "meanwhile").read_text(), (self.directory / self.CONFIG).read_text()
+
+    def test_keys_are_required_only_after_a_run_has_reached_every_host(self) -> None:
+        _, config = self.deploy("ctl\noff", "node")
+        self.assertNotIn("host_key", config)
+
+        _, config = self.deploy("ctl", "node\noff")
+        self.assertIn("host_keys_file", config)
+        self.assertNotIn("require_proof", config)
+
+        meanwhile, config = self.deploy("ctl", "node")
+        self.assertNotIn("require_proof", meanwhile)
+        self.assertIn("require_proof = true", config)
+        self.assertIn("restart ceilometer-collector-ha", (self.directory / "systemctl.log").read_text())
+
+        self.assertEqual(self.deploy("ctl", "node\noff"), (config, config))
+
+
 class Boot(PlayTest):
     DROP_IN = "etc/systemd/system/kolla-nova_compute-container.service.d/ceilometer-ha.conf"
     RULES = "etc/tmpfiles.d/ceilometer-polling-ha.conf"

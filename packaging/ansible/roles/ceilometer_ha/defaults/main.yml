@@ -78,9 +78,9 @@ ceilometer_ha_database_admin_password: "{{ database_password | default('') }}"
 ceilometer_ha_database_name: ceilometer_ha
 ceilometer_ha_database_parameters: ""
 
-# Whether each host gets a key of its own, and readings without one are rejected. An installation that was made without
-# keys keeps running without them until you set this to true.
-ceilometer_ha_host_keys: "{{ not ceilometer_ha_lacks_keys }}"
+# Whether each host gets a key of its own. A host without one is fenced only with approval. An installation that lacks
+# keys gets them from the first run that reaches every controller, since a collector rejects keys that it does not know.
+ceilometer_ha_host_keys: "{{ not ceilometer_ha_fleet.lacks_keys or ceilometer_ha_controllers is subset(ceilometer_ha_reached) }}"
 
 # The controller's interfaces that receive readings, besides kolla's api_interface or the one with the default route.
 # With "auto", each host also uses one private subnet that it shares with all controllers, preferably that of its

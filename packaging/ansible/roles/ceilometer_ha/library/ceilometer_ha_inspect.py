@@ -78,6 +78,7 @@ def main() -> None:
         has_decider=any(Path(it, "systemd/system/compute-ha-decider.service").exists() for it in ("/lib", "/usr/lib")),
         files={it: (ETC / it).stat().st_mtime for it in SHARED if (ETC / it).exists()},
         settings={"mode": options.get("decider.mode", "observe").lower(),
+                  "requires_keys": options.get("collector.require_proof", "").lower() in ("true", "yes", "on", "1"),
                   "collectors": items(options.get("publisher.collectors", "")),
                   "observers": items(options.get("collector.observers", "")),
                   "brokers": brokers(ETC / "decider/nova_transport_url"),

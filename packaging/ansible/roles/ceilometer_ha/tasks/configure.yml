@@ -21,13 +21,7 @@
   when: ceilometer_ha_makes_database
 
 - name: Write the configuration
-  ansible.builtin.template:
-    src: ceilometer_ha.conf.j2
-    dest: /etc/ceilometer/ceilometer_ha.conf
-    owner: root
-    group: ceilometer-ha
-    mode: "0640"
-  diff: false
+  ansible.builtin.import_tasks: options.yml
 
 - name: Write the pipeline file
   ansible.builtin.copy:

@@ -52,7 +52,9 @@ ceilometer_ha_controller_networks: "{{ ceilometer_ha_fleet.controllers | map('ex
 # that delegates to it, and whose variables apply.
 ceilometer_ha_source: "{{ ceilometer_ha_fleet.source or inventory_hostname }}"
 ceilometer_ha_coordinator: "{{ (ceilometer_ha_reached + ceilometer_ha_targets) | first }}"
-ceilometer_ha_lacks_keys: "{{ ceilometer_ha_fleet.lacks_keys }}"
+
+# Whether the collectors reject the shared secret. In an installation that has accepted it, some agent may still need it.
+ceilometer_ha_requires_keys: "{{ ceilometer_ha_fleet.settings.requires_keys | default(true) }}"
 
 # The reachable controllers that run a decider after this run.
 ceilometer_ha_deciders: >-
