@@ -30,6 +30,13 @@
               else 'The mode is observe, so no instance is protected yet']
              + (ceilometer_ha_doctor.stdout | from_json).before_auto | default([]) }}
 
+- name: Show how to open the dashboard
+  ansible.builtin.debug:
+    msg: >-
+      Run `ssh -L 8780:127.0.0.1:8780 {{ ceilometer_ha_deciders | first }}`, open http://127.0.0.1:8780/, and log in with any name
+      and the output of `sudo cat /var/lib/ceilometer-ha/dashboard_token` on that controller.
+  when: "'dashboard' not in ceilometer_ha_options"
+
 - name: Show how to add the Ceph fence
   ansible.builtin.debug:
     msg: "A host that loses power together with its BMC waits for a person. {{ ceilometer_ha_ceph_advice }}"
