@@ -17,7 +17,7 @@
   block:
     - name: Issue the host's key
       ansible.builtin.command:
-        argv: [compute-ha, key, issue, --, "{{ ceilometer_ha_network.name }}"]
+        argv: [compute-ha, key, issue, --exact, --, "{{ ceilometer_ha_network.name }}"]
       delegate_to: "{{ ceilometer_ha_source }}"
       register: ceilometer_ha_key
       changed_when: false
