@@ -71,12 +71,13 @@ ceilometer_ha_clusters_from: ""
 
 # The MariaDB or MySQL servers as HOST[:PORT], on which the role creates a database and three accounts. It creates
 # nothing if the list is empty or ceilometer_ha_options names a connection. The parameters end each URL, as in
-# ?ssl_ca=/etc/ssl/certs/ca-certificates.crt.
+# ?ssl_ca=/etc/ssl/certs/ca-certificates.crt. Where kolla-ansible gives its servers a certificate, the default verifies
+# it with ceilometer_ha_ca_files and the system's CAs.
 ceilometer_ha_database_servers: "{{ ceilometer_ha_kolla_database_servers if ceilometer_ha_is_kolla else [] }}"
 ceilometer_ha_database_admin_user: "{{ database_user | default('root') }}"
 ceilometer_ha_database_admin_password: "{{ database_password | default('') }}"
 ceilometer_ha_database_name: ceilometer_ha
-ceilometer_ha_database_parameters: ""
+ceilometer_ha_database_parameters: "{{ ceilometer_ha_kolla_database_parameters if ceilometer_ha_uses_kolla_database | bool else '' }}"
 
 # Whether each host gets a key of its own. A host without one is fenced only with approval. An installation that lacks
 # keys gets them from the first run that reaches every controller, since a collector rejects keys that it does not know.

@@ -10,7 +10,8 @@ from pathlib import Path
 from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-found]
 
 ETC, STAMPS = Path("/etc/ceilometer"), Path("/var/cache/ceilometer-ha")
-# Each unit's files besides ceilometer_ha.conf.
+COMMON_INPUTS = ["ceilometer_ha.conf", "database_ca.pem"]
+# Each unit's further files.
 INPUTS = {"ceilometer-polling-ha": ["pipeline_ha.yaml", "host_key", "ceph", "ceph/*"],
           "ceilometer-collector-ha": ["collector/*"], "compute-ha-decider": ["decider/*"]}
 # A reload is enough for these, which spares the decider its startup period.
@@ -19,7 +20,7 @@ RELOADED = {"fence_devices.yaml", "nova_transport_url", "stop"}
 
 def changed_files(unit: str, stamp: Path) -> set[str]:
     started = stamp.stat().st_mtime_ns if stamp.exists() else 0
-    paths = [it for pattern in ["ceilometer_ha.conf", *INPUTS.get(unit, [])] for it in ETC.glob(pattern)]
+    paths = [it for pattern in [*COMMON_INPUTS, *INPUTS.get(unit, [])] for it in ETC.glob(pattern)]
     return {it.name for it in paths if it.lstat().st_mtime_ns > started}
 
 

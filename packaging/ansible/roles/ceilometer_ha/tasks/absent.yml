@@ -9,7 +9,7 @@
   ansible.builtin.file:
     path: /etc/ceilometer/{{ item }}
     state: absent
-  loop: [ceph, collector, decider, host_key, libvirt-auth.conf]
+  loop: [ceph, collector, database_ca.pem, decider, host_key, libvirt-auth.conf]
   when: ceilometer_ha_purge | bool
 
 - name: Remove the cached package files

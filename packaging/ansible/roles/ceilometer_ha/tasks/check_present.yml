@@ -55,3 +55,7 @@
 - name: Check the cloud
   ansible.builtin.include_tasks: check_cloud.yml
   when: inventory_hostname == ceilometer_ha_source and ceilometer_ha_has_decider and ceilometer_ha_makes_credential
+
+- name: Check the database
+  ansible.builtin.include_tasks: check_database.yml
+  when: ceilometer_ha_makes_database

@@ -7,6 +7,14 @@
     mode: "0700"
   when: ceilometer_ha_has_collector
 
+- name: Copy the database's CA certificates
+  ansible.builtin.copy:
+    content: "{{ ceilometer_ha_database_ca }}\n"
+    dest: "{{ ceilometer_ha_database_ca_file }}"
+    mode: "0644"
+  when: inventory_hostname in ceilometer_ha_controllers and ceilometer_ha_makes_database
+    and ceilometer_ha_database_ca_file in ceilometer_ha_database_parameters
+
 - name: Write the database accounts of the collector and the decider
   ansible.builtin.template:
     src: database_url.j2

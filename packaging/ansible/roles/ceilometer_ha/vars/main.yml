@@ -70,8 +70,9 @@ ceilometer_ha_removed: >-
 
 # ProxySQL admits only the users in its own files, and reads them only when it restarts. The daemons fail over between
 # Galera's members by themselves, so they connect to those directly.
+ceilometer_ha_has_proxysql: "{{ enable_proxysql | default(enable_mariadb | default(true)) | bool }}"
 ceilometer_ha_kolla_database_servers: >-
-  {{ ceilometer_ha_galera if enable_proxysql | default(enable_mariadb | default(true)) | bool
+  {{ ceilometer_ha_galera if ceilometer_ha_has_proxysql | bool
      else [database_address | default(kolla_internal_fqdn | default(kolla_internal_vip_address))
            | regex_replace('^([0-9a-fA-F]*:.*)$', '[\\1]') ~ ':' ~ database_port | default(3306)] }}
 # While a member is unreachable, the installed list keeps its address and its place.
@@ -80,6 +81,19 @@ ceilometer_ha_galera: >-
       + groups.mariadb | default([]) | select('in', ceilometer_ha_fleet.read) | map('extract', hostvars)
         | selectattr('ceilometer_ha_is_in_default_shard') | map(attribute='ceilometer_ha_address')
         | map('regex_replace', '$', ':' ~ database_port | default(3306)) | list) | unique | list }}
+ceilometer_ha_uses_kolla_database: >-
+  {{ ceilometer_ha_is_kolla | bool and ceilometer_ha_database_servers == ceilometer_ha_kolla_database_servers }}
+
+# "Backend" TLS is that of Galera's members, and "internal" TLS that of database_address.
+ceilometer_ha_has_database_tls: >-
+  {{ (database_enable_tls_backend | default(kolla_enable_tls_backend | default(false)) if ceilometer_ha_has_proxysql | bool
+      else database_enable_tls_internal | default(false)) | bool }}
+ceilometer_ha_kolla_database_parameters: >-
+  {{ '' if not ceilometer_ha_has_database_tls | bool
+     else '?ssl_mode=REQUIRED' if ceilometer_ha_has_proxysql | bool and not kolla_verify_tls_backend | default(true) | bool
+     else '?ssl_ca=' ~ ceilometer_ha_database_ca_file if ceilometer_ha_ca_files | length > 0 else '?ssl_mode=VERIFY_IDENTITY' }}
+ceilometer_ha_database_ca_file: /etc/ceilometer/database_ca.pem
+ceilometer_ha_database_ca: "{{ query('ansible.builtin.file', *ceilometer_ha_ca_files) | join('%c' % 10) }}"
 
 ceilometer_ha_has_own_broker_file: >-
   {{ 'nova_transport_url' in ceilometer_ha_given_files or ceilometer_ha_options.decider.nova_transport_url_file is defined }}
