@@ -33,11 +33,10 @@ class DatabaseTest(PlayTest):
 
 class Tls(DatabaseTest):
     """MariaDB is real. As from `kolla-ansible certificates`, its certificate names only its address."""
-    MARIADB = ("mariadb-install-db --no-defaults --datadir=$PWD/data --auth-root-authentication-method=normal "
-               "--skip-test-db >mariadb.log 2>&1; "
+    MARIADB = ("mariadb-install-db --no-defaults --datadir=$PWD/data --skip-test-db; "
                "mariadbd --no-defaults --user=root --datadir=$PWD/data --socket=$PWD/socket --skip-name-resolve "
-               "--ssl-cert=$PWD/server.crt --ssl-key=$PWD/server.key --init-file=$PWD/init.sql >>mariadb.log 2>&1 & "
-               "timeout 120 sh -c 'until mariadb-admin --socket=socket ping; do sleep 0.1; done' >>mariadb.log 2>&1")
+               "--ssl-cert=$PWD/server.crt --ssl-key=$PWD/server.key --init-file=$PWD/init.sql & "
+               "until [ -S socket ]; do kill -0 $!; sleep 0.1; done")
 
     def certificate(self, name: str, *arguments: str) -> None:
         subprocess.run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-noenc", "-subj", f"/OU={name[-4:]}",
@@ -50,7 +49,7 @@ class Tls(DatabaseTest):
         self.certificate("other")
         self.certificate("server", "-CA", "certificates/ca/root.crt", "-CAkey", "certificates/ca/root.key",
                          "-addext", "subjectAltName=IP:192.0.2.1", "-addext", "basicConstraints=CA:FALSE")
-        self.write("init.sql", "CREATE USER admin IDENTIFIED BY 's3cret'; GRANT ALL ON *.* TO admin WITH GRANT OPTION;")
+        self.write("init.sql", "GRANT ALL ON *.* TO admin IDENTIFIED BY 's3cret' WITH GRANT OPTION;\n")
         self.write("etc/group", "root:x:0:\nceilometer-ha:x:64101:\ncompute-ha-decider:x:64102:\n")
         self.write("etc/passwd", "root:x:0:0::/root:/bin/sh\nceilometer-ha:x:64101:64101::/:/bin/false\n")
         self.write("etc/kolla/mariadb/galera.cnf", "[mysqld]\n")
@@ -79,3 +78,53 @@ class Tls(DatabaseTest):
         for name in "ceilometer_ha.conf", "collector/database_connection", "decider/database_connection":
             self.assertIn("@192.0.2.1:3306/ceilometer_ha?ssl_ca=/etc/ceilometer/database_ca.pem",
                           (self.directory / "etc/ceilometer" / name).read_text())
+
+
+class Disk(DatabaseTest):
+    """The database's disk is a tmpfs, which takes no memory while it is empty."""
+    DISK = "mkdir -p /run/db; mount -t tmpfs -o size=30000000000 db /run/db"
+    GALERA = "[client]\n[mysqld]\nlog_bin = mysql-bin\nexpire_logs_days = 14\ndatadir = /var/lib/mysql/\n{}\n[sst]\n"
+
+    def test_kolla_ansibles_members_need_the_room_for_their_retention(self) -> None:
+        self.write("hosts", f"[control]\non {LOCAL}\n[mariadb]\ndb {LOCAL}\n")
+        self.write("compact.yaml", "- udp://?format=compact\n# - notifier://\n")
+        self.write("broker.yaml", "- udp://?format=compact\n- notifier://\n")
+
+        def case(name: str, nodes: int, line: str = "", **variables: object) -> dict[str, object]:
+            configure = {"copy": {"content": self.GALERA.format(line), "dest": "/etc/kolla/mariadb/galera.cnf"}}
+            computes = [f"node-{number}" for number in range(nodes)]
+            return {"block": [configure, self.attempt(name, ceilometer_ha_computes=computes, **variables)]}
+
+        data = "/run/db/volumes/mariadb/_data"
+        full_log = {"shell": f"mkdir -p {data}; truncate --size=60G {data}/mysql-bin.000001"}
+        installed = {"shell": f"mkdir {data}/ceilometer_ha; touch --date='1 year ago' {data}/ceilometer_ha/db.opt"}
+        (self.directory / "etc/kolla/mariadb").mkdir(parents=True)
+        self.deploy([
+            case("small", 9, ceilometer_ha_pipeline=str(self.directory / "compact.yaml")), case("large", 99),
+            case("unchanged", 9, ceilometer_ha_pipeline=str(self.directory / "broker.yaml")),
+            case("one day", 99, "binlog_expire_logs_seconds = 86400"),
+            case("limited", 99, "max-binlog-total-size=9G"), case("forever", 0, "binlog_expire_logs_seconds = 0"),
+            case("forced", 99, ceilometer_ha_force=True), full_log, case("openstack's log", 99),
+            installed, case("our log", 99)],
+            before=self.DISK, docker_runtime_directory="/run/db", **self.kolla())
+
+        refusals = self.refusals()
+        self.assertCountEqual(refusals, ["large", "unchanged", "forever", "openstack's log"], refusals)
+        self.assertIn("of 100 hosts would take another 75.0 GB, but /run/db has 30.0 GB free", refusals["large"])
+        self.assertIn("neither an expiry nor a size limit", refusals["forever"])
+
+    def test_another_server_is_found_by_its_name_and_asked_for_its_options(self) -> None:
+        self.write("hosts", f"[controllers]\non {LOCAL}\n[mariadb]\ndb {LOCAL}\n")
+
+        def configure(text: str) -> dict[str, object]:
+            return {"copy": {"content": f"[mysqld]\ndatadir = /run\n{text}\n", "dest": "/etc/my.cnf"}}
+
+        printed = self.deploy([
+            configure(""), self.attempt("no log"),
+            configure("log-bin = /run/db/log\nexpire_logs_days = 28"), self.attempt("log")],
+            before=f"{self.DISK}; mount -t tmpfs none /etc/mysql",
+            ceilometer_ha_database_servers=["db:3307", "[2001:db8::5]"])
+        refusals = self.refusals()
+        self.assertCountEqual(refusals, ["log"], refusals)
+        self.assertIn("another 41.0 GB, but /run/db has 30.0 GB free", refusals["log"])
+        self.assertIn("The free space of [2001:db8::5] was not checked", printed)

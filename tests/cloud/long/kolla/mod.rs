@@ -88,6 +88,14 @@ fn write_globals(lab: &Lab, variables: &Json) {
     fs::write(lab.kolla("globals.d/ha.json"), variables.to_string()).unwrap();
 }
 
+/// Changes the retention that the playbook reads, so that its check does not depend on this machine's disk.
+fn keep_binary_log(lab: &Lab, days: u32) {
+    let edit = format!(
+        "sed --in-place 's/^expire_logs_days.*/expire_logs_days = {days}/' /etc/kolla/mariadb/galera.cnf"
+    );
+    lab.run(&["ssh", "ctl-1", &edit]);
+}
+
 fn host_of(lab: &Lab, instance: &str) -> String {
     let server = lab.server(instance);
     server["OS-EXT-SRV-ATTR:host"].as_str().unwrap().to_owned()

@@ -17,6 +17,7 @@ fn prepare() -> (Lab, String) {
     let [web] = lab.boot(["web:node-1:port,boot-volume,swap"]);
     fs::write(lab.kolla("config/ceilometer-ha/bmcs.csv"), BMCS).unwrap();
     set_globals(&lab, &json!({"ceilometer_ha_mode": "auto"}));
+    keep_binary_log(&lab, 1);
     (lab, web)
 }
 
@@ -103,6 +104,9 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
         "-e ceilometer_ha_ceph_fence=true",
         &["ceph auth get-or-create client.compute-ha"],
     );
+    keep_binary_log(&lab, 100_000);
+    assert_refused(&lab, "", &["the tables of 5 hosts would take another"]);
+    keep_binary_log(&lab, 1);
     create_ceph_key(&lab);
     assert_contains(&deploy(&lab, ""), &["1 protected"]);
     assert_installation_is_clean(&lab);

@@ -25,6 +25,7 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     // Cinder now rejects the installed credential, so the upgrade has to replace it.
     fs::remove_file(lab.kolla("config/cinder.conf")).unwrap();
     lab.run(&["reconfigure"]);
+    keep_binary_log(&lab, 1);
 
     // OpenStack keeps running on the machine around this host.
     lab.run(&["service", "stop", "ctl-1", "host"]);

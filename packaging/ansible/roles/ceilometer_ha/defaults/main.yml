@@ -128,5 +128,6 @@ ceilometer_ha_secret: >-
 ceilometer_ha_state: present
 ceilometer_ha_purge: false
 
-# Lets a removal proceed although incidents are open or unreadable, and an installation succeed although a failover would not.
+# Lets a removal proceed although incidents are open or unreadable, and an installation succeed although a failover would
+# not, or although the database's disks lack the room for its binary log.
 ceilometer_ha_force: false

@@ -4,6 +4,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
 from typing import Any
+from urllib.parse import urlsplit
 
 Record = Mapping[str, Any]
 
@@ -93,6 +94,19 @@ def collectors(own: Record, controllers: Sequence[Record], storage: Sequence[str
     return sorted(found | {it for it in kept if not is_within(it, unused)})
 
 
+def running(hosts: Sequence[Record], servers: Sequence[str]) -> dict[str, list[str]]:
+    """Returns the `hosts` that have the name or address of a server (HOST[:PORT]), and the remaining servers."""
+    def runs(host: Record, server: str) -> bool:
+        facts = host["ansible_facts"]
+        names = [host["inventory_hostname"], host.get("ansible_host"), facts.get("nodename"), facts.get("fqdn"),
+                 *facts.get("all_ipv4_addresses", []), *facts.get("all_ipv6_addresses", [])]
+        return urlsplit(f"//{server}").hostname in (str(name).lower() for name in names)
+
+    return {"hosts": [host["inventory_hostname"] for host in hosts if any(runs(host, server) for server in servers)],
+            "others": [server for server in servers if not any(runs(host, server) for host in hosts)]}
+
+
 class FilterModule:
     def filters(self) -> dict[str, Any]:
-        return {"ceilometer_ha_network": network, "ceilometer_ha_collectors": collectors}
+        return {"ceilometer_ha_network": network, "ceilometer_ha_collectors": collectors,
+                "ceilometer_ha_running": running}

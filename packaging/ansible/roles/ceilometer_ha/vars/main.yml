@@ -38,7 +38,7 @@ ceilometer_ha_storage_addresses: >-
 
 # The hosts whose addresses others need, but which --limit excludes.
 ceilometer_ha_excluded_hosts: >-
-  {{ (ceilometer_ha_controllers + (groups.mariadb | default([]) if ceilometer_ha_is_kolla else []) + ceilometer_ha_brokers | flatten)
+  {{ (ceilometer_ha_controllers + groups.mariadb | default([]) + ceilometer_ha_brokers | flatten)
      | unique | reject('in', ansible_play_hosts_all) | list }}
 
 # The hosts that this run changes, and whether those are all hosts.
@@ -75,11 +75,13 @@ ceilometer_ha_kolla_database_servers: >-
   {{ ceilometer_ha_galera if ceilometer_ha_has_proxysql | bool
      else [database_address | default(kolla_internal_fqdn | default(kolla_internal_vip_address))
            | regex_replace('^([0-9a-fA-F]*:.*)$', '[\\1]') ~ ':' ~ database_port | default(3306)] }}
+ceilometer_ha_galera_members: >-
+  {{ groups.mariadb | default([]) | select('in', ceilometer_ha_fleet.read) | map('extract', hostvars)
+     | selectattr('ceilometer_ha_is_in_default_shard') | map(attribute='inventory_hostname') | list }}
 # While a member is unreachable, the installed list keeps its address and its place.
 ceilometer_ha_galera: >-
   {{ ((ceilometer_ha_fleet.settings.database_servers | default([]) if groups.mariadb | default([]) | intersect(ceilometer_ha_fleet.skipped) else [])
-      + groups.mariadb | default([]) | select('in', ceilometer_ha_fleet.read) | map('extract', hostvars)
-        | selectattr('ceilometer_ha_is_in_default_shard') | map(attribute='ceilometer_ha_address')
+      + ceilometer_ha_galera_members | map('extract', hostvars, 'ceilometer_ha_address')
         | map('regex_replace', '$', ':' ~ database_port | default(3306)) | list) | unique | list }}
 ceilometer_ha_uses_kolla_database: >-
   {{ ceilometer_ha_is_kolla | bool and ceilometer_ha_database_servers == ceilometer_ha_kolla_database_servers }}
@@ -144,6 +146,11 @@ ceilometer_ha_given_files: "{{ ceilometer_ha_decider_files | map('basename') | l
 ceilometer_ha_makes_database: >-
   {{ ceilometer_ha_database_servers | length > 0
      and ceilometer_ha_options.database | default({}) | select('in', ['connection', 'connection_file']) | list | length == 0 }}
+# Whether the collectors store every reading; see "Unchanged readings" in docs/reference/database.md.
+ceilometer_ha_writes_unchanged: >-
+  {{ ceilometer_ha_options.database.history_interval | default(30) | float <= 1
+     or ceilometer_ha_pipeline is defined
+        and lookup('ansible.builtin.unvault', ceilometer_ha_pipeline) is search('(?m)^[^#\n]*(notifier://|udp://(?!\S*format=compact))') }}
 ceilometer_ha_makes_credential: "{{ ceilometer_ha_admin_file is file and 'clouds.yaml' not in ceilometer_ha_given_files }}"
 ceilometer_ha_makes_devices: >-
   {{ (ceilometer_ha_bmcs | length > 0 or ceilometer_ha_hosts_without_bmc | length > 0) and 'fence_devices.yaml' not in ceilometer_ha_given_files }}
