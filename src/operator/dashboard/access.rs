@@ -1,6 +1,7 @@
 //! Authenticates requests by token or trusted proxy, and sets security headers on responses.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -26,6 +27,8 @@ const USER_HEADER: &str = "x-forwarded-user";
 #[derive(Debug, Clone)]
 pub(super) struct Access {
     token: Option<Secret>,
+    /// Where the token is kept, if it is in a file.
+    token_file: Option<PathBuf>,
     proxies: Vec<IpAddr>,
 }
 
@@ -35,7 +38,8 @@ pub(super) struct Peer(pub(super) IpAddr);
 
 /// Why a request is refused.
 enum Refusal {
-    TokenRequired,
+    /// Holds the file that contains the token, if there is one.
+    TokenRequired(Option<PathBuf>),
     ProxyRequired,
     UntrustedHostName,
 }
@@ -43,13 +47,21 @@ enum Refusal {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         match self {
-            Refusal::TokenRequired => {
+            Refusal::TokenRequired(file) => {
                 // This header makes a browser ask for a password.
                 let challenge = [(
                     WWW_AUTHENTICATE,
                     "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
                 )];
-                let message = "Authentication required: use any user name and [dashboard] token as the password.\n";
+                let token = match file {
+                    Some(file) => {
+                        format!("the token in {} on the dashboard's host", file.display())
+                    }
+                    None => "[dashboard] token".to_owned(),
+                };
+                let message = format!(
+                    "Authentication required: use any user name, and {token} as the password.\n"
+                );
                 (StatusCode::UNAUTHORIZED, challenge, message).into_response()
             }
             Refusal::ProxyRequired => {
@@ -69,6 +81,7 @@ impl Access {
     pub(super) fn new(settings: &DashboardSettings) -> Arc<Self> {
         Arc::new(Access {
             token: settings.token.clone(),
+            token_file: settings.token_file.clone(),
             proxies: settings.proxies.clone(),
         })
     }
@@ -80,7 +93,7 @@ impl Access {
         }
         if let Some(token) = &self.token {
             if !has_token(token, headers) {
-                return Err(Refusal::TokenRequired);
+                return Err(Refusal::TokenRequired(self.token_file.clone()));
             }
             return Ok(());
         }
@@ -176,6 +189,7 @@ mod tests {
     fn rejection_status(token: Option<&str>, name: HeaderName, value: &str) -> Option<StatusCode> {
         let access = Access {
             token: token.map(Secret::new),
+            token_file: None,
             proxies: Vec::new(),
         };
         let headers = HeaderMap::from_iter([(name, HeaderValue::from_str(value).unwrap())]);
@@ -228,6 +242,7 @@ mod tests {
     fn users_authenticated_by_a_trusted_proxy_are_allowed() {
         let access = Access {
             token: Some(Secret::new("s3cret")),
+            token_file: None,
             proxies: vec![[192, 0, 2, 5].into()],
         };
         let is_allowed = |peer: [u8; 4], user: &'static str| {
@@ -244,6 +259,7 @@ mod tests {
     fn with_proxies_and_no_token_anonymous_requests_are_rejected() {
         let access = Access {
             token: None,
+            token_file: None,
             proxies: vec![[192, 0, 2, 5].into()],
         };
         let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static("192.0.2.10:8780"))]);

@@ -26,6 +26,7 @@ mod server;
 mod snapshot;
 mod timeline;
 mod tls;
+mod token;
 mod tracker;
 
 use ha_app::signals::{Hangups, ShutdownSignals};
@@ -37,7 +38,7 @@ pub use self::server::Dashboard;
 
 /// Serves the dashboard until a termination signal arrives.
 pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = check_config::load(config, Scope::Operator)? else {
+    let Some(Loaded { mut settings, .. }) = check_config::load(config, Scope::Operator)? else {
         return Ok(());
     };
     let Some(address) = settings.dashboard.http_listen else {
@@ -50,6 +51,7 @@ pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
     // takes only a second.
     let _hangups = Hangups::listen(&runtime)?;
     let _log = process::begin(&settings, None, &[])?;
+    token::ensure(&mut settings.dashboard, &settings.state_path)?;
     runtime.block_on(async {
         let dashboard = Dashboard::bind(&settings, address).await?;
         let service = Service::ready(Vec::new());

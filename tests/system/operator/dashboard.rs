@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -15,8 +16,13 @@ use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
 pub(super) const PORT: u16 = 8780;
 
-/// Starts the dashboard on the database specified in a collector's configuration file.
+/// Starts the dashboard without a token, on the database specified in a collector's configuration file.
 pub(super) fn serve(mut command: Command, config: &Path, address: &str, log: &Path) -> Process {
+    command.env("OS_DASHBOARD__REQUIRE_TOKEN", "false");
+    serve_as_configured(command, config, address, log)
+}
+
+fn serve_as_configured(mut command: Command, config: &Path, address: &str, log: &Path) -> Process {
     command
         .args(["serve", "--config-file"])
         .arg(config)
@@ -201,6 +207,43 @@ scrape_configs:
 
 mod quick {
     use super::*;
+
+    #[test]
+    fn by_default_a_generated_token_is_needed_on_loopback_too() {
+        let site = Loopback::new();
+        let (config, ip) = (site.path("ha.conf"), site.ip.to_string());
+        let text = format!("[DEFAULT]\nstate_path = {}\n", site.path("state").display());
+        std::fs::write(&config, text).unwrap();
+        let start = |log: &str| {
+            let command = Command::new(program("compute-ha"));
+            serve_as_configured(command, &config, &ip, &site.path(log))
+        };
+        let request =
+            |path: &str, arguments: &[&str]| get(&format!("http://{ip}:{PORT}{path}"), arguments);
+
+        let dashboard = start("first.log");
+        let file = site.path("state/dashboard_token");
+        for path in ["/", "/v1/instances", "/v1/openapi.json"] {
+            let (status, message) = request(path, &[]);
+            assert_eq!(status, 401, "{path}");
+            assert!(message.contains(file.to_str().unwrap()), "{message}");
+        }
+        assert_eq!(request("/", &["-u", "any:"]).0, 401);
+        assert_eq!(request("/healthz", &[]).0, 200);
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let token = std::fs::read_to_string(&file).unwrap();
+        let login = format!("any:{}", token.trim());
+        assert_eq!(request("/v1/openapi.json", &["-u", &login]).0, 200);
+        let log = std::fs::read_to_string(site.path("first.log")).unwrap();
+        assert!(
+            log.contains("dashboard_token") && !log.contains(token.trim()),
+            "{log}"
+        );
+
+        drop(dashboard);
+        let _restarted = start("second.log");
+        assert_eq!(request("/v1/openapi.json", &["-u", &login]).0, 200);
+    }
 
     #[test]
     fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links() {

@@ -8,11 +8,15 @@ use crate::support::loopback::{Loopback, reading};
 use crate::support::process::Process;
 use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
 
+const TOKEN: &str = "a-token-of-no-value-at-all";
+
 #[test]
 fn events_history_and_the_api_accept_the_same_times() {
     let site = Loopback::new();
     let dashboard = format!("{}:8780", site.ip);
-    let _collector = site.collector_with(&format!("[dashboard]\nhttp_listen = {dashboard}"));
+    let _collector = site.collector_with(&format!(
+        "[dashboard]\nhttp_listen = {dashboard}\ntoken = {TOKEN}"
+    ));
     let sent = clock::utc().before(600.0);
     let mut sample = reading("node-1", 1);
     sample.sample.timestamp = sent;
@@ -34,7 +38,7 @@ fn events_history_and_the_api_accept_the_same_times() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let api = |since: &str| {
-        let url = format!("http://{dashboard}/v1/events");
+        let url = format!("http://any:{TOKEN}@{dashboard}/v1/events");
         let since = format!("since={since}");
         output(Command::new("curl").args(["-sG", "--data-urlencode", &since, &url]))
     };
