@@ -1,9 +1,10 @@
 //! `compute-ha forget`: removes a decommissioned host's current state.
 
 use ha_app::{ConfigArgs, DaemonError, output};
-use ha_db::{Database, ForgetOptions, Forgetting};
+use ha_db::{Database, ForgetOptions, Forgetting, StoreError};
 use ha_support::text::{age, printable};
 
+use super::host_name::stored_name;
 use super::{log, unknown_host, with_database};
 
 /// The arguments of `compute-ha forget`.
@@ -23,26 +24,29 @@ pub struct ForgetArgs {
 
 /// Removes the host. If the removal is refused, prints the reason and exits with code 1.
 pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
-    let host = &args.host;
-    let shown = printable(host);
     let options = ForgetOptions {
         force: args.force,
         dry_run: args.dry_run,
     };
-    let what = format!("removing host {shown}");
+    let what = format!("removing host {}", printable(&args.host));
     super::run(config, async |settings| {
         let database = Database::open(&settings.database.connection);
-        let outcome = with_database(&what, database, async |database| {
-            database.forget(host, options).await
+        let (host, outcome) = with_database(&what, database, async |database| {
+            // An ambiguous name removes nothing, unless observers have probed a host under exactly that name.
+            let resolved = stored_name(database, &args.host).await;
+            let host = resolved.unwrap_or_else(|_| args.host.clone());
+            let outcome = database.forget(&host, options).await?;
+            Ok::<_, StoreError>((host, outcome))
         })
         .await?;
+        let shown = printable(&host);
         let forgotten = match outcome {
             Forgetting::Forgotten(forgotten) => forgotten,
             Forgetting::HeardLately {
                 observer,
                 age_seconds,
             } => {
-                let why = recently_seen_message(host, &observer, age_seconds);
+                let why = recently_seen_message(&host, &observer, age_seconds);
                 return Err(DaemonError::failed(what, why));
             }
             Forgetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),

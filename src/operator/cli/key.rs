@@ -11,12 +11,15 @@ use std::path::{Path, PathBuf};
 use ha_app::format::{Format, print_result};
 use ha_app::{ConfigArgs, DaemonError, key_files, keys, output, secret};
 use ha_config::Settings;
-use ha_db::{Database, HostKeyUse, key_users};
-use ha_model::is_host_name;
+use ha_db::{Database, HostKeyUse, StoreError, key_users};
+use ha_model::{HostNames, is_host_name};
+use ha_status::FleetView;
+use ha_support::log::Chain;
 use ha_support::text::{age, printable};
 use ha_wire::keys::{KeyRing, master_line, retired_line};
 use serde::Serialize;
 
+use super::host_name::resolve_among;
 use super::{log, with_database};
 
 /// Passed to `KeyRing::is_retired` in place of a host name, asks whether a number is retired for all hosts.
@@ -33,6 +36,10 @@ pub enum Command {
         /// Write the key to this new file, with mode 0600
         #[arg(long, value_name = "FILE")]
         output: Option<PathBuf>,
+
+        /// Accept a name that is another spelling of a known host's, as for a host that is being renamed
+        #[arg(long)]
+        exact: bool,
     },
     /// Add a master key from which new host keys are derived; older keys stay valid
     Rotate,
@@ -45,6 +52,10 @@ pub enum Command {
         /// Retire only this host's key
         #[arg(long, value_name = "HOST")]
         host: Option<String>,
+
+        /// Take --host as typed, without asking the database, as for a host that was removed
+        #[arg(long, requires = "host")]
+        exact: bool,
     },
     /// List key numbers and when each host last used them
     List {
@@ -62,9 +73,26 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             return Err(DaemonError::failed("locating the host keys file", why));
         };
         match command {
-            Command::Issue { host, output } => issue_key(path, host, output.as_deref()),
+            Command::Issue {
+                host,
+                output,
+                exact,
+            } => {
+                if !exact {
+                    refuse_other_spelling(settings, host).await?;
+                }
+                issue_key(path, host, output.as_deref())
+            }
             Command::Rotate => add_master_key(settings, path),
-            Command::Retire { number, host } => {
+            Command::Retire {
+                number,
+                host,
+                exact,
+            } => {
+                let host = match host {
+                    Some(name) if !exact => Some(resolve_key_owner(settings, path, name).await?),
+                    as_typed => as_typed.clone(),
+                };
                 retire_key(settings, path, *number, host.as_deref())?;
                 warn_about_hosts_using_key(settings, *number, host.as_deref()).await
             }
@@ -75,6 +103,61 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
             }
         }
     })
+}
+
+/// Fails if `name` is another spelling of a known host. A key is bound to one spelling, so that host could not use it.
+/// The name is not resolved either, because it may be that of a new host, which must not get another host's key.
+async fn refuse_other_spelling(settings: &Settings, name: &str) -> Result<(), DaemonError> {
+    // The first keys may be issued before the database exists.
+    let hosts = read_known_hosts(settings).await.unwrap_or_default();
+    let names: HostNames<'_> = hosts.iter().map(String::as_str).collect();
+    let similar = names.similar(name);
+    if similar.is_empty() || similar.contains(&name) {
+        return Ok(());
+    }
+    let what = format!("issuing a key for {}", printable(name));
+    let why = format!(
+        "a key needs the host's exact name; use {}, or add --exact for a new or renamed host",
+        printable(&similar.join(" or "))
+    );
+    Err(DaemonError::failed(what, why))
+}
+
+/// Resolves any spelling of a host's name to the one to which its keys are bound.
+async fn resolve_key_owner(
+    settings: &Settings,
+    path: &Path,
+    name: &str,
+) -> Result<String, DaemonError> {
+    let refused = |why: String| {
+        let what = format!("retiring a key of {}", printable(name));
+        DaemonError::failed(what, format!("{why} (--exact takes the name as typed)"))
+    };
+    let ring = keys::ring(path)?;
+    let mut hosts = read_known_hosts(settings)
+        .await
+        .map_err(|error| refused(Chain(&error).to_string()))?;
+    hosts.extend(ring.keys().map(|(owner, _number)| owner.to_owned()));
+    resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
+        .map_err(|why| refused(why.to_string()))
+}
+
+/// Reads the names under which hosts have reported or used a key.
+async fn read_known_hosts(settings: &Settings) -> Result<BTreeSet<String>, DaemonError> {
+    let database = Database::open_read_only(&settings.database.connection);
+    with_database("listing the hosts", database, async |database| {
+        let fleet = FleetView::new(&database.fleet_in_brief().await?, None);
+        let mut hosts: BTreeSet<String> = fleet.host_details.into_keys().collect();
+        let uses = database.host_key_uses().await?;
+        hosts.extend(uses.into_iter().map(|used| used.host));
+        Ok::<_, StoreError>(hosts)
+    })
+    .await
+}
+
+/// Whether the keys file can hold this name. Its fields are separated by spaces, and `#` starts a comment.
+fn fits_keys_file(host: &str) -> bool {
+    is_host_name(host) && !host.starts_with('#') && !host.contains(' ')
 }
 
 /// Names the hosts that still use a key that was just retired, for `only_host` or else for all hosts.
@@ -112,8 +195,7 @@ async fn read_key_uses(settings: &Settings) -> Result<Vec<HostKeyUse>, DaemonErr
 /// Prints the host's newest key, or writes it to `output_file`.
 fn issue_key(path: &Path, host: &str, output_file: Option<&Path>) -> Result<(), DaemonError> {
     let failed = |why| DaemonError::failed(format!("issuing a key for {}", printable(host)), why);
-    // Fields in the keys file are separated by spaces, and `#` starts a comment.
-    if host.starts_with('#') || host.contains(' ') || !is_host_name(host) {
+    if !fits_keys_file(host) {
         return Err(failed("invalid host name"));
     }
     let ring = keys::ring(path)?;
@@ -176,6 +258,9 @@ fn retire_key(
 
 /// Checks that a key number can be retired, for `host` or else for all hosts. The error is the reason why not.
 fn check_can_retire(ring: &KeyRing, number: u32, host: Option<&str>) -> Result<(), &'static str> {
+    if host.is_some_and(|host| !fits_keys_file(host)) {
+        return Err("invalid host name");
+    }
     let is_master = ring.masters().any(|(master, _is_retired)| master == number);
     let is_individual = match host {
         Some(host) => ring

@@ -7,6 +7,7 @@ pub mod events;
 pub mod failover;
 pub mod forget;
 pub mod history;
+mod host_name;
 pub mod import_devices;
 pub mod init;
 pub mod key;

@@ -8,7 +8,8 @@ use ha_config::Settings;
 use ha_db::{Database, Resetting};
 use ha_support::text::{age, printable};
 
-use super::{log, unknown_host, with_database};
+use super::host_name::stored_name;
+use super::{Failure, log, unknown_host, with_database};
 
 /// The arguments of `compute-ha reset-identity`.
 #[derive(Debug, clap::Args)]
@@ -28,15 +29,16 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
 }
 
 async fn reset_host(settings: &Settings, args: &ResetArgs) -> Result<(), DaemonError> {
-    let host = &args.host;
     let is_dry_run = !args.yes;
-    let name = printable(host);
-    let operation = format!("resetting the identity of {name}");
+    let operation = format!("resetting the identity of {}", printable(&args.host));
     let database = Database::open(&settings.database.connection);
-    let outcome = with_database(&operation, database, async |database| {
-        database.reset_identity(host, is_dry_run).await
+    let (host, outcome) = with_database(&operation, database, async |database| {
+        let host = stored_name(database, &args.host).await?;
+        let outcome = database.reset_identity(&host, is_dry_run).await?;
+        Ok::<_, Failure>((host, outcome))
     })
     .await?;
+    let name = printable(&host);
 
     match outcome {
         Resetting::Reset(reset) => {

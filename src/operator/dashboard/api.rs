@@ -334,7 +334,7 @@ pub(super) struct TimeRange {
     params(EventQuery),
     responses(
         (status = 200, body = Vec<Event>),
-        (status = 400, description = "Invalid time or duplicate parameter"),
+        (status = 400, description = "Invalid time, ambiguous host name or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
@@ -347,8 +347,11 @@ pub(super) async fn events(
     let times = parse_time_range(&since, &until, snapshot.view.now);
     let times =
         times.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error.to_string()))?;
+    let host = query
+        .stored_host(&snapshot.view)
+        .map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?;
     let events = cache
-        .events(Language::English, &snapshot, times, query.host())
+        .events(Language::English, &snapshot, times, host)
         .await?;
     json(&events)
 }

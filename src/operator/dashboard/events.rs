@@ -3,8 +3,9 @@
 //! Pure: no I/O and no clock.
 
 use ha_model::UtcTime;
-use ha_status::Event;
 use ha_status::i18n::{Language, tr};
+use ha_status::identity::AmbiguousHost;
+use ha_status::{Event, FleetView};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -28,7 +29,7 @@ pub(super) struct EventQuery {
     host: String,
 }
 
-/// The time range and its events, or the reason why the range is invalid.
+/// The time range and its events, or the reason why the query is invalid.
 pub(super) type EventsResult = Result<((UtcTime, UtcTime), Vec<Event>), String>;
 
 impl EventQuery {
@@ -42,8 +43,16 @@ impl EventQuery {
             .map_err(|error| error.message(language))
     }
 
+    /// Returns the name under which the filter's host is stored, if a filter is set.
+    pub(super) fn stored_host<'a>(
+        &'a self,
+        fleet: &'a FleetView,
+    ) -> Result<Option<&'a str>, AmbiguousHost> {
+        self.host().map(|name| fleet.host_name(name)).transpose()
+    }
+
     /// Returns the host filter, if one is set.
-    pub(super) fn host(&self) -> Option<&str> {
+    fn host(&self) -> Option<&str> {
         let host = self.host.trim();
         if host.is_empty() { None } else { Some(host) }
     }

@@ -84,15 +84,15 @@ pub(super) async fn events(
 ) -> Response {
     let page = async {
         let snapshot = cache.latest().await?;
-        // An invalid time range is shown on the events page, whereas a database error replaces the whole page.
-        let listing = match query.times(cx.language, snapshot.view.now) {
-            Ok(range) => {
-                let events = cache
-                    .events(cx.language, &snapshot, range, query.host())
-                    .await?;
+        // An invalid query is shown on the events page, whereas a database error replaces the whole page.
+        let range = query.times(cx.language, snapshot.view.now);
+        let listing = match (range, query.stored_host(&snapshot.view)) {
+            (Ok(range), Ok(host)) => {
+                let events = cache.events(cx.language, &snapshot, range, host).await?;
                 Ok((range, events))
             }
-            Err(invalid_range) => Err(invalid_range),
+            (Err(invalid_range), _) => Err(invalid_range),
+            (_, Err(ambiguous)) => Err(ambiguous.to_string()),
         };
         Ok(events::page(cx, &snapshot, &query, &listing))
     };

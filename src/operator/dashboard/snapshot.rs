@@ -289,7 +289,7 @@ impl SnapshotCache {
         Ok(block_in_place(|| build_status(selection, liveness)))
     }
 
-    /// Returns the events in a time range, newest first, optionally for one host.
+    /// Returns the events in a time range, newest first, optionally for the host that is stored under this name.
     pub(super) async fn events(
         &self,
         language: Language,
@@ -297,7 +297,6 @@ impl SnapshotCache {
         range: (UtcTime, UtcTime),
         host: Option<&str>,
     ) -> Result<Vec<Event>, Arc<str>> {
-        let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
         let changes = self.changes(range, host).await?;
         self.events_from_changes(language, snapshot, range, host, &changes)
             .await

@@ -13,6 +13,7 @@ mod tools;
 mod quick {
     mod coverage_page;
     mod first_run;
+    mod host_names;
     mod times;
 }
 

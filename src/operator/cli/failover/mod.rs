@@ -16,12 +16,9 @@ mod progress;
 
 use ha_app::{ConfigArgs, DaemonError};
 use ha_config::Settings;
-use ha_config::nearest::all_nearest;
 use ha_decider::journal::Journal;
-use ha_model::{Direction, HostNames, Resolved, parse_time};
-use ha_status::identity::ambiguous_words;
+use ha_model::{Direction, parse_time};
 use ha_support::clock;
-use ha_support::text::printable;
 
 pub use self::coverage::{CoverageArgs, coverage};
 pub use self::drain::{DrainArgs, drain};
@@ -33,6 +30,7 @@ pub use self::orders::{
     confirm_identity, confirm_off, recover,
 };
 use super::Failure;
+use super::host_name::resolve_among;
 
 /// Runs a command on the journal, and then prints its result. `what` names the command in errors.
 fn run_with_journal<T>(
@@ -55,30 +53,6 @@ fn run_with_journal<T>(
 async fn resolve_host(journal: &Journal, name: &str) -> Result<String, Failure> {
     let hosts = journal.hosts().await?;
     resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
-}
-
-/// Resolves `name` among `hosts`. If nothing matches, the error starts with `error_prefix` and suggests similar names.
-fn resolve_among<'h>(
-    hosts: impl Iterator<Item = &'h str> + Clone,
-    name: &str,
-    error_prefix: &str,
-) -> Result<String, Failure> {
-    let names: HostNames<'_> = hosts.clone().collect();
-    match names.resolve(name) {
-        Resolved::Host(host) => Ok(host.to_owned()),
-        Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts).into()),
-        Resolved::Unknown => {
-            let mut why = format!("{error_prefix} {}", printable(name));
-            let nearest: Vec<_> = all_nearest(name, hosts)
-                .into_iter()
-                .map(printable)
-                .collect();
-            if !nearest.is_empty() {
-                why += &format!("; did you mean {}?", nearest.join(" or "));
-            }
-            Err(why.into())
-        }
-    }
 }
 
 /// Checks the syntax of a time argument. The value is evaluated later, relative to the database's clock.
