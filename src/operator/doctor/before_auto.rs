@@ -8,7 +8,7 @@
 
 use ha_doctor::{CheckResult, Code, Finding};
 
-use super::Controller;
+use super::{Controller, notifications};
 
 /// The findings that show that some host lacks a verified fence device.
 const DEVICES_LACKING: [Code; 7] = [
@@ -78,7 +78,12 @@ pub(super) fn steps(controller: &Controller, findings: &[Finding]) -> Vec<String
         open.push("resolve any check above that still fails");
     }
     if !controller.settings.decider.has_auto() {
-        open.push("rehearse with `compute-ha drill HOST` in approve mode, then set `[decider] mode = auto`");
+        open.push(if notifications::has_listener(&controller.settings) {
+            "rehearse with `compute-ha drill HOST` in approve mode, then set `[decider] mode = auto`"
+        } else {
+            "set up notifications (docs/guide/notifications.md), rehearse with `compute-ha drill HOST` in approve \
+             mode, then set `[decider] mode = auto`"
+        });
     }
     open.into_iter().map(str::to_owned).collect()
 }

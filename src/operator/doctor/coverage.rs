@@ -207,10 +207,14 @@ fn cloud_warnings(summary: &Summary) -> impl Iterator<Item = Finding> {
         .filter(|finding| !REPORTED_ELSEWHERE.contains(&finding.reason))
         .map(|finding| {
             let code = finding.reason.as_str();
+            let severity = match finding.reason {
+                Reason::NobodyTold => Severity::Blocks,
+                _ => Severity::Warn,
+            };
             Finding::foreign(
                 code,
                 Check::Host,
-                Severity::Warn,
+                severity,
                 &finding.message,
                 &finding.remedy,
             )

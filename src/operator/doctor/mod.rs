@@ -17,6 +17,7 @@ mod fence_checks;
 mod fence_devices;
 mod fence_file;
 mod keys;
+mod notifications;
 mod openstack;
 mod refresh;
 mod server_logs;
@@ -130,8 +131,10 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let findings = examine(GROUPS, &controller, started);
     // Don't wait for the tasks of checks that have timed out.
     runtime.shutdown_background();
+    let mut findings = findings?;
+    findings.extend(notifications::check(&controller.settings, &findings));
     let findings = conclusion::weigh(
-        findings?,
+        findings,
         controller.is_failover_enabled.load(Ordering::Relaxed),
     );
     let steps = before_auto::steps(&controller, &findings);

@@ -67,6 +67,35 @@ fn node(site: &Loopback, transport: &str) -> DiagnosticReport {
 }
 
 #[test]
+fn outside_observe_mode_doctor_fails_unless_somebody_is_notified() {
+    let site = Loopback::new();
+    let _collector = site.collector();
+    for (options, expected) in [
+        ("mode = observe", None),
+        ("mode = approve", Some("fail")),
+        ("cluster_modes = east:auto", Some("fail")),
+        ("mode = approve\nprometheus_alerts = true", None),
+        ("mode = approve\nwebhook_url_file = webhook", None),
+        (
+            "mode = approve\nmail_to = ops@example.org\nsmtp_host = localhost",
+            None,
+        ),
+    ] {
+        let report = doctor(
+            &site.collector_config(&format!("[decider]\n{options}")),
+            &[],
+        )
+        .json;
+        let findings = report["findings"].as_array().unwrap();
+        let finding = findings
+            .iter()
+            .find(|finding| finding["code"] == "nobody_told");
+        let verdict = finding.and_then(|finding| finding["verdict"].as_str());
+        assert_eq!(verdict, expected, "{options}");
+    }
+}
+
+#[test]
 fn doctor_passes_a_healthy_controller_and_reports_each_fault() {
     let server = Server::start();
     let site = Loopback::new();

@@ -119,7 +119,7 @@ impl Cloud {
         let url = database.map_or_else(sqlite, mariadb::Server::url);
         let lines = format!(
             "[database]\nconnection = {url}\n[decider]\nmode = approve\nhttp_listen = {}\nclouds_file = clouds.yaml\n\
-             fence_devices_file = devices.yaml\nstop_file = stop\n{options}",
+             fence_devices_file = devices.yaml\nstop_file = stop\nprometheus_alerts = true\n{options}",
             site.http_address(Daemon::Decider)
         );
         create_tables(&site.collector_config(&lines));
