@@ -34,13 +34,18 @@ pub(crate) fn summarize(open: &[Incident], problems: &[Problem]) -> Vec<OpenInci
         .collect()
 }
 
+/// Whether guests may stay down until an operator acts. That can be so although their host has no problem. The host of
+/// a drain still runs, so a drain that waits for an operator is not urgent.
+pub(crate) fn needs_operator_urgently(incident: &Incident) -> bool {
+    !incident.needs.is_empty() && !incident.is_draining()
+}
+
 /// Summarizes one incident. `symptoms` has the problems that an incident would explain, by host.
 fn summarize_incident(
     incident: &Incident,
     symptoms: &BTreeMap<&str, Vec<&Problem>>,
 ) -> OpenIncident {
     let language = Language::English;
-    let needs_operator = !incident.needs.is_empty();
     let host = printable(&incident.host);
     let words = tr!(
         language,
@@ -50,8 +55,6 @@ fn summarize_incident(
         id = incident.id.to_string(),
         host = &host
     );
-    // The host of a drain still runs, so a drain that waits for an operator is not urgent.
-    let is_failover_stuck = needs_operator && !incident.is_draining();
     // The phases are ordered as a failover passes through them, so this covers everything from the failure until the
     // evacuation is complete.
     let awaits_evacuation = incident.phase < Phase::Evacuated;
@@ -62,7 +65,7 @@ fn summarize_incident(
     OpenIncident {
         id: incident.id,
         state: incident.state(),
-        urgent: is_failover_stuck || awaits_evacuation,
+        urgent: needs_operator_urgently(incident) || awaits_evacuation,
         words,
         powered_off: is_powered_off(incident),
         symptoms: host_symptoms

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::with_database;
 use crate::fleet_status;
-use crate::incident_summary::{FleetWithIncidents, summarize};
+use crate::incident_summary::{FleetWithIncidents, needs_operator_urgently, summarize};
 
 /// The arguments of `compute-ha status`.
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub struct StatusArgs {
 }
 
 /// Prints the status once or, with `--watch`, repeatedly. With `--problems` and without `--watch`, an urgent problem
-/// gives exit code 3.
+/// or escalation gives exit code 3.
 pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let connection = &settings.database.connection;
@@ -54,7 +54,11 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
         let view = fleet(connection).await?;
         let journal_status = JournalStatus::read(connection).await;
         output::write(&render_output(&view, &journal_status, args)?)?;
-        let is_urgent = view.problems.iter().any(|problem| problem.urgent);
+        let is_urgent = view.problems.iter().any(|problem| problem.urgent)
+            || journal_status
+                .open_incidents
+                .iter()
+                .any(needs_operator_urgently);
         if args.problems && is_urgent {
             // This error sets exit code 3, and prints nothing.
             Err(DaemonError::Unwell)

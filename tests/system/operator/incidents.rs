@@ -247,6 +247,34 @@ mod quick {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn status_fails_for_a_guest_that_is_down_although_no_host_has_a_problem() {
+        let scratch = Scratch::sqlite();
+        scratch.open().await;
+        let exits_with = |code: u8| {
+            let command = format!("compute-ha status --problems; [ $? = {code} ]");
+            compute_ha(&scratch, &command).unwrap();
+        };
+        exits_with(0);
+
+        let journal = Journal::new(&scratch.url).unwrap();
+        journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
+        let now = clock::utc();
+        let record = json!({
+            "id": 1, "host": "node-1", "cluster": "", "verdict": "rebooted",
+            "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
+            "has_disabled": false, "has_forced_down": false,
+            "needs": [{"code": "not_running", "message": "web has crashed"}],
+            "running": [], "levels_off": [], "instances": {},
+        });
+        let report = Report {
+            writes: vec![Write::Incident(serde_json::from_value(record).unwrap())],
+            ..Report::default()
+        };
+        journal.commit(1, &report).await.unwrap();
+        exits_with(3);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn mass_outage_pages_are_truncated_and_escape_markup_in_names() {
         let scratch = Scratch::sqlite();
         scratch.open().await;
