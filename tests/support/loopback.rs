@@ -115,7 +115,7 @@ impl Loopback {
         let config = self.path("collector.conf");
         let state = self.path("collector");
         let text = format!(
-            "[DEFAULT]\nhost = controller\nstate_path = {}\n[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n[database]\nhistory_interval = 0\n[collector]\nudp_address = {}\nudp_port = {UDP_PORT}\nhttp_listen = {}\naccept_paths = {TEST_PATHS}\n{lines}\n",
+            "[DEFAULT]\nhost = controller\nstate_path = {}\n[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n[database]\nhistory_interval = 0\n[dashboard]\nrequire_token = false\n[collector]\nudp_address = {}\nudp_port = {UDP_PORT}\nhttp_listen = {}\naccept_paths = {TEST_PATHS}\n{lines}\n",
             state.display(),
             self.ip,
             self.http(Daemon::Collector),

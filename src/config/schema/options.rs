@@ -500,11 +500,13 @@ options! {
     DashboardSettings in "dashboard" {
         /// Dashboard and API address; empty disables them. Beyond loopback, use a token and TLS, or a proxy.
         http_listen: Option<SocketAddr> = "127.0.0.1:8780", reload: Restart;
-        /// Access token: the password (any user name) in browsers, or `Authorization: Bearer TOKEN`. Unset: open to
-        /// all local users.
+        /// Access token: the password (any user name) in browsers, or `Authorization: Bearer TOKEN`. Default:
+        /// generated in $state_path/dashboard_token.
         token: Option<Secret>, reload: Restart;
         /// File containing token; set only one of the two.
         token_file: Option<PathBuf>, reload: Restart;
+        /// Whether to generate a token if neither token nor proxies is set. false opens the dashboard to all local users.
+        require_token: bool = "true", reload: Restart;
         /// PEM certificate chain; serves HTTPS only. Restart after renewal.
         cert_file: Option<PathBuf>, reload: Restart;
         /// PEM private key. Default: read from cert_file.

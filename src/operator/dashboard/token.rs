@@ -16,12 +16,13 @@ use nix::unistd::geteuid;
 
 const FILE_NAME: &str = "dashboard_token";
 
-/// Unless the settings have a token or an authenticating proxy, gives them the token in the state directory.
+/// Gives the settings the token in the state directory, unless they have a token or a proxy, or waive the token.
 pub(super) fn ensure(
     settings: &mut DashboardSettings,
     state_path: &Path,
 ) -> Result<(), DaemonError> {
-    if settings.token.is_some() || !settings.proxies.is_empty() {
+    let has_authentication = settings.token.is_some() || !settings.proxies.is_empty();
+    if has_authentication || !settings.require_token {
         return Ok(());
     }
     let path = state_path.join(FILE_NAME);
