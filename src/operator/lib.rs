@@ -8,6 +8,7 @@
 mod catalogue_tests;
 pub mod cli;
 mod coverage_text;
+mod coverage_update;
 pub mod dashboard;
 pub mod doctor;
 mod fleet_status;

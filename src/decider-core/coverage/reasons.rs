@@ -17,6 +17,7 @@ codes! {
     /// The stable codes of findings, worst first. Findings are sorted in this order.
     Reason {
         // The host would not be fenced.
+        NoDecider = "no_decider",
         StopFile = "stop_file",
         NoAgent = "no_agent",
         NoNovaService = "no_nova_service",
@@ -135,6 +136,7 @@ impl Reason {
     fn effect_and_remedy(self) -> (Protection, &'static str) {
         use Protection::{NeedsApproval, Protected, Unprotected, Unverified};
         match self {
+            Reason::NoDecider => (Unprotected, "start compute-ha-decider on the controllers; if it runs, read its log"),
             Reason::StopFile => (Unprotected, "remove [decider] stop_file, by default /etc/ceilometer/decider/stop"),
             Reason::NoAgent => (Unprotected, "run ceilometer-polling-ha on the host, under the host name that Nova uses"),
             Reason::NoNovaService => (Unprotected, "use the same host name in the agent and in Nova, and check that Nova's cells are up"),

@@ -14,6 +14,7 @@ use ha_decider_core::coverage::{
 use ha_support::clock;
 use tokio::sync::Mutex;
 
+use crate::coverage_update::add_missing_decider;
 use crate::dashboard::failover_cache::or_empty;
 
 /// Interval between checks of the database for a newer report. Checks run only when a client requests the report.
@@ -37,6 +38,7 @@ struct Version {
     attempt: Option<Latest>,
     /// The ID and state of each open incident.
     incident_states: Vec<(u64, &'static str)>,
+    has_decider: bool,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +78,7 @@ async fn read_if_changed(journal: &Journal, cached: &Version) -> Result<Option<R
             .iter()
             .map(|incident| (incident.id, incident.state()))
             .collect(),
+        has_decider: !or_empty(journal.deciders().await)?.is_empty(),
     };
     if version == *cached {
         return Ok(None);
@@ -94,6 +97,9 @@ async fn read_if_changed(journal: &Journal, cached: &Version) -> Result<Option<R
         && let Some(summary) = &mut attempt.summary
     {
         add_incidents(summary, &mut hosts, &open_incidents);
+        if !version.has_decider {
+            add_missing_decider(summary, &mut hosts);
+        }
     }
     Ok(Some(Report {
         latest,

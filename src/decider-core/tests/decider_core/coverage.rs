@@ -613,6 +613,7 @@ fn each_coverage_gap_reports_its_reason_and_protection() {
 fn every_reason_is_tested_and_documented() {
     let tested = GAPS.iter().flat_map(|gap| gap.1.split([' ', ':']));
     let tested = BTreeSet::from_iter(tested.chain([
+        "no_decider",
         "observe_mode",
         "capacity_unknown",
         "flavors_hidden",

@@ -28,6 +28,7 @@ use super::page::{Page, format_interval, format_utc};
 use super::{Failure, resolve_among, run_with_journal};
 use crate::cli::maintenance::operator;
 use crate::coverage_text::{UNCHECKED, describe_headroom, describe_outcome, failure_name};
+use crate::coverage_update::add_missing_decider;
 
 /// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -179,6 +180,9 @@ async fn read_report(
     let mut hosts: Vec<HostRow> = rows.map(|(_name, _updated_at, row)| row).collect();
     // The leader computes no new report during a failover, so the stored one may lack the open incidents.
     add_incidents(&mut summary, &mut hosts, &journal.open_incidents().await?);
+    if journal.deciders().await?.is_empty() {
+        add_missing_decider(&mut summary, &mut hosts);
+    }
     if let Some(name) = host {
         let name = resolve_in_report(&hosts, name)?;
         hosts.retain(|row| row.host == name);

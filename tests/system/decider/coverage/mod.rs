@@ -202,6 +202,8 @@ mod quick {
         setup.wait_for_metric("decider_coverage_failing", 1);
         setup.decider.take().unwrap().terminate();
         assert_stale(&setup, "", "no decider is running");
+        let host = &setup.json("--cached")["hosts"][0];
+        assert_eq!(host["findings"][0]["reason"], "no_decider");
     }
 
     #[test]

@@ -90,6 +90,25 @@ async fn coverage_page_stays_short_for_a_large_report_and_can_be_filtered() {
     publish(&journal, &hosts, 1000, None).await;
     let served = Served::start(&scratch.url);
 
+    // The report protects nothing until a decider runs.
+    served.shows("/coverage", &[">0 of 50000 instances", "no_decider"]);
+    let without_decider = served.json("/v1/coverage?limit=1");
+    assert_eq!(
+        without_decider["failures"][0]["reasons"],
+        json!({"no_decider": 50000})
+    );
+    assert_eq!(without_decider["summary"]["domains"][0]["waiting"], 24);
+    let status = json!({"mode": "auto", "cluster_modes": {}, "is_stopped": false, "missing": []});
+    let status = serde_json::from_value(status).unwrap();
+    let decider = Journal::new(&scratch.url).unwrap();
+    tokio::spawn(async move {
+        let mut heartbeats = tokio::time::interval(Duration::from_secs(1));
+        loop {
+            heartbeats.tick().await;
+            decider.announce("ctl-2", &status).await.unwrap();
+        }
+    });
+
     let gap = "<td>1000</td><td>1000</td><td class=\"wide\">fix local_disk";
     let texts = [
         "48951 of 50000 instances",
