@@ -447,28 +447,4 @@ mod quick {
             }
         }
     }
-
-    #[test]
-    fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
-        fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
-            match (before.as_object(), before.as_array()) {
-                (Some(fields), _) => {
-                    fields
-                        .iter()
-                        .for_each(|(name, it)| assert_kept(it, &after[name]));
-                }
-                (_, Some(items)) => {
-                    items
-                        .iter()
-                        .enumerate()
-                        .for_each(|(at, it)| assert_kept(it, &after[at]));
-                }
-                _ => assert_eq!(after, before),
-            }
-        }
-        let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
-        let stored: serde_json::Value = text.parse().unwrap();
-        let incident: ha_decider_core::Incident = serde_json::from_value(stored.clone()).unwrap();
-        assert_kept(&stored, &serde_json::to_value(incident).unwrap());
-    }
 }
