@@ -256,7 +256,7 @@ mod tests {
                 observers: Vec::new(),
                 collectors: Vec::new(),
             },
-            None,
+            ha_model::LivenessRows::new(),
         )
     }
 

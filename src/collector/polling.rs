@@ -156,9 +156,7 @@ pub(super) async fn run_cross_checks(database: Arc<Database>) {
     let mut next_idle_check = clock::now();
     loop {
         let started = clock::now();
-        // `news_mark` is the end of the database's log of state changes.
-        let cursor = database.news_mark().await.ok();
-        let latest_change = cursor.map(|cursor| cursor.change);
+        let latest_change = database.latest_change().await.ok();
         let is_up_to_date = compared_change.is_some() && compared_change == latest_change;
         if !is_up_to_date || started >= next_idle_check {
             compared_change = match database.cross_check().await {

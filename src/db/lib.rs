@@ -47,7 +47,6 @@ pub use self::plan::state::identity::IdentityConflict;
 pub use self::queries::CHANGES_MAX;
 pub use self::queries::change_feed::{ChangeFeed, Roster};
 pub use self::queries::export::StoredSample;
-pub use self::queries::fleet::{ChangeCursor, FleetChanges};
 pub use self::queries::host_keys::{HostKeyUse, users as key_users};
 pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;

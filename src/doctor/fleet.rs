@@ -454,7 +454,7 @@ mod tests {
     }
 
     fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(CheckResult, String)> {
-        let findings = diagnose(&FleetView::new(rows, None), context).into_iter();
+        let findings = diagnose(&FleetView::new(rows, ha_model::LivenessRows::new()), context).into_iter();
         let matching = findings.filter(|finding| finding.check == check);
         matching
             .map(|finding| (finding.verdict, finding.found))
@@ -615,7 +615,7 @@ mod tests {
             .map(|name| (name.as_str(), 1, 900, 9))
             .collect();
         let findings = diagnose(
-            &FleetView::new(&fleet_of(&hosts), None),
+            &FleetView::new(&fleet_of(&hosts), ha_model::LivenessRows::new()),
             &FleetContext::default(),
         );
         assert!(findings.len() < 8, "{findings:?}");

@@ -206,6 +206,6 @@ fn view(now: UtcTime, states: &[StateRow], paths: &[PathRow]) -> FleetView {
             observers: Vec::new(),
             collectors: Vec::new(),
         },
-        None,
+        ha_model::LivenessRows::new(),
     )
 }

@@ -107,11 +107,11 @@ impl TestDatabase {
         self.runtime.block_on(async {
             text.execute(&mut self.tables).await.unwrap();
             let fleet = self.database.fleet().await.unwrap();
-            let mut liveness = self.database.liveness().await.unwrap().unwrap();
+            let mut liveness = self.database.liveness().await.unwrap();
             for &host in rows.dead {
                 liveness.entry(host.to_owned()).or_default().state = Liveness::Dead;
             }
-            FleetView::new(&fleet, Some(liveness))
+            FleetView::new(&fleet, liveness)
         })
     }
 }

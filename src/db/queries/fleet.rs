@@ -1,9 +1,4 @@
 //! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
-//!
-//! In this module, a round is one poll of a host's instances.
-//!
-//! [`read`] takes a full snapshot. A caller can keep that current with [`changes_since`], which reads only the hosts
-//! that have changed or fallen silent since a [`ChangeCursor`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,113 +76,11 @@ fn sort_rows(fleet: &mut Fleet) {
     fleet.observers.sort_by(|a, b| a.observer.cmp(&b.observer));
 }
 
-/// The position of a fleet snapshot, from which later changes can be read.
-#[derive(Debug, Clone, Copy)]
-pub struct ChangeCursor {
-    /// The ID of the newest change that the snapshot includes.
-    pub change: i64,
-    /// When the snapshot was taken, by the database's clock.
-    at: UtcTime,
-}
-
-/// The changes since a fleet snapshot.
-#[derive(Debug)]
-pub struct FleetChanges {
-    /// All rows of the hosts that changed, and every collector.
-    pub fleet: Fleet,
-    /// The cursor for the next call.
-    pub mark: ChangeCursor,
-}
-
-/// The maximum delay between a host becoming overdue (its heartbeat has expired) and being reported as silent, in
-/// microseconds. The delay arises because its collector must first have been listening for long enough. A search for
-/// changes therefore also returns the hosts that became overdue this long before the cursor.
-const SILENCE_DELAY_MICROS: i64 = 3_000_000;
-
-/// The maximum number of changes read at once to find the changed hosts. A host that loses its storage makes about ten.
-const CHANGE_ROWS_MAX: i64 = 4096;
-
-/// Reads the cursor for a snapshot that starts now.
-pub(crate) async fn change_cursor(session: &mut DbSession) -> Result<ChangeCursor, StoreError> {
+/// Reads the ID of the newest change of state.
+pub(crate) async fn latest_change(session: &mut DbSession) -> Result<i64, StoreError> {
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
-    Ok(ChangeCursor {
-        change: session
-            .fetch_one("failed to read the latest state change", text, vec![])
-            .await?,
-        at: UtcTime::from_unix_micros(session.now().await?),
-    })
-}
-
-/// Reads up to `limit` hosts that changed or whose heartbeat became overdue since the cursor. Changed hosts beyond the
-/// limit are returned by the next call. Silent hosts beyond the limit appear only in the next full snapshot.
-pub(crate) async fn changes_since(
-    session: &mut DbSession,
-    since: ChangeCursor,
-    limit: usize,
-) -> Result<FleetChanges, StoreError> {
     session
-        .begin_read("failed to start a transaction to read state changes")
-        .await?;
-    let now = UtcTime::from_unix_micros(session.now().await?);
-    let (mut observers, last_change) = list_changed_hosts(session, since.change, limit).await?;
-    // Silence writes no change, so overdue hosts need a query of their own.
-    let overdue = list_overdue_hosts(session, since.at, now, limit - observers.len()).await?;
-    observers.extend(overdue);
-    let observers: Vec<String> = observers.into_iter().collect();
-    let fleet = read_observers(session, now, &observers).await?;
-    session
-        .commit("failed to end the transaction after reading state changes")
-        .await?;
-    let mark = ChangeCursor {
-        change: last_change,
-        at: now,
-    };
-    Ok(FleetChanges { fleet, mark })
-}
-
-/// Lists the first `limit` hosts with a change after the ID `after_id`. Also returns the ID of the last change that
-/// these hosts cover, from which the next call continues.
-async fn list_changed_hosts(
-    session: &mut DbSession,
-    after_id: i64,
-    limit: usize,
-) -> Result<(BTreeSet<String>, i64), StoreError> {
-    let text = "SELECT id, observer FROM ha_change WHERE id > ? ORDER BY id LIMIT ?";
-    let values = values![after_id, CHANGE_ROWS_MAX];
-    let changes: Vec<(i64, String)> = session
-        .fetch_all("failed to list hosts whose state changed", text, values)
-        .await?;
-    let mut observers = BTreeSet::new();
-    let mut last_id = after_id;
-    for (id, observer) in changes {
-        if observers.len() == limit && !observers.contains(&observer) {
-            break;
-        }
-        observers.insert(observer);
-        last_id = id;
-    }
-    Ok((observers, last_id))
-}
-
-/// Lists up to `limit` hosts whose heartbeat expired before `now`, and at most [`SILENCE_DELAY_MICROS`] before `since`.
-async fn list_overdue_hosts(
-    session: &mut DbSession,
-    since: UtcTime,
-    now: UtcTime,
-    limit: usize,
-) -> Result<Vec<String>, StoreError> {
-    // A heartbeat's arrival is recorded in its own row or in `ha_round`. `believed_for` is its timeout.
-    let last_heartbeat_at = later("state.received_at", "heartbeat.received_at");
-    let text = AssertSqlSafe(format!(
-        "SELECT state.observer FROM ha_state AS state JOIN ha_round AS heartbeat ON heartbeat.observer = state.observer \
-         AND heartbeat.round = ? WHERE state.meter = 'compute.heartbeat' \
-         AND {last_heartbeat_at} + heartbeat.believed_for BETWEEN ? AND ? - 1 LIMIT ?"
-    ));
-    let from = since.unix_micros().saturating_sub(SILENCE_DELAY_MICROS);
-    let limit = i64::try_from(limit).unwrap_or(0);
-    let values = values![HEARTBEAT_ROUND, from, now.unix_micros(), limit];
-    session
-        .fetch_all("failed to list hosts with overdue readings", text, values)
+        .fetch_one("failed to read the latest state change", text, vec![])
         .await
 }
 

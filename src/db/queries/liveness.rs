@@ -3,25 +3,20 @@
 use ha_model::{LivenessRow, LivenessRows, Maintenance, UtcTime, named};
 
 use crate::error::StoreError;
-use crate::schema;
 use crate::session::{DbSession, FromRow, SqlRow, intact};
 
-/// Reads the hosts that are not up, or that ignore pings, announced a shutdown or are excused. Returns None if the
-/// migration that creates the view has not run yet.
-pub(super) async fn read(session: &mut DbSession) -> Result<Option<LivenessRows>, StoreError> {
+/// Reads the hosts that are not up, or that ignore pings, announced a shutdown or are excused.
+pub(super) async fn read(session: &mut DbSession) -> Result<LivenessRows, StoreError> {
     let text = "SELECT host, state, since, unusable, ignores_pings, announced, excuse, \
          maintenance_until, maintenance_reason, maintenance_by FROM ha_host \
          WHERE state <> 'up' OR ignores_pings = 1 OR announced IS NOT NULL OR excuse IS NOT NULL";
-    let result: Result<Vec<HostRow>, StoreError> = session
+    let rows: Vec<HostRow> = session
         .fetch_all("failed to read host liveness", text, vec![])
-        .await;
-    let Some(rows) = schema::unless_outdated(session, result).await? else {
-        return Ok(None);
-    };
+        .await?;
     let by_host = rows
         .into_iter()
         .map(|HostRow(host, liveness)| (host, liveness));
-    Ok(Some(by_host.collect()))
+    Ok(by_host.collect())
 }
 
 /// A host's name and its liveness.

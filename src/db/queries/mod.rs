@@ -19,7 +19,7 @@ use ha_model::query::{Field, Filter, Row};
 use ha_model::{ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime};
 
 use self::export::StoredSample;
-use self::fleet::{ChangeCursor, Extent, FleetChanges};
+use self::fleet::Extent;
 use self::host_keys::HostKeyUse;
 use self::search::{Resources, Samples};
 pub use self::timeline::CHANGES_MAX;
@@ -44,25 +44,15 @@ impl Database {
         with_reader!(self, |session| fleet::read_hosts(session, observers))
     }
 
-    /// The liveness of hosts that are not up or have a special condition; None until the schema is migrated. Call this
-    /// after reading the fleet, so that the result covers every host that is silent in that snapshot.
-    pub async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
+    /// The liveness of hosts that are not up or have a special condition. Call this after
+    /// reading the fleet, so that the result covers every host that is silent in that snapshot.
+    pub async fn liveness(&self) -> Result<LivenessRows, StoreError> {
         with_reader!(self, |session| liveness::read(session))
     }
 
-    /// The cursor from which [`Database::news`] reports later changes.
-    pub async fn news_mark(&self) -> Result<ChangeCursor, StoreError> {
-        with_reader!(self, |session| fleet::change_cursor(session))
-    }
-
-    /// The state of up to `limit` hosts that changed since the cursor. On a large fleet this is far
-    /// cheaper than a new snapshot.
-    pub async fn news(
-        &self,
-        since: ChangeCursor,
-        limit: usize,
-    ) -> Result<FleetChanges, StoreError> {
-        with_reader!(self, |session| fleet::changes_since(session, since, limit))
+    /// The ID of the newest change of state.
+    pub async fn latest_change(&self) -> Result<i64, StoreError> {
+        with_reader!(self, |session| fleet::latest_change(session))
     }
 
     /// All states reported by one observer, as in [`Database::fleet`].

@@ -267,7 +267,7 @@ impl SnapshotCache {
         &self,
         snapshot: &FleetSnapshot,
         agents: &[String],
-        build_status: impl FnOnce(Selection, Option<LivenessRows>) -> FleetView,
+        build_status: impl FnOnce(Selection, LivenessRows) -> FleetView,
     ) -> Result<FleetView, Arc<str>> {
         let _bulk_guard = if agents.len() > CHUNK_HOSTS {
             Some(self.bulk_read.lock().await)

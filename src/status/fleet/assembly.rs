@@ -23,9 +23,8 @@ use crate::problems::detection::problems;
 use crate::text::i18n::Language;
 
 impl FleetView {
-    /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`. It is `None` while
-    /// that view awaits its migration, and no host then counts as dead.
-    pub fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
+    /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`.
+    pub fn new(fleet: &Fleet, liveness: LivenessRows) -> Self {
         build_without_problems(fleet).with_problems(liveness)
     }
 
@@ -55,8 +54,8 @@ impl FleetView {
     }
 
     /// Adds liveness and problems, and sorts the hosts by the urgency of their problems.
-    pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
-        set_liveness(&mut self.host_details, liveness.unwrap_or_default());
+    pub(super) fn with_problems(mut self, liveness: LivenessRows) -> Self {
+        set_liveness(&mut self.host_details, liveness);
         self.problems = problems(Language::English, &self);
         sort_by_urgency(&mut self);
         self

@@ -70,7 +70,7 @@ impl Selection {
     }
 
     /// Returns the fleet's status. All agents must have been added.
-    pub fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetView {
+    pub fn into_fleet(self, liveness: LivenessRows) -> FleetView {
         self.assemble_agents().with_problems(liveness)
     }
 
@@ -81,7 +81,7 @@ impl Selection {
         mut self,
         names: &BTreeSet<&str>,
         fleet: &FleetView,
-        liveness: Option<LivenessRows>,
+        liveness: LivenessRows,
     ) -> FleetView {
         // Drop the probes that these agents made. Otherwise, each of their targets would be added as a host.
         for agent in self.agents.values_mut() {

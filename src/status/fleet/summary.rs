@@ -140,7 +140,7 @@ impl FleetSummary {
         &mut self,
         now: UtcTime,
         collectors: &[CollectorRow],
-        liveness: Option<LivenessRows>,
+        liveness: LivenessRows,
     ) -> FleetView {
         for summary in self.agents.values_mut() {
             summary.advance_to(now);

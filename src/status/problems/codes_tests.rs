@@ -67,7 +67,7 @@ fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overla
         observers: Vec::new(),
         collectors: Vec::new(),
     };
-    let status = FleetView::new(&fleet, None);
+    let status = FleetView::new(&fleet, ha_model::LivenessRows::new());
     let json = serde_json::to_value(&status).unwrap();
     let groups = problem_groups(Language::English, &status, &status.problems);
     let expected = [
