@@ -55,7 +55,8 @@ def scripts(lab: Lab) -> dict[str, str]:
         group=/sys/fs/cgroup/{cgroup(lab)}/$(cat /proc/sys/kernel/random/uuid)
         mkdir -p $group
         echo $$ >$group/cgroup.procs
-        [ ! -d upper{NOVA_VOLUME} ] || volume=--bind=/var/lib/nova:{NOVA_VOLUME}
+        mkdir -p /run/libvirt
+        [ ! -d upper{NOVA_VOLUME} ] || volume="--bind=/var/lib/nova:{NOVA_VOLUME} --bind=/run/libvirt"
         [ ! -d upper{CONTAINER} ] || volume="{container}"
         exec systemd-nspawn --boot --register=no --keep-unit --console=pipe --directory=root --machine=$(hostname) \\
             --resolv-conf=off --capability=CAP_IPC_LOCK,CAP_SYS_NICE --bind=$PWD/kolla:/etc/kolla $volume"""

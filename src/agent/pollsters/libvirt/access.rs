@@ -65,8 +65,9 @@ impl AccessProblem {
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::Polkit => {
-                "set `auth_unix_ro = \"none\"` in libvirtd.conf and restart libvirtd, or connect with SASL: \
-                 `[compute] libvirt_uri = qemu+tcp://ADDRESS/system?authfile=FILE` (docs/guide/install.md)"
+                "enable ceilometer-ha-libvirt.socket and set `[compute] libvirt_uri = \
+                 qemu+unix:///system?socket=/run/ceilometer-ha-libvirt.sock`, or set `auth_unix_ro = \"none\"` in \
+                 libvirtd.conf and restart libvirtd (docs/guide/install.md)"
             }
             Self::NoMechanism => {
                 "install the SASL plug-ins (`libsasl2-modules`; on RHEL `cyrus-sasl-md5` and \
