@@ -2,11 +2,12 @@
 
 use std::process::Command;
 
-use crate::support::run;
+use crate::support::{program, run};
 
 fn assert_passes(module: &str) {
     run(Command::new("/usr/bin/python3")
         .args(["-B", "-m", "unittest", module])
+        .env("PROGRAMS", program("compute-ha").parent().unwrap())
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/playbook")));
 }
 
@@ -15,8 +16,18 @@ fn filters_choose_addresses_and_keep_what_belongs_to_skipped_hosts() {
     assert_passes("test_filters");
 }
 
+#[test]
+fn the_playbook_and_the_packages_give_the_same_options() {
+    assert_passes("test_defaults");
+}
+
 mod slow {
     use super::*;
+
+    #[test]
+    fn plays_check_the_databases_disks_and_certificates() {
+        assert_passes("test_database");
+    }
 
     #[test]
     fn plays_follow_the_inventory_and_deploy_in_batches() {
