@@ -454,7 +454,11 @@ mod tests {
     }
 
     fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(CheckResult, String)> {
-        let findings = diagnose(&FleetView::new(rows, ha_model::LivenessRows::new()), context).into_iter();
+        let findings = diagnose(
+            &FleetView::new(rows, ha_model::LivenessRows::new()),
+            context,
+        )
+        .into_iter();
         let matching = findings.filter(|finding| finding.check == check);
         matching
             .map(|finding| (finding.verdict, finding.found))

@@ -163,7 +163,7 @@ catalogue! {
         /// `require_proof` is set without host keys.
         proof_without_keys: Fail, "create the first key with `compute-ha key rotate` (docs/guide/security.md), or unset `[collector] require_proof`";
         /// `auto` mode is enabled without host keys.
-        auto_without_keys: Fail, "give every host a key: run the playbook with `ceilometer_ha_host_keys: true`, or use `compute-ha key rotate` and `compute-ha key issue HOST` as in docs/guide/security.md";
+        auto_without_keys: Fail, "give every host a key: run the playbook on all hosts, or use `compute-ha key rotate` and `compute-ha key issue HOST` as in docs/guide/security.md";
         /// A superseded key is accepted, but no host uses it.
         old_key_unused: Warn, "run `compute-ha key retire NUMBER`, copy the key file to the other collectors and reload them";
         /// Hosts still use a superseded key.

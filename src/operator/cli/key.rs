@@ -146,7 +146,10 @@ async fn resolve_key_owner(
 async fn read_known_hosts(settings: &Settings) -> Result<BTreeSet<String>, DaemonError> {
     let database = Database::open_read_only(&settings.database.connection);
     with_database("listing the hosts", database, async |database| {
-        let fleet = FleetView::new(&database.fleet_in_brief().await?, ha_model::LivenessRows::new());
+        let fleet = FleetView::new(
+            &database.fleet_in_brief().await?,
+            ha_model::LivenessRows::new(),
+        );
         let mut hosts: BTreeSet<String> = fleet.host_details.into_keys().collect();
         let uses = database.host_key_uses().await?;
         hosts.extend(uses.into_iter().map(|used| used.host));

@@ -799,7 +799,9 @@ mod tests {
             observers: Vec::new(),
             collectors: collectors.iter().map(collector).collect(),
         };
-        let problems = FleetView::new(&fleet, ha_model::LivenessRows::new()).problems.into_iter();
+        let problems = FleetView::new(&fleet, ha_model::LivenessRows::new())
+            .problems
+            .into_iter();
         problems
             .map(|problem| (problem.code, problem.urgent))
             .collect()
